@@ -57,7 +57,7 @@ from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.logs import logger
-from keyquorum_protos.wire.tls import TlsIdentity
+from keyquorum_protos.wire.tls_files import TlsFiles
 
 __all__ = ["BULLETIN_KINDS", "Node", "assemble", "load_roster", "open_node"]
 
@@ -89,7 +89,7 @@ class Node:
     restoration: Restoration
     operator_recovery: OperatorRecovery
     canary: CanaryFaults
-    tls_identity: TlsIdentity
+    tls_identity: TlsFiles
     clock: Callable[[], float]
     started_at: int
     releases: int = 0

@@ -65,7 +65,7 @@ from keyquorum_core.leaves.types import Drill
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
-from keyquorum_protos.wire.tls import TlsIdentity
+from keyquorum_protos.wire.certificates import TlsSource
 
 __all__ = ["PLAYS", "Circumstances", "Drills", "Event"]
 
@@ -100,7 +100,7 @@ class Circumstances:
     name: str
     keys: LoadedKeys | None
     settings: DrillSettings
-    tls: TlsIdentity
+    tls: TlsSource
     database: Database
     fanout: Fanout
     sequencer: Sequencer

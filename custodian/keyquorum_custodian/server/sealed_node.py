@@ -23,7 +23,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import Node, assemble, load_roster
 from keyquorum_custodian.tls_files import load_tls
 from keyquorum_protos.wire.logs import logger
-from keyquorum_protos.wire.tls import TlsIdentity
+from keyquorum_protos.wire.tls_files import TlsFiles
 
 __all__ = ["Progress", "SealedNode", "open_sealed"]
 
@@ -49,7 +49,7 @@ class SealedNode:
         config: CustodianConfig,
         store: SealedKeystore,
         roster: Roster,
-        tls_identity: TlsIdentity,
+        tls_identity: TlsFiles,
         clock: Callable[[], float],
         steady: Callable[[], float],
         keystore: type[Keystore],
@@ -170,7 +170,7 @@ def open_sealed(
         raise
 
 
-def _check(config: CustodianConfig, store: SealedKeystore, roster: Roster, tls_identity: TlsIdentity) -> None:
+def _check(config: CustodianConfig, store: SealedKeystore, roster: Roster, tls_identity: TlsFiles) -> None:
     newest = store.newest_roster()
     entry = roster.custodian(config.id)
     certificate = tls_identity.certificate.decode("ascii", "replace")
