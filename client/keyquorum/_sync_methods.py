@@ -342,6 +342,9 @@ class SyncMethods(ABC):
     ) -> SubmittedJob:
         """Submit a folder as a job. Returns when the job is encrypted, uploaded and ready for a worker.
 
+        If the coordinator's store is full or does not answer, the upload waits and is tried again until ``not_after``.
+        ``progress`` then gets the reason.
+
         The owner signs the job's manifest, and the custodians release the job's key, which encrypts the folder's files.
 
         ``key`` names the cluster's key for the job. The other arguments override the settings in the folder's

@@ -21,10 +21,9 @@ from pathlib import Path
 
 import grpc.aio
 
-from keyquorum._operator_methods import CONFIRM_GRACE, ClusterClient
+from keyquorum._operator_methods import CONFIRM_GRACE
 from keyquorum.connection import Connection
-from keyquorum.data import key_requests, sessions
-from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
+from keyquorum.data.methods import DataClient
 from keyquorum.files.keyfiles import PassphraseSource
 from keyquorum.jobs.folder import read_folder
 from keyquorum.jobs.job import Job, JobEvent, event_from_wire, job_from_wire, own_manifest
@@ -51,7 +50,7 @@ _LOG = logging.getLogger("keyquorum")
 COSIGNED_SECONDS = 15.0  # how long to wait until custodians have cosigned a checkpoint that includes the release
 
 
-class AsyncClient(ClusterClient):
+class AsyncClient(DataClient):
     """The asynchronous client of one cluster. Owners run jobs and encrypt data with it, operators manage keys.
 
     Create it with :func:`connect`. A method for owners needs the section ``[owner]`` in the profile, a method for
@@ -72,136 +71,6 @@ class AsyncClient(ClusterClient):
     ) -> None:
         super().__init__(profile, passphrase=passphrase, confirm_grace=confirm_grace, clock=clock)
         self._cache = RootCache(profile.state_dir)
-
-    async def derive_key(
-        self,
-        purpose: str,
-        name: str,
-        *,
-        key: str,
-        classification: str,
-        export_control: str = "",
-        epoch: int | None = None,
-        key_check: bytes | None = None,
-        progress: ProgressCallback | None = None,
-    ) -> DerivedKey:
-        """Derive a key for the owner's own data. ``purpose`` is ``tokenize`` or ``data``.
-
-        The result is always the same for the same owner, purpose, name, key and epoch. ``epoch`` defaults to the newest
-        epoch of ``key``. Store its number (:attr:`KeyRecord.epoch`) with the data: you need it to derive the same key
-        again.
-
-        ``key_check`` is the key check of an earlier call for the same key. The new result must match it. Without it,
-        enough custodians must answer to confirm the key; otherwise this raises :class:`UnavailableError`
-        (``NO_QUORUM``). Once a key was confirmed, the profile's ``state_dir`` remembers it, and any quorum is enough.
-        """
-        if epoch is None:
-            record = await self._newest(self._connection("owner"), key)
-            await self._check_usable(record)
-            epoch = record.epoch
-        opened = await key_requests.derive(
-            self,
-            purpose,
-            name,
-            key=key,
-            classification=classification,
-            export_control=export_control,
-            epoch=epoch,
-            key_check=key_check,
-            progress=progress,
-        )
-        if key_check is None:
-            committee = await self._certified(self._connection("owner"), key, epoch)
-            key_requests.require_confirmed(opened, purpose, committee.quorum.ids)
-        return opened.key
-
-    # Data that stays with its owner
-
-    async def data_key(
-        self,
-        key: str,
-        *,
-        classification: str,
-        export_control: str = "",
-        name: str = DEFAULT_NAME,
-        epoch: int | None = None,
-        key_check: bytes | None = None,
-        progress: ProgressCallback | None = None,
-    ) -> DataKey:
-        """Open the owner's data key ``name``, to encrypt or decrypt any number of files with it.
-
-        Close the returned key, or use it in a ``with`` block. Its own methods block the calling thread. For a single
-        file, :meth:`encrypt`, :meth:`decrypt` and :meth:`rewrap` also request the key. ``epoch`` and ``key_check`` are
-        as in :meth:`derive_key`, but a key that is not confirmed is returned too (:attr:`DataKey.confirmed`).
-
-        Raises :class:`StateError` (``KEY_STATE``) if the epoch was destroyed, and :class:`UnavailableError`
-        (``NO_QUORUM``) if too few custodians answer.
-        """
-        return await sessions.open_key(
-            self,
-            key,
-            classification=classification,
-            export_control=export_control,
-            name=name,
-            epoch=epoch,
-            key_check=key_check,
-            progress=progress,
-        )
-
-    async def encrypt(
-        self,
-        key: str,
-        source: DataSource,
-        sink: DataSink,
-        *,
-        classification: str,
-        export_control: str = "",
-        name: str = DEFAULT_NAME,
-        progress: ProgressCallback | None = None,
-    ) -> DataFile:
-        """Encrypt ``source`` into ``sink`` under the newest epoch of ``key``.
-
-        Keep the original until the returned :attr:`DataFile.confirmed` is true (see :meth:`confirm`). Raises the errors
-        of :meth:`data_key` and :meth:`DataKey.encrypt`.
-        """
-        opened = await self.data_key(
-            key, classification=classification, export_control=export_control, name=name, progress=progress
-        )
-        with opened:
-            return await sessions.in_thread(
-                lambda report: opened.encrypt(source, sink, progress=report), progress or silent
-            )
-
-    async def decrypt(
-        self, source: DataSource, sink: DataSink, *, progress: ProgressCallback | None = None
-    ) -> DataFile:
-        """Decrypt the data file ``source`` into ``sink``. The header of the file names the key to request.
-
-        If ``source`` is an open file, it must be seekable. Raises the errors of :meth:`data_key` and
-        :meth:`DataKey.decrypt`.
-        """
-        return await sessions.decrypt(self, source, sink, progress or silent)
-
-    async def rewrap(
-        self, path: str | os.PathLike[str], *, to_epoch: int | None = None, progress: ProgressCallback | None = None
-    ) -> DataFile:
-        """Move a data file to a later epoch of its key, by default the newest, without encrypting the data again.
-
-        Do this before the old epoch is destroyed. If the file is under that epoch already, nothing changes. Raises the
-        errors of :meth:`data_key` and :meth:`DataKey.rewrap`.
-        """
-        return await sessions.rewrap(self, Path(path), to_epoch, progress or silent)
-
-    async def confirm(self, path: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> DataFile:
-        """Move a data file from an unconfirmed key to the confirmed key of the same epoch.
-
-        If the file is confirmed already, nothing changes. Raises :class:`UnavailableError` (``NO_QUORUM``) if the key
-        still cannot be confirmed; the error names the missing custodians. Raises :class:`RefusedError` (``KEY_STATE``)
-        if the custodians no longer release the unconfirmed key; then encrypt the data again from the original.
-        """
-        return await sessions.confirm(self, Path(path), progress or silent)
-
-    # Jobs
 
     async def submit(
         self,
