@@ -19,35 +19,27 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-import io
-import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
-from pathlib import Path
-from typing import BinaryIO, cast
 
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.derivation import Combination, DerivedKey
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.artifact import binding
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import ArtifactDigest
 from keyquorum_core.operators.roster import Roster
+from keyquorum_gpu_worker.attempt.execution import Execution
+from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.documents import JobDocuments, open_documents
 from keyquorum_gpu_worker.ending import LAPSED, NOT_RUN, Ending, JobEnd
-from keyquorum_gpu_worker.evidence import Collection
-from keyquorum_gpu_worker.heartbeat import HEARTBEAT_SECONDS, Heartbeat
-from keyquorum_gpu_worker.keys import JobKeys, wipe
-from keyquorum_gpu_worker.lease import Grant, Lease, Stop, boottime, keep
-from keyquorum_gpu_worker.link import Link
-from keyquorum_gpu_worker.plaintext import Sealed, collect_output, room_for_files, seal_log, seal_output, unpack
+from keyquorum_gpu_worker.heartbeat import Heartbeat
+from keyquorum_gpu_worker.keys import JobKeys
+from keyquorum_gpu_worker.lease import Grant, Lease, Stop, keep
+from keyquorum_gpu_worker.plaintext import Sealed
 from keyquorum_gpu_worker.release import obtain_key
-from keyquorum_gpu_worker.runner import LOG_BYTES, JobRun, run_job
-from keyquorum_gpu_worker.scratch import JobFolder
-from keyquorum_gpu_worker.specification import check_gpus, choose_user
-from keyquorum_gpu_worker.telemetry import TELEMETRY_SECONDS, Telemetry
-from keyquorum_gpu_worker.transfer import Waits, download_through, patient, upload
+from keyquorum_gpu_worker.specification import check_gpus
+from keyquorum_gpu_worker.telemetry import Telemetry
+from keyquorum_gpu_worker.transfer import patient, upload
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import to_status
 from keyquorum_protos.wire.retry import insist
@@ -59,36 +51,6 @@ _TOLD = frozenset({"seconds", "renewals", "reason"})
 """The values of a lease renewal that telemetry contains."""
 _NOT_ON_RECORD = frozenset({Reason.STATE, Reason.SIGNATURE, Reason.SIGNATURE_MISSING, Reason.SIGNATURE_EXTRA})
 """Reasons with which the coordinator refuses a statement if it has not recorded this worker's release."""
-
-_OF_THIS_MACHINE = frozenset({Reason.STORAGE, Reason.SANDBOX})
-"""Reasons why the job's program could not begin here. The worker reports them instead of signing a statement, so that
-another worker gets the job."""
-
-
-class JobLostError(UnavailableError):
-    """The job was cancelled or given to another worker."""
-
-
-@dataclass(frozen=True, slots=True)
-class Surroundings:
-    """What a worker uses for all of its jobs. ``said(event, values)`` writes to the log and never gets a secret."""
-
-    link: Link
-    roster: Roster
-    sources: Collection
-    scratch: Path
-    said: Callable[[str, dict[str, object]], None] = lambda event, values: None
-    clock: Callable[[], float] = time.time
-    lease_clock: Callable[[], float] = boottime
-    heartbeat_seconds: float = HEARTBEAT_SECONDS
-    release_patience: float = 30.0
-    telemetry_seconds: float = TELEMETRY_SECONDS
-    telling_seconds: float = 30.0
-    """How many seconds the worker tries to tell the coordinator that a lease has ended. The job was stopped before."""
-    log_bytes: int = LOG_BYTES
-    devices: Path = Path("/dev")
-    newest_roster: Callable[[], Awaitable[Roster]] | None = None
-    """Returns the cluster's newest roster for the renewal of a lease: the committee can change while a job runs."""
 
 
 async def run_one(surroundings: Surroundings, job: pb.Job) -> JobEnd:
@@ -230,7 +192,8 @@ class _Work:
         lease = self._stop.lease = Lease(grant, self._with.lease_clock)
         keeping = asyncio.create_task(self._keep(lease, documents, keys, key))
         try:
-            sealed = await self._do(documents, key, end, beat, files)
+            execution = Execution(self._with, documents, key, end, beat, self._stop, self._telemetry)
+            sealed = await execution.run(files)
             self._telemetry.close("ended", {"outcome": end.outcome, "exit_code": end.exit_code})
         finally:
             end.forget()
@@ -281,7 +244,7 @@ class _Work:
     ) -> None:
         """Upload the artifacts and send the signed statement. This waits as long as the job's time window lasts."""
         around, until = self._with, documents.manifest.not_after
-        waits = self._waits(beat, "uploading")
+        waits = around.waits(beat, "uploading")
         for kind, data in sealed.items():
             try:
                 await upload(
@@ -296,16 +259,6 @@ class _Work:
         end.sign(int(around.clock()))
         await self._telemetry.drain(around.telling_seconds)
         await insist(lambda: self._complete(documents, keys, end), patient(until), waits)
-
-    def _waits(self, beat: Heartbeat, step: str) -> Waits:
-        """Tells the coordinator, and so the owner, why a transfer waits."""
-
-        def tell(error: KeyquorumError) -> None:
-            self._with.said("the transfer waits and will be tried again", {"step": step, **error.as_dict()})
-            why = f"{error.message}: {error.actual}" if error.actual else error.message
-            beat.enter(step, f"waiting to try again: {error.reason}: {why}")
-
-        return tell
 
     async def _complete(self, documents: JobDocuments, keys: JobKeys, end: Ending) -> None:
         """Send the statement to the coordinator.
@@ -335,113 +288,3 @@ class _Work:
         link = self._with.link
         await link.unary(link.workers.Complete, pb.CompleteRequest(job_id=self._job.job_id, error=to_status(error)))
         return JobEnd(self._job.job_id, "refused", str(error), NOT_RUN, seconds=time.monotonic() - self._started)
-
-    async def _do(
-        self, documents: JobDocuments, key: DerivedKey, end: Ending, beat: Heartbeat, files: ExitStack
-    ) -> dict[str, Sealed]:
-        around = self._with
-        user = await asyncio.to_thread(choose_user, around.scratch)
-        sealed: dict[str, Sealed] = {}
-        with ExitStack() as stack:
-            try:
-                folder = stack.enter_context(JobFolder(around.scratch, user))
-                if not folder.in_memory:
-                    around.said("the job's folder is on a disk, not in memory", {"folder": str(around.scratch)})
-                self._enter(beat, "downloading")
-                await self._unpack(documents, key, folder, user, beat)
-                self._enter(beat, "running")
-                end.take(await self._run(documents, folder, user))
-                self._enter(beat, "uploading")
-                sealed["result"] = await self._seal_output(documents, key, folder, end, files)
-            except JobLostError:
-                raise
-            except KeyquorumError as error:
-                if end.outcome == "refused" and error.reason in _OF_THIS_MACHINE:
-                    raise
-                end.refuse(error)
-        # The log's ciphertext stays in memory, so that this works even if the job's folder was full. An empty log is
-        # uploaded, too. Owners refuse a statement without a log, so a log cannot be withheld.
-        bound = binding(documents.job_id, "log", end.maker)
-        sealed["log"] = await asyncio.to_thread(seal_log, key.purpose_key("telemetry"), end.log, bound, io.BytesIO())
-        return sealed
-
-    def _enter(self, beat: Heartbeat, step: str) -> None:
-        beat.enter(step)
-        self._telemetry.note("progress", {"step": step})
-
-    async def _unpack(
-        self, documents: JobDocuments, key: DerivedKey, folder: JobFolder, user: int | None, beat: Heartbeat
-    ) -> None:
-        opening = documents.opening
-        room = room_for_files(folder, documents.manifest)
-        if opening.bundle_size > room:
-            raise UnavailableError(
-                Reason.STORAGE,
-                "the scratch folder is too small for the job's files",
-                expected=f"{opening.bundle_size} free bytes besides those for its output",
-                actual=room,
-                next_step="Give the worker more memory, or set another `scratch` folder in worker.toml.",
-            )
-        bound = binding(documents.job_id, "bundle")
-        bundle_key = key.purpose_key("bundle")
-        await download_through(
-            self._with.link,
-            documents.job_id,
-            "bundle",
-            opening.bundle_size,
-            bytes.fromhex(opening.bundle_sha256),
-            lambda source: unpack(bundle_key, source, bound, folder, documents.manifest, user),
-            until=documents.manifest.not_after,
-            waits=self._waits(beat, "downloading"),
-        )
-
-    async def _run(self, documents: JobDocuments, folder: JobFolder, user: int | None) -> JobRun:
-        manifest = documents.manifest
-        # The job runs in a thread. This always waits until the thread ends, so that no job outlives its folder.
-        running = asyncio.get_running_loop().run_in_executor(
-            None,
-            lambda: run_job(
-                manifest.entrypoint,
-                folder,
-                manifest.resources,
-                user=user,
-                cancelled=self._stop,
-                # The coordinator's store accepts a log that is only a little larger than the output limit.
-                log_bytes=min(self._with.log_bytes, (manifest.resources.output_mib + 3) << 20),
-                confined=lambda layers: self._with.said("job confined", {"layers": layers}),
-                using=self._telemetry.usage,
-            ),
-        )
-        try:
-            run = await asyncio.shield(running)
-        except asyncio.CancelledError:
-            self._stop.set()
-            await asyncio.wait([running])
-            if running.exception() is None:
-                wipe(running.result().log)
-            raise
-        self._with.said("job ended", {"outcome": run.outcome, "exit_code": run.exit_code, "seconds": run.seconds})
-        if run.outcome == "cancelled":
-            wipe(run.log)
-            raise JobLostError(Reason.STATE, run.reason)
-        return run
-
-    async def _seal_output(
-        self, documents: JobDocuments, key: DerivedKey, folder: JobFolder, end: Ending, files: ExitStack
-    ) -> Sealed:
-        """Encrypt the job's output. A failed job's output may show the cause, so it is delivered, too."""
-
-        def seal(sink: BinaryIO) -> Sealed:
-            output = collect_output(folder.output, documents.manifest.resources.output_mib << 20)
-            bound = binding(documents.job_id, "result", end.maker)
-            return seal_output(key.purpose_key("result"), output, bound, sink)[0]
-
-        try:
-            # The file has no name. It remains until it is closed, also when the folder has been removed.
-            sink = cast(BinaryIO, tempfile.TemporaryFile(dir=folder.path))  # noqa: SIM115 - the stack closes it
-            files.enter_context(sink)
-            return await asyncio.to_thread(seal, sink)
-        except OSError as error:
-            raise UnavailableError(
-                Reason.STORAGE, "there is not enough space for the encrypted result", actual=error.strerror
-            ) from None

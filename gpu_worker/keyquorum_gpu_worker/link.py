@@ -71,8 +71,7 @@ class Link:
 
     def transient(self, error: grpc.aio.AioRpcError) -> bool:
         """Whether the transport failed, as opposed to an error that the coordinator returned."""
-        decided = any(name == "grpc-status-details-bin" for name, _ in error.trailing_metadata() or ())
-        return error.code() in _TRANSIENT and not decided
+        return error.code() in _TRANSIENT and not _answered(error)
 
     async def once(
         self,
@@ -85,6 +84,8 @@ class Link:
         try:
             response = await method(request, timeout=timeout)
         except grpc.aio.AioRpcError as error:
+            if _answered(error):
+                self._tls.reached()
             raise self.error(error) from None
         self._tls.reached()
         return response
@@ -124,3 +125,7 @@ class Link:
                 yield response
         finally:
             call.cancel()
+
+
+def _answered(error: grpc.aio.AioRpcError) -> bool:
+    return any(name == "grpc-status-details-bin" for name, _ in error.trailing_metadata() or ())

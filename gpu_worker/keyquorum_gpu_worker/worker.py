@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -19,7 +20,9 @@ from keyquorum_gpu_worker.runner import probe
 from keyquorum_gpu_worker.scratch import choose_base, file_system_of, sweep
 from keyquorum_gpu_worker.specification import count_gpus
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.wire.expiry import DailyWarnings, own_expiry
 from keyquorum_protos.wire.logs import logger
+from keyquorum_protos.wire.roster_expiry import roster_expiries
 
 __all__ = ["Worker"]
 
@@ -39,6 +42,7 @@ class Worker:
         self._tls = load_tls(config)
         self._rosters = RosterInUse(config)
         self._coordinator_tls = self._rosters.current.coordinator_tls
+        self._warnings = DailyWarnings(self._log.warning)
         self._link: Link | None = None
         self._job_id = ""
         self._draining = False
@@ -179,6 +183,7 @@ class Worker:
     async def _refresh(self) -> None:
         """Use the newest roster. Raises the errors of :meth:`RosterInUse.refresh`; no job is then claimed."""
         await asyncio.to_thread(self._rosters.refresh)
+        self._warnings.look([own_expiry(self._tls), *roster_expiries(self._rosters.current)[:1]], int(time.time()))
         if self._rosters.current.coordinator_tls != self._coordinator_tls:
             await self.close()
 

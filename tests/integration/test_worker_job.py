@@ -215,7 +215,7 @@ async def test_log_that_is_not_stored_leaves_no_statement(
     def refused(*arguments: object) -> None:
         raise RefusedError(Reason.STORAGE, "the log cannot be stored")
 
-    monkeypatch.setattr("keyquorum_gpu_worker.job.seal_log", refused)
+    monkeypatch.setattr("keyquorum_gpu_worker.attempt.execution.seal_log", refused)
     job = cluster.submit({"main.py": b"print('x')"})
     assert (await do(cluster, tmp_path, scratch, job)).outcome == "refused"
     assert job.statement == b""

@@ -1,0 +1,160 @@
+"""The time in which a job's plaintext exists: unpacks the job, runs it, and encrypts its output and its log."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import tempfile
+from contextlib import ExitStack
+from typing import BinaryIO, cast
+
+from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.job.artifact import binding
+from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
+from keyquorum_gpu_worker.documents import JobDocuments
+from keyquorum_gpu_worker.ending import Ending
+from keyquorum_gpu_worker.heartbeat import Heartbeat
+from keyquorum_gpu_worker.keys import wipe
+from keyquorum_gpu_worker.lease import Stop
+from keyquorum_gpu_worker.plaintext import Sealed, collect_output, room_for_files, seal_log, seal_output, unpack
+from keyquorum_gpu_worker.runner import JobRun, run_job
+from keyquorum_gpu_worker.scratch import JobFolder
+from keyquorum_gpu_worker.specification import choose_user
+from keyquorum_gpu_worker.telemetry import Telemetry
+from keyquorum_gpu_worker.transfer import download_through
+
+__all__ = ["Execution"]
+
+_OF_THIS_MACHINE = frozenset({Reason.STORAGE, Reason.SANDBOX})
+"""Reasons why the job's program could not begin here. The worker reports them instead of signing a statement, so that
+another worker gets the job."""
+
+
+class Execution:
+    """Runs one job whose key the worker has. ``end`` receives the outcome."""
+
+    def __init__(
+        self,
+        around: Surroundings,
+        documents: JobDocuments,
+        key: DerivedKey,
+        end: Ending,
+        beat: Heartbeat,
+        stop: Stop,
+        telemetry: Telemetry,
+    ) -> None:
+        self._with = around
+        self._documents = documents
+        self._key = key
+        self._end = end
+        self._beat = beat
+        self._stop = stop
+        self._telemetry = telemetry
+
+    async def run(self, files: ExitStack) -> dict[str, Sealed]:
+        """Returns the encrypted artifacts; ``files`` closes them. Afterwards, there is no plaintext any more."""
+        around, end = self._with, self._end
+        user = await asyncio.to_thread(choose_user, around.scratch)
+        sealed: dict[str, Sealed] = {}
+        with ExitStack() as stack:
+            try:
+                folder = stack.enter_context(JobFolder(around.scratch, user))
+                if not folder.in_memory:
+                    around.said("the job's folder is on a disk, not in memory", {"folder": str(around.scratch)})
+                self._enter("downloading")
+                await self._unpack(folder, user)
+                self._enter("running")
+                end.take(await self._run(folder, user))
+                self._enter("uploading")
+                sealed["result"] = await self._seal_output(folder, files)
+            except JobLostError:
+                raise
+            except KeyquorumError as error:
+                if end.outcome == "refused" and error.reason in _OF_THIS_MACHINE:
+                    raise
+                end.refuse(error)
+        # The log's ciphertext stays in memory, so that this works even if the job's folder was full. An empty log is
+        # uploaded, too. Owners refuse a statement without a log, so a log cannot be withheld.
+        bound = binding(self._documents.job_id, "log", end.maker)
+        sealed["log"] = await asyncio.to_thread(
+            seal_log, self._key.purpose_key("telemetry"), end.log, bound, io.BytesIO()
+        )
+        return sealed
+
+    def _enter(self, step: str) -> None:
+        self._beat.enter(step)
+        self._telemetry.note("progress", {"step": step})
+
+    async def _unpack(self, folder: JobFolder, user: int | None) -> None:
+        opening = self._documents.opening
+        room = room_for_files(folder, self._documents.manifest)
+        if opening.bundle_size > room:
+            raise UnavailableError(
+                Reason.STORAGE,
+                "the scratch folder is too small for the job's files",
+                expected=f"{opening.bundle_size} free bytes besides those for its output",
+                actual=room,
+                next_step="Give the worker more memory, or set another `scratch` folder in worker.toml.",
+            )
+        bound = binding(self._documents.job_id, "bundle")
+        bundle_key = self._key.purpose_key("bundle")
+        await download_through(
+            self._with.link,
+            self._documents.job_id,
+            "bundle",
+            opening.bundle_size,
+            bytes.fromhex(opening.bundle_sha256),
+            lambda source: unpack(bundle_key, source, bound, folder, self._documents.manifest, user),
+            until=self._documents.manifest.not_after,
+            waits=self._with.waits(self._beat, "downloading"),
+        )
+
+    async def _run(self, folder: JobFolder, user: int | None) -> JobRun:
+        manifest = self._documents.manifest
+        # The job runs in a thread. This always waits until the thread ends, so that no job outlives its folder.
+        running = asyncio.get_running_loop().run_in_executor(
+            None,
+            lambda: run_job(
+                manifest.entrypoint,
+                folder,
+                manifest.resources,
+                user=user,
+                cancelled=self._stop,
+                # The coordinator's store accepts a log that is only a little larger than the output limit.
+                log_bytes=min(self._with.log_bytes, (manifest.resources.output_mib + 3) << 20),
+                confined=lambda layers: self._with.said("job confined", {"layers": layers}),
+                using=self._telemetry.usage,
+            ),
+        )
+        try:
+            run = await asyncio.shield(running)
+        except asyncio.CancelledError:
+            self._stop.set()
+            await asyncio.wait([running])
+            if running.exception() is None:
+                wipe(running.result().log)
+            raise
+        self._with.said("job ended", {"outcome": run.outcome, "exit_code": run.exit_code, "seconds": run.seconds})
+        if run.outcome == "cancelled":
+            wipe(run.log)
+            raise JobLostError(Reason.STATE, run.reason)
+        return run
+
+    async def _seal_output(self, folder: JobFolder, files: ExitStack) -> Sealed:
+        """Encrypt the job's output. A failed job's output may show the cause, so it is delivered, too."""
+
+        def seal(sink: BinaryIO) -> Sealed:
+            output = collect_output(folder.output, self._documents.manifest.resources.output_mib << 20)
+            bound = binding(self._documents.job_id, "result", self._end.maker)
+            return seal_output(self._key.purpose_key("result"), output, bound, sink)[0]
+
+        try:
+            # The file has no name. It remains until it is closed, also when the folder has been removed.
+            sink = cast(BinaryIO, tempfile.TemporaryFile(dir=folder.path))  # noqa: SIM115 - the stack closes it
+            files.enter_context(sink)
+            return await asyncio.to_thread(seal, sink)
+        except OSError as error:
+            raise UnavailableError(
+                Reason.STORAGE, "there is not enough space for the encrypted result", actual=error.strerror
+            ) from None

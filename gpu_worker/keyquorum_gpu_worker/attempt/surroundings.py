@@ -1,0 +1,56 @@
+"""The connections, clocks and settings that a worker uses for all of its jobs."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from keyquorum_core.errors import KeyquorumError, UnavailableError
+from keyquorum_core.operators.roster import Roster
+from keyquorum_gpu_worker.evidence import Collection
+from keyquorum_gpu_worker.heartbeat import HEARTBEAT_SECONDS, Heartbeat
+from keyquorum_gpu_worker.lease import boottime
+from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.runner import LOG_BYTES
+from keyquorum_gpu_worker.telemetry import TELEMETRY_SECONDS
+from keyquorum_gpu_worker.transfer import Waits
+
+__all__ = ["JobLostError", "Surroundings"]
+
+
+class JobLostError(UnavailableError):
+    """The job was cancelled or given to another worker."""
+
+
+@dataclass(frozen=True, slots=True)
+class Surroundings:
+    """What a worker uses for all of its jobs. ``said(event, values)`` writes to the log and never gets a secret."""
+
+    link: Link
+    roster: Roster
+    sources: Collection
+    scratch: Path
+    said: Callable[[str, dict[str, object]], None] = lambda event, values: None
+    clock: Callable[[], float] = time.time
+    lease_clock: Callable[[], float] = boottime
+    heartbeat_seconds: float = HEARTBEAT_SECONDS
+    release_patience: float = 30.0
+    telemetry_seconds: float = TELEMETRY_SECONDS
+    telling_seconds: float = 30.0
+    """How many seconds the worker tries to tell the coordinator that a lease has ended. The job was stopped before."""
+    log_bytes: int = LOG_BYTES
+    devices: Path = Path("/dev")
+    newest_roster: Callable[[], Awaitable[Roster]] | None = None
+    """Returns the cluster's newest roster for the renewal of a lease: the committee can change while a job runs."""
+
+    def waits(self, beat: Heartbeat, step: str) -> Waits:
+        """Tells the coordinator, and so the owner, why a transfer waits."""
+
+        def tell(error: KeyquorumError) -> None:
+            self.said("the transfer waits and will be tried again", {"step": step, **error.as_dict()})
+            why = f"{error.message}: {error.actual}" if error.actual else error.message
+            beat.enter(step, f"waiting to try again: {error.reason}: {why}")
+
+        return tell
