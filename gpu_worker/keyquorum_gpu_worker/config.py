@@ -73,6 +73,8 @@ class WorkerConfig:
     scratch: Path | None
     sources: tuple[Callable[[], EvidenceSource], ...]
     """Functions that each create one source of evidence. They raise its error if it cannot work on this machine."""
+    region: str = ""
+    """Where this machine is. The coordinator uses it to choose jobs; custodians use their own inventory."""
 
 
 def load_config(directory: Path) -> WorkerConfig:
@@ -103,6 +105,7 @@ def load_config(directory: Path) -> WorkerConfig:
         tls_key=path(fields, "tls_key"),
         scratch=path(fields, "scratch") if "scratch" in fields else None,
         sources=tuple(_SECTIONS[name](fields.object(name), base) for name in sections),
+        region=fields.text("region", max_length=32) if "region" in fields else "",
     )
     fields.done()
     names.check(names.PRINCIPAL, config.name, "worker name")

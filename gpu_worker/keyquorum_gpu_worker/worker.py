@@ -13,12 +13,12 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.ending import JobEnd
+from keyquorum_gpu_worker.jail.runner import probe
+from keyquorum_gpu_worker.jail.specification import count_gpus
 from keyquorum_gpu_worker.job import JobLostError, Surroundings, run_one
 from keyquorum_gpu_worker.link import Link
 from keyquorum_gpu_worker.rosters import RosterInUse
-from keyquorum_gpu_worker.runner import probe
 from keyquorum_gpu_worker.scratch import choose_base, file_system_of, sweep
-from keyquorum_gpu_worker.specification import count_gpus
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.expiry import DailyWarnings, own_expiry
 from keyquorum_protos.wire.logs import logger

@@ -18,11 +18,11 @@ from typing import Any
 import pytest
 
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker import kernel, namespaces, seccomp
-from keyquorum_gpu_worker.jail import JailSpec
-from keyquorum_gpu_worker.runner import JobRun, run_job
+from keyquorum_gpu_worker.jail import kernel, namespaces, seccomp
+from keyquorum_gpu_worker.jail.launcher import JailSpec
+from keyquorum_gpu_worker.jail.runner import JobRun, run_job
+from keyquorum_gpu_worker.jail.specification import _interpreter_folders, choose_user
 from keyquorum_gpu_worker.scratch import JobFolder, choose_base
-from keyquorum_gpu_worker.specification import _interpreter_folders, choose_user
 
 ALLOW, ERRNO, KILL = 0x7FFF0000, 0x00050000, 0x80000000
 AUDIT = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}
@@ -285,7 +285,8 @@ def launch(folder: Path, sabotage: str, code: str = "open('ran', 'w')") -> list[
         cpus=1,
         gpu=False,
     )
-    start = f"import os, sys; from keyquorum_gpu_worker import jail, kernel, landlock, seccomp; {sabotage}; jail.main()"
+    imports = "import os, sys; from keyquorum_gpu_worker.jail import launcher, kernel, landlock, seccomp"
+    start = f"{imports}; {sabotage}; launcher.main()"
     reading, writing = os.pipe()
     try:
         subprocess.run(

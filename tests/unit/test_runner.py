@@ -16,10 +16,10 @@ import pytest
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker import scratch
-from keyquorum_gpu_worker.processes import children_of
-from keyquorum_gpu_worker.runner import JobRun, probe, run_job
+from keyquorum_gpu_worker.jail.processes import children_of
+from keyquorum_gpu_worker.jail.runner import JobRun, probe, run_job
+from keyquorum_gpu_worker.jail.specification import check_gpus, choose_user
 from keyquorum_gpu_worker.scratch import JobFolder, choose_base, measure, remove_tree, sweep
-from keyquorum_gpu_worker.specification import check_gpus, choose_user
 
 BASE = choose_base(None)
 
@@ -203,8 +203,8 @@ def test_killed_workers_job_dies_and_its_folder_is_swept(tmp_path: Path) -> None
         import sys, threading
         from pathlib import Path
         from keyquorum_core.job.manifest import Resources
-        from keyquorum_gpu_worker.runner import run_job
-        from keyquorum_gpu_worker.specification import check_gpus, choose_user
+        from keyquorum_gpu_worker.jail.runner import run_job
+        from keyquorum_gpu_worker.jail.specification import check_gpus, choose_user
         from keyquorum_gpu_worker.scratch import JobFolder
         base = Path({str(tmp_path)!r})
         with JobFolder(base, choose_user(base)) as folder:

@@ -3,6 +3,7 @@
 - ``submit``: signs, encrypts and uploads a job
 - ``submitted``: a submitted job, and how its key was opened
 - ``folder``: reads a job from a folder
+- ``settings``: reads job.toml
 - ``provenance``: adds statements about prepared data
 - ``job``: the state and the history of a job
 - ``outcome``: the coordinator's answer for a finished job

@@ -1,23 +1,7 @@
 """Reads a job from a folder. The folder's files become the bundle, and its ``job.toml`` says how to run them.
 
-::
-
-    entrypoint = ["python", "main.py"]
-    classification = "research"
-    export_control = ""
-    regions = ["eu"]
-    evidence = ["sev-snp"]
-    purposes = ["chemistry"]
-
-    [resources]
-    cpus = 1
-    memory_mib = 1024
-    gpus = 0
-    wall_seconds = 600
-    output_mib = 64
-
-Every member is optional, and the caller's arguments override it. ``job.toml`` itself, hidden files (``.git``, ``.env``)
-and ``__pycache__`` are not part of the bundle. A folder with a link or a device is refused.
+``job.toml`` itself, hidden files (``.git``, ``.env``) and ``__pycache__`` are not part of the bundle. A folder with a
+link or a device is refused.
 """
 
 from __future__ import annotations
@@ -27,67 +11,16 @@ import io
 import os
 import stat
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum.jobs.settings import JobSettings, find_settings, read_settings
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.bundle import BundleLimits
 from keyquorum_core.job.bundle_names import NameSet, split_name
-from keyquorum_core.job.manifest import Resources, Subject
-from keyquorum_protos.wire.files import parse_toml, read_bytes
+from keyquorum_core.job.manifest import Subject
 
 __all__ = ["FolderFile", "JobFolder", "JobSettings", "read_folder"]
-
-SETTINGS_FILE = "job.toml"
-_DEFAULT_RESOURCES = Resources(cpus=1, memory_mib=1024, gpus=0, wall_seconds=3600, output_mib=256)
-
-
-@dataclass(frozen=True, slots=True)
-class JobSettings:
-    """How to run a job. An empty ``entrypoint``, ``classification`` or ``regions`` is a missing setting."""
-
-    entrypoint: tuple[str, ...] = ()
-    classification: str = ""
-    export_control: str = ""
-    regions: tuple[str, ...] = ()
-    evidence_types: tuple[str, ...] = ("sev-snp",)
-    purposes: tuple[str, ...] = ()
-    resources: Resources = field(default=_DEFAULT_RESOURCES)
-
-    def overridden(
-        self,
-        *,
-        entrypoint: Sequence[str] | None = None,
-        classification: str | None = None,
-        export_control: str | None = None,
-        regions: Sequence[str] | None = None,
-        evidence_types: Sequence[str] | None = None,
-        purposes: Sequence[str] | None = None,
-        resources: Resources | None = None,
-    ) -> JobSettings:
-        """The settings with the caller's arguments in place of the folder's. Raises :class:`MalformedError` if the
-        entrypoint, the classification or the regions are still missing."""
-        changes: dict[str, object] = {
-            "entrypoint": None if entrypoint is None else tuple(entrypoint),
-            "classification": classification,
-            "export_control": export_control,
-            "regions": None if regions is None else tuple(regions),
-            "evidence_types": None if evidence_types is None else tuple(evidence_types),
-            "purposes": None if purposes is None else tuple(purposes),
-            "resources": resources,
-        }
-        given = {name: value for name, value in changes.items() if value is not None}
-        out = replace(self, **given)  # type: ignore[arg-type]
-        for name in ("entrypoint", "classification", "regions"):
-            if not getattr(out, name):
-                raise MalformedError(
-                    Reason.MALFORMED,
-                    f"the job has no {name}",
-                    expected=f"{name} in {SETTINGS_FILE} or as an argument",
-                    actual="nothing",
-                )
-        return out
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,12 +66,12 @@ def read_folder(path: Path) -> JobFolder:
     """
     if not path.is_dir():
         raise UnavailableError(Reason.NOT_FOUND, "the job's folder is missing", expected=f"a folder {path}")
-    files = tuple(sorted(_walk(path, path), key=lambda file: file.name.encode("utf-8", "surrogateescape")))
+    found = _walk(path, path, find_settings(path))
+    files = tuple(sorted(found, key=lambda file: file.name.encode("utf-8", "surrogateescape")))
     if not files:
         raise RefusedError(Reason.BUNDLE, f"{path} contains no files to run")
     _check_bundle(files)
-    settings = path / SETTINGS_FILE
-    return JobFolder(path, files, _read_settings(settings) if settings.exists() else JobSettings())
+    return JobFolder(path, files, read_settings(path))
 
 
 def _check_bundle(files: Sequence[FolderFile]) -> None:
@@ -163,18 +96,18 @@ def _check_bundle(files: Sequence[FolderFile]) -> None:
         split_name(file.name)
 
 
-def _walk(root: Path, folder: Path) -> Iterator[FolderFile]:
+def _walk(root: Path, folder: Path, settings: Path | None) -> Iterator[FolderFile]:
     try:
         entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{folder} can't be read", actual=error.strerror) from None
     for entry in entries:
         path = Path(entry.path)
-        if entry.name.startswith(".") or entry.name == "__pycache__" or path == root / SETTINGS_FILE:
+        if entry.name.startswith(".") or entry.name == "__pycache__" or path == settings:
             continue
         found = entry.stat(follow_symlinks=False)
         if stat.S_ISDIR(found.st_mode):
-            yield from _walk(root, path)
+            yield from _walk(root, path, settings)
         elif stat.S_ISREG(found.st_mode):
             name = path.relative_to(root).as_posix()
             yield FolderFile(name, path, found.st_size, bool(found.st_mode & 0o100))
@@ -186,31 +119,3 @@ def _walk(root: Path, folder: Path) -> Iterator[FolderFile]:
                 actual="a symbolic link" if stat.S_ISLNK(found.st_mode) else "a special file",
                 next_step="Replace it by a copy, or remove it from the folder.",
             )
-
-
-def _read_settings(path: Path) -> JobSettings:
-    what = SETTINGS_FILE
-    fields = parse_toml(read_bytes(path, what), what)
-    out = JobSettings()
-    if "entrypoint" in fields:
-        out = replace(out, entrypoint=fields.texts("entrypoint", min_items=1, max_items=64, max_length=4096))
-    if "classification" in fields:
-        out = replace(out, classification=fields.text("classification", max_length=32))
-    if "export_control" in fields:
-        out = replace(out, export_control=fields.text("export_control", max_length=64, allow_empty=True))
-    if "regions" in fields:
-        out = replace(out, regions=fields.texts("regions", min_items=1, max_items=64))
-    if "evidence" in fields:
-        out = replace(out, evidence_types=fields.texts("evidence", min_items=1, max_items=16))
-    if "purposes" in fields:
-        out = replace(out, purposes=fields.texts("purposes", max_items=16))
-    if "resources" in fields:
-        out = replace(out, resources=_read_resources(fields.object("resources")))
-    fields.done()
-    return out
-
-
-def _read_resources(fields: Fields) -> Resources:
-    given = {name: fields.integer(name) for name in fields.names() if name in Resources.__dataclass_fields__}
-    fields.done()
-    return replace(_DEFAULT_RESOURCES, **given)

@@ -100,6 +100,7 @@ def prepare(
         issued_at=now,
         nonce=secrets.token_hex(16),
         purposes=settings.purposes,
+        options=settings.options,
         provenance=read_statements(provenance, owner, subjects),
     )
     data = payload(manifest)

@@ -16,6 +16,7 @@ import base64
 import re
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, fields
+from functools import cache
 from typing import Annotated, Any, ClassVar, Final, Self, TypeAlias, TypeVar, get_type_hints
 
 from keyquorum_core.encoding import jcs
@@ -38,9 +39,12 @@ __all__ = [
     "check_members",
     "integer",
     "one_of",
+    "read_given",
     "read_members",
+    "table",
     "text",
     "texts",
+    "write_given",
     "write_members",
 ]
 
@@ -96,6 +100,17 @@ def texts(each: Kind, most: int, least: int = 0, *, in_order: bool = True) -> Ki
     return Kind(f"{least}…{most} of {each.words}, {order}", fits, _tuple, list)
 
 
+def table(names: Kind, values: Kind, most: int) -> Kind:
+    """A dictionary with at most ``most`` entries."""
+
+    def fits(value: object) -> bool:
+        if not isinstance(value, dict) or len(value) > most:
+            return False
+        return all(map(names.fits, value)) and all(map(values.fits, value.values()))
+
+    return Kind(f"at most {most} {names.words}, with {values.words}", fits)
+
+
 def binary(most: int, least: int = 1) -> Kind:
     """``least`` … ``most`` bytes. They are base64 in JSON."""
     return Kind(
@@ -147,6 +162,23 @@ def read_members(record: type[_Record], members: Fields) -> _Record:
 def write_members(record: object) -> dict[str, object]:
     """The members as JSON values."""
     return {name: kind.write(getattr(record, name)) for name, kind in _kinds(type(record)).items()}
+
+
+def read_given(record: type[_Record], members: Fields) -> _Record:
+    """Makes a record whose members all have defaults. Other members of the JSON object remain unread."""
+    return record(**{name: kind.read(members, name) for name, kind in _kinds(record).items() if name in members})
+
+
+def write_given(record: object) -> dict[str, object]:
+    """The members that differ from their defaults, as JSON values."""
+    return {
+        name: kind.write(value)
+        for name, kind in _kinds(type(record)).items()
+        if (value := getattr(record, name)) != getattr(_defaults(type(record)), name)
+    }
+
+
+_defaults: Callable[[type], object] = cache(lambda record: record())
 
 
 @dataclass(frozen=True, slots=True)

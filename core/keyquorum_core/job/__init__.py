@@ -1,6 +1,7 @@
 """The documents and files of a job.
 
 - ``manifest``: the signed description of a job
+- ``options``: the optional members of a manifest
 - ``bundle``: the files of a job, as one archive
 - ``bundle_names``: the allowed file names in a bundle
 - ``artifact``: the encryption of files of any size

@@ -12,17 +12,18 @@ from __future__ import annotations
 import base64
 import hashlib
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Annotated, Final, Protocol
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelope, sign
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import check_members, integer, read_members, write_members
+from keyquorum_core.encoding.members import check_members, integer, read_given, read_members, write_given, write_members
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX, check, within
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance, read_provenance
 from keyquorum_core.job.statements import (
     OPENING_TYPE,
@@ -132,11 +133,11 @@ def _check_path(name: str) -> None:
 class Resources:
     """The maximum resources that the job may use."""
 
-    cpus: Annotated[int, integer(1, 1024)]
-    memory_mib: Annotated[int, integer(16, 1 << 24)]
-    gpus: Annotated[int, integer(0, 64)]
-    wall_seconds: Annotated[int, integer(1, MAX_LIFETIME)]
-    output_mib: Annotated[int, integer(1, 1 << 20)]
+    cpus: Annotated[int, integer(1, 1024)] = 1
+    memory_mib: Annotated[int, integer(16, 1 << 24)] = 1024
+    gpus: Annotated[int, integer(0, 64)] = 0
+    wall_seconds: Annotated[int, integer(1, MAX_LIFETIME)] = 3600
+    output_mib: Annotated[int, integer(1, 1 << 20)] = 256
 
     def __post_init__(self) -> None:
         check_members(self, "resources")
@@ -172,6 +173,7 @@ class Manifest:
     """The purposes of the job, in words that policies use (1–32 of a–z, 0–9, ``-``); may be empty."""
     provenance: tuple[Provenance, ...] = ()
     """The files that were prepared, and how."""
+    options: JobOptions = field(default_factory=JobOptions)
 
     def __post_init__(self) -> None:
         for name in ("subjects", "regions", "evidence_types", "purposes", "provenance"):
@@ -285,6 +287,7 @@ def payload(manifest: Manifest) -> bytes:
                 "purposes": list(manifest.purposes),
                 "regions": list(manifest.regions),
                 "resources": write_members(manifest.resources),
+                **write_given(manifest.options),
             },
         }
     )
@@ -332,6 +335,7 @@ def parse(data: bytes) -> Manifest:
         nonce=predicate.text("nonce", max_length=32),
         purposes=predicate.texts("purposes", max_items=_MAX_PURPOSES),
         provenance=read_provenance(predicate.list("provenance", max_items=MAX_PROVENANCE)),
+        options=read_given(JobOptions, predicate),
     )
     predicate.done()
     _canonical(payload(manifest), data, "manifest")

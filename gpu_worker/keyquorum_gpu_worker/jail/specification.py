@@ -11,8 +11,8 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker import kernel, namespaces
-from keyquorum_gpu_worker.jail import JailSpec
+from keyquorum_gpu_worker.jail import kernel, namespaces
+from keyquorum_gpu_worker.jail.launcher import JailSpec
 from keyquorum_gpu_worker.scratch import JobFolder
 
 __all__ = ["PATH", "check_gpus", "choose_user", "count_gpus", "most_processes", "specify"]

@@ -10,7 +10,7 @@ import os
 import struct
 from collections.abc import Iterable
 
-from keyquorum_gpu_worker.kernel import landlock_abi, landlock_allow, landlock_enforce, landlock_ruleset
+from keyquorum_gpu_worker.jail.kernel import landlock_abi, landlock_allow, landlock_enforce, landlock_ruleset
 
 __all__ = ["SYSTEM", "confine", "devices", "landlock_abi"]
 

@@ -1,6 +1,6 @@
 """The launcher of a job: a child process that confines itself step by step and then executes the job.
 
-``python -I -m keyquorum_gpu_worker.jail FD`` reads a :class:`JailSpec` as JSON from standard input. It reports on
+``python -I -m keyquorum_gpu_worker.jail.launcher FD`` reads a :class:`JailSpec` from standard input. It reports on
 descriptor FD, one JSON object per line: ``{"event": "jailed", "layers": {…}}`` just before the job starts, then
 ``{"event": "ended", "code": …, "signal": …}``. After a failed step it reports
 ``{"event": "refused", "step": …, "error": …}``. There are three processes:
@@ -29,7 +29,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from typing import NoReturn
 
-from keyquorum_gpu_worker import kernel, landlock, namespaces, seccomp
+from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, seccomp
 
 __all__ = ["REFUSED_STATUS", "JailSpec", "main"]
 

@@ -19,7 +19,7 @@ import errno
 import platform
 import struct
 
-from keyquorum_gpu_worker.kernel import prctl
+from keyquorum_gpu_worker.jail.kernel import prctl
 
 __all__ = ["DENIED", "HIDDEN", "MODES", "OWNERS", "architecture", "install", "program"]
 

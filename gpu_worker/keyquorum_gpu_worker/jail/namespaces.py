@@ -18,8 +18,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum_gpu_worker import kernel
-from keyquorum_gpu_worker.own_root import outermost, replace_root
+from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.jail.own_root import outermost, replace_root
 
 __all__ = ["PRIVATE", "Namespaces", "allowed", "closed_ancestors", "enter", "private_bytes_used"]
 
@@ -101,7 +101,7 @@ def _device_of(path: str) -> int:
 
 def allowed() -> bool:
     """Whether this process may create namespaces. A child process tries it, because it cannot be undone."""
-    attempt = "from keyquorum_gpu_worker import kernel, namespaces; kernel.unshare(namespaces.FLAGS)"
+    attempt = "from keyquorum_gpu_worker.jail import kernel, namespaces; kernel.unshare(namespaces.FLAGS)"
     tried = subprocess.run([sys.executable, "-I", "-c", attempt], capture_output=True, timeout=30, check=False)
     return tried.returncode == 0
 

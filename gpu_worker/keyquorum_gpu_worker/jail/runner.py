@@ -23,11 +23,11 @@ from typing import IO, cast
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker import kernel
-from keyquorum_gpu_worker.namespaces import private_bytes_used
-from keyquorum_gpu_worker.processes import children_of, descendants, end_all, usage_of
+from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.jail.namespaces import private_bytes_used
+from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all, usage_of
+from keyquorum_gpu_worker.jail.specification import PATH, choose_user, most_processes, specify
 from keyquorum_gpu_worker.scratch import MAX_DEPTH, MAX_ENTRIES, JobFolder, measure
-from keyquorum_gpu_worker.specification import PATH, choose_user, most_processes, specify
 
 __all__ = ["LOG_BYTES", "JobRun", "probe", "run_job"]
 
@@ -149,7 +149,7 @@ def run_job(
     report_end, report_start = os.pipe()
     try:
         launcher = subprocess.Popen(
-            [sys.executable, "-I", "-m", "keyquorum_gpu_worker.jail", str(report_start)],
+            [sys.executable, "-I", "-m", "keyquorum_gpu_worker.jail.launcher", str(report_start)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -10,7 +10,7 @@ import os
 import stat
 from collections.abc import Iterable, Iterator, Sequence
 
-from keyquorum_gpu_worker import kernel
+from keyquorum_gpu_worker.jail import kernel
 
 __all__ = ["outermost", "replace_root"]
 

@@ -1,0 +1,58 @@
+"""The optional members of a manifest (docs/spec/manifest.md).
+
+A member that has its default value is not written. A manifest without options therefore has the same bytes in every
+release. A reader refuses a member that it does not know, so no node can ignore an option.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Annotated, Final
+
+from keyquorum_core.encoding.members import Kind, check_members, table, text, texts, write_given
+
+__all__ = ["EGRESS", "JobOptions"]
+
+
+def _described(pattern: str, words: str) -> Kind:
+    return replace(text(pattern), words=words)
+
+
+_VARIABLE: Final = _described(
+    r"(?!KEYQUORUM_(?!ARRAY_))[A-Za-z_][A-Za-z0-9_]{0,63}",
+    "names of letters, digits and _ that do not begin with KEYQUORUM_",
+)
+_VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "texts of at most 4096 characters")
+_HOST: Final = text(r"(?=.{1,253}:)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}:[1-9][0-9]{0,4}")
+_DESTINATION: Final = Kind(
+    "names with a port, such as api.example.com:443",
+    lambda value: _HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16,
+)
+EGRESS: Final = texts(_DESTINATION, 16)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobOptions:
+    """The optional members of a manifest. Raises :class:`MalformedError` for invalid values."""
+
+    env: Annotated[Mapping[str, str], table(_VARIABLE, _VALUE, 64)] = field(default_factory=dict, hash=False)
+    """Environment variables. They are not secret."""
+    secrets: Annotated[tuple[str, ...], texts(_VARIABLE, 64)] = ()
+    """The names of the secrets in the bundle."""
+    egress: Annotated[tuple[str, ...], EGRESS] = ()
+    """The ``name:port`` pairs to which the job may connect."""
+    packages: Annotated[str, text(r"(python-3\.[0-9]{1,2}-[a-z0-9_]{1,16})?")] = ""
+    """The Python and the architecture that the wheels in the bundle are for."""
+    image: Annotated[str, text(r"(sha256:[0-9a-f]{64})?")] = ""
+    """The ID of the image in the bundle: the digest of its configuration."""
+    packed: Annotated[bool, Kind("true or false", lambda value: isinstance(value, bool))] = False
+    """Whether the bundle contains packs of small files."""
+
+    def __post_init__(self) -> None:
+        check_members(self, "job")
+
+    @property
+    def needs(self) -> frozenset[str]:
+        """The features that a worker must have: the name of each option in use, and the Python of the packages."""
+        return frozenset({*write_given(self), self.packages} - {""})

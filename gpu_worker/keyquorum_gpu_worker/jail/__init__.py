@@ -1,0 +1,12 @@
+"""Confines a job's processes, and enforces their limits.
+
+- ``runner``: runs one job and collects its log
+- ``specification``: chooses a job's user, command, variables and files
+- ``launcher``: the child process that confines itself and becomes the job
+- ``namespaces``: the job's own processes, network and mounts
+- ``own_root``: a root folder with only what the job may see
+- ``landlock``: limits access to files
+- ``seccomp``: limits system calls
+- ``processes``: finds, measures and ends processes
+- ``kernel``: system calls that Python does not offer
+"""
