@@ -33,11 +33,11 @@ from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.documents import JobDocuments, open_documents
 from keyquorum_gpu_worker.ending import LAPSED, NOT_RUN, Ending, JobEnd
 from keyquorum_gpu_worker.heartbeat import Heartbeat
+from keyquorum_gpu_worker.jail.specification import check_gpus
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import Grant, Lease, Stop, keep
 from keyquorum_gpu_worker.plaintext import Sealed
 from keyquorum_gpu_worker.release import obtain_key
-from keyquorum_gpu_worker.specification import check_gpus
 from keyquorum_gpu_worker.telemetry import Telemetry
 from keyquorum_gpu_worker.transfer import patient, upload
 from keyquorum_protos.v1 import coordinator_pb2 as pb

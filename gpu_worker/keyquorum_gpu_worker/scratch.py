@@ -93,7 +93,7 @@ class JobFolder:
             self._lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             self.path.chmod(0o711)
-            for folder in (self.work, self.output, self.tmp):
+            for folder in self.writable:
                 folder.mkdir(mode=0o700)
                 if user is not None:
                     os.chown(folder, user, user)
@@ -114,6 +114,14 @@ class JobFolder:
     @property
     def tmp(self) -> Path:
         return self.path / "tmp"
+
+    @property
+    def checkpoint(self) -> Path:
+        return self.path / "checkpoint"
+
+    @property
+    def writable(self) -> tuple[Path, ...]:
+        return (self.work, self.output, self.tmp, self.checkpoint)
 
     def free_bytes(self) -> int:
         """Free bytes for this user on the file system."""
@@ -230,13 +238,12 @@ def _open_folder(name: str, parent: int | None) -> int:
         os.close(handle)
 
 
-def measure(*folders: Path) -> Held:
-    """Measure the contents of folders. Links are not followed. Counting stops just above :data:`MAX_ENTRIES`
-    entries."""
+def measure(*folders: Path, most: int = 10 * MAX_ENTRIES) -> Held:
+    """Measure the contents of folders. Links are not followed. Counting stops just above ``most`` entries."""
     size = entries = deepest = 0
     closed = False
     pending = [(str(folder), 1) for folder in folders]
-    while pending and entries <= MAX_ENTRIES:
+    while pending and entries <= most:
         folder, depth = pending.pop()
         try:
             with os.scandir(folder) as found:
@@ -244,7 +251,7 @@ def measure(*folders: Path) -> Held:
                     entries += 1
                     deepest = max(deepest, depth)
                     size += entry.stat(follow_symlinks=False).st_blocks * 512
-                    if entries > MAX_ENTRIES:
+                    if entries > most:
                         break
                     if depth <= MAX_DEPTH and entry.is_dir(follow_symlinks=False):
                         pending.append((entry.path, depth + 1))

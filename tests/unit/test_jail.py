@@ -50,7 +50,7 @@ def judge(program: bytes, architecture: int, number: int, *arguments: int) -> in
 @pytest.mark.parametrize(("machine", "column"), [("x86_64", 0), ("aarch64", 1)])
 def test_filter_refuses_every_listed_call_and_lets_others_pass(machine: str, column: int) -> None:
     program = seccomp.program(machine)
-    for table, verdict in ((seccomp.DENIED, errno.EPERM), (seccomp.HIDDEN, errno.ENOSYS)):
+    for table, verdict in ((seccomp.DENIED | seccomp.SOCKETS, errno.EPERM), (seccomp.HIDDEN, errno.ENOSYS)):
         for name, numbers in table.items():
             number = numbers[column]
             if number is not None:
@@ -101,7 +101,7 @@ def test_call_numbers_are_the_kernels(column: int, header: str) -> None:
         pytest.skip(f"no kernel headers: {header}")
     found = dict(re.findall(r"#define __NR(?:3264)?_(\w+)\s+(\d+)", Path(header).read_text()))
     checked = 0
-    for table in (seccomp.DENIED, seccomp.HIDDEN, seccomp.MODES, seccomp.OWNERS):
+    for table in (seccomp.DENIED, seccomp.SOCKETS, seccomp.HIDDEN, seccomp.MODES, seccomp.OWNERS):
         for name, numbers in table.items():
             if name in found:
                 assert numbers[column] == int(found[name]), name
@@ -150,6 +150,7 @@ def test_job_has_no_environment_descriptors_or_privileges_but_its_own(
     # LC_CTYPE is what Python itself adds.
     assert set(seen["environment"]) - {"LC_CTYPE"} == {
         *("PATH", "HOME", "TMPDIR", "LANG", "PYTHONUNBUFFERED", "PYTHONDONTWRITEBYTECODE", "KEYQUORUM_OUTPUT"),
+        "KEYQUORUM_CHECKPOINT",
         *("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS", "CUDA_VISIBLE_DEVICES"),
     }
     assert seen["descriptors"] == [0, 1, 2]
@@ -181,13 +182,12 @@ def test_job_has_no_network_and_no_way_into_other_processes(tmp_path: Path) -> N
             if libc.syscall(ctypes.c_long(number), *arguments) < 0:
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
-        for family in (socket.AF_INET, socket.AF_INET6, socket.AF_UNIX, socket.AF_NETLINK, socket.AF_PACKET, 40):
+        for family in (socket.AF_PACKET, socket.AF_ALG, socket.AF_VSOCK):
             for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM, socket.SOCK_RAW):
                 refused(lambda: socket.socket(family, kind), errno.EPERM)
-        refused(lambda: socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM), errno.EPERM)
+        refused(lambda: socket.socket(socket.AF_INET, socket.SOCK_RAW, 6), errno.EPERM)
+        refused(lambda: socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 15), errno.EPERM)
         one, other = socket.socketpair()
-        refused(lambda: one.connect("\\0daemon"), errno.EPERM)
-        refused(lambda: one.bind("\\0mine"), errno.EPERM)
         one.sendall(b"x"); assert other.recv(1) == b"x"
 
         io_uring, ptrace, vm_readv, unshare, keyctl, perf = (

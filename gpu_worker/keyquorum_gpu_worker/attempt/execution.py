@@ -15,12 +15,12 @@ from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.documents import JobDocuments
 from keyquorum_gpu_worker.ending import Ending
 from keyquorum_gpu_worker.heartbeat import Heartbeat
+from keyquorum_gpu_worker.jail.runner import JobRun, run_job
+from keyquorum_gpu_worker.jail.specification import choose_user
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.plaintext import Sealed, collect_output, room_for_files, seal_log, seal_output, unpack
-from keyquorum_gpu_worker.runner import JobRun, run_job
 from keyquorum_gpu_worker.scratch import JobFolder
-from keyquorum_gpu_worker.specification import choose_user
 from keyquorum_gpu_worker.telemetry import Telemetry
 from keyquorum_gpu_worker.transfer import download_through
 

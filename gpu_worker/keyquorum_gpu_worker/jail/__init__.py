@@ -1,6 +1,7 @@
 """Confines a job's processes, and enforces their limits.
 
 - ``runner``: runs one job and collects its log
+- ``limits``: measures a running job
 - ``specification``: chooses a job's user, command, variables and files
 - ``launcher``: the child process that confines itself and becomes the job
 - ``namespaces``: the job's own processes, network and mounts

@@ -30,7 +30,9 @@ __all__ = [
     "landlock_enforce",
     "landlock_ruleset",
     "make_mounts_private",
+    "mount_overlay",
     "mount_proc",
+    "mount_terminals",
     "mount_tmpfs",
     "move_root",
     "no_new_privileges",
@@ -158,6 +160,17 @@ def mount_tmpfs(target: str, *, mode: int, size: int) -> None:
 def mount_proc() -> None:
     """Mount a read-only /proc that shows only the processes of this process namespace."""
     _mount("proc", "/proc", "proc", _MS_RDONLY | _MS_NOSUID | _MS_NODEV | _MS_NOEXEC)
+
+
+def mount_terminals(target: str) -> None:
+    """Mount a new, empty set of pseudo-terminals."""
+    _mount("devpts", target, "devpts", _MS_NOSUID | _MS_NOEXEC, "newinstance,ptmxmode=0666,max=128")
+
+
+def mount_overlay(upper: str, descriptor: int, target: str) -> None:
+    """Mount the folder ``upper`` over that of ``descriptor``: read-only, without devices and set-user-id programs."""
+    layers = f"lowerdir={upper}:/proc/self/fd/{descriptor}"
+    _mount("overlay", target, "overlay", _MS_RDONLY | _MS_NOSUID | _MS_NODEV, layers)
 
 
 def bind_mount(descriptor: int, target: str) -> None:

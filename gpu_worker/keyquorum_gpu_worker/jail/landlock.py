@@ -12,10 +12,13 @@ from collections.abc import Iterable
 
 from keyquorum_gpu_worker.jail.kernel import landlock_abi, landlock_allow, landlock_enforce, landlock_ruleset
 
-__all__ = ["SYSTEM", "confine", "devices", "landlock_abi"]
+__all__ = ["DEVICES", "KERNEL", "SOCKETS_ABI", "SYSTEM", "confine", "landlock_abi"]
+
+SOCKETS_ABI = 9
+"""From this version on, Landlock controls connections to UNIX sockets that have a path."""
 
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = 1 << 0, 1 << 1, 1 << 2, 1 << 3
-_REFER, _TRUNCATE = 1 << 13, 1 << 14
+_REFER, _TRUNCATE, _RESOLVE_UNIX = 1 << 13, 1 << 14, 1 << 16
 _FIRST_ABI = (1 << 13) - 1  # the thirteen rights of ABI 1
 _TCP = 0b11  # bind, connect
 _SCOPES = 0b11  # abstract Unix sockets, signals
@@ -23,19 +26,22 @@ _SCOPES = 0b11  # abstract Unix sockets, signals
 _READ = _EXECUTE | _READ_FILE | _READ_DIR
 _ON_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE
 
+KERNEL = ("/proc", "/sys/devices", "/sys/bus", "/sys/class", "/sys/module", "/sys/fs/cgroup")
 SYSTEM = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/opt"),
     *("/etc/ld.so.cache", "/etc/ld.so.conf", "/etc/ld.so.conf.d", "/etc/alternatives", "/etc/localtime"),
     *("/etc/passwd", "/etc/group", "/etc/nsswitch.conf", "/etc/mime.types", "/etc/OpenCL"),
-    *("/proc", "/sys/devices", "/sys/bus", "/sys/class", "/sys/module", "/sys/fs/cgroup"),
+    *("/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/cert.pem", "/etc/pki/tls/certs/ca-bundle.crt"),
+    *("/etc/fonts", "/etc/openmpi", "/etc/os-release", "/etc/protocols", "/etc/services"),
+    *KERNEL,
 )
 """Paths that ordinary programs need to read or execute. They contain no secrets. Missing ones are skipped."""
 
-_DEVICES = ("/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom")
+DEVICES = ("/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom")
 
 
-def confine(readable: Iterable[str], writable: Iterable[str], *, gpu: bool) -> int:
-    """Limit this thread and its future children to :data:`SYSTEM`, ``readable``, ``writable`` and a few devices.
+def confine(readable: Iterable[str], writable: Iterable[str], devices: Iterable[str], *, tcp: bool) -> int:
+    """Limit this thread and its future children to these paths. ``tcp`` allows TCP connections.
 
     Returns the Landlock ABI, or 0 if the kernel has no Landlock. Raises :class:`OSError` if Landlock fails.
     """
@@ -43,12 +49,13 @@ def confine(readable: Iterable[str], writable: Iterable[str], *, gpu: bool) -> i
     if abi == 0:
         return 0
     handled = _FIRST_ABI | (_REFER if abi >= 2 else 0) | (_TRUNCATE if abi >= 3 else 0)
+    handled |= _RESOLVE_UNIX if abi >= SOCKETS_ABI else 0
     # Later ABIs have a longer struct, and older kernels refuse non-zero bytes that they do not know.
-    attributes = struct.pack("=QQQ", handled, _TCP if abi >= 4 else 0, _SCOPES if abi >= 6 else 0)
+    attributes = struct.pack("=QQQ", handled, _TCP if abi >= 4 and not tcp else 0, _SCOPES if abi >= 6 else 0)
     ruleset = landlock_ruleset(attributes[: 8 if abi < 4 else 16 if abi < 6 else 24])
     try:
-        rules = [(path, _READ) for path in (*SYSTEM, *readable)]
-        rules += [(path, handled) for path in writable] + [(path, _READ | _WRITE_FILE) for path in devices(gpu=gpu)]
+        rules = [(path, _READ) for path in readable]
+        rules += [(path, handled) for path in writable] + [(path, _READ | _WRITE_FILE) for path in devices]
         for path, rights in rules:
             if os.path.exists(path):
                 landlock_allow(ruleset, rights & handled & (-1 if os.path.isdir(path) else _ON_FILES), path)
@@ -56,8 +63,3 @@ def confine(readable: Iterable[str], writable: Iterable[str], *, gpu: bool) -> i
     finally:
         os.close(ruleset)
     return abi
-
-
-def devices(*, gpu: bool) -> list[str]:
-    """The devices that a job may use."""
-    return [*_DEVICES, *(f"/dev/{name}" for name in os.listdir("/dev") if gpu and name.startswith("nvidia"))]

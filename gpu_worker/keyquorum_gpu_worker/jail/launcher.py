@@ -16,6 +16,7 @@ folder of its own must protect the worker's files from it.
 
 from __future__ import annotations
 
+import array  # noqa: F401 - socket.send_fds needs it
 import errno
 import gc
 import json
@@ -24,17 +25,19 @@ import random
 import resource
 import select
 import signal
+import socket
 import sys
-from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, field
 from typing import NoReturn
 
-from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, seccomp
+from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, own_root, seccomp
 
-__all__ = ["REFUSED_STATUS", "JailSpec", "main"]
+__all__ = ["REFUSED_STATUS", "JailSpec", "find_program", "main"]
 
 REFUSED_STATUS = 125
-_MAX_SPEC = 1 << 20
+_MAX_SPEC = 16 << 20
+_SHORT_TMP = "/keyquorum/tmp"  # the path of a UNIX socket has at most 107 bytes
 _DESCRIPTORS = 1 << 20
 
 
@@ -43,7 +46,7 @@ class JailSpec:
     """The command to run and its limits. Sizes are in bytes, times in seconds."""
 
     arguments: tuple[str, ...]
-    environment: dict[str, str]
+    environment: dict[str, str] = field(repr=False)
     folder: str
     """Working directory, which is in one of the ``writable`` folders."""
     readable: tuple[str, ...]
@@ -58,6 +61,14 @@ class JailSpec:
     cpu_seconds: int
     cpus: int
     gpu: bool
+    devices: Sequence[str] = landlock.DEVICES
+    texts: dict[str, str] = field(default_factory=dict)
+    """Files in /etc that replace the machine's, if the job has namespaces."""
+    mounts: dict[str, str] = field(default_factory=dict)
+    """Read-only paths in the job, with their sources. This and the following members need namespaces."""
+    image: str = ""
+    listeners: Sequence[tuple[str, int]] = ()
+    """Addresses on the job's loopback. Their listening sockets are sent to the worker with the report."""
 
     def to_json(self) -> bytes:
         return json.dumps(asdict(self)).encode()
@@ -92,7 +103,9 @@ class _Launcher:
     def run(self) -> NoReturn:
         os.umask(0o022)
         self.step("die with the worker", lambda: _die_with(self._worker))
+        self.step("yield memory first", _yield_memory_first)
         self.step("namespaces", self._enter_namespaces)
+        self.step("egress", self._listen)
         self.step("protect memory", kernel.clear_dumpable)
         self.step("subreaper", kernel.set_subreaper)
         if not self._layers["namespaces"]:
@@ -109,14 +122,31 @@ class _Launcher:
 
     def _enter_namespaces(self) -> None:
         spec = self._spec
-        readable = spec.readable
-        own_root = spec.user is None and landlock.landlock_abi() == 0  # otherwise nothing would protect other files
-        if own_root:
-            readable = (*readable, *landlock.SYSTEM, *landlock.devices(gpu=spec.gpu))
-        made = namespaces.enter(readable, spec.writable, private_bytes=spec.memory_bytes // 4, own_root=own_root)
-        self._layers["namespaces"] = made.entered
-        self._layers["own_root"] = made.entered and own_root
+        made = namespaces.enter()
+        self._layers["namespaces"] = self._layers["own_root"] = made.entered
         self._layers["user_namespace"] = made.within_user_namespace
+        self._layers["sockets"] = False
+        if not made.entered:
+            if spec.mounts or spec.image:
+                raise OSError(errno.EPERM, "an image or a mount needs namespaces, which this worker may not create")
+            return
+        writable = {path: path for path in spec.writable}
+        if spec.environment.get("TMPDIR") in writable:
+            writable[_SHORT_TMP], spec.environment["TMPDIR"] = spec.environment["TMPDIR"], _SHORT_TMP
+        machine = (*(landlock.KERNEL if spec.image else landlock.SYSTEM), *spec.readable, *spec.devices)
+        view = own_root.View(machine, spec.mounts, writable, spec.texts, spec.image, spec.memory_bytes)
+        sys.meta_path.clear()  # a later import would load a file of the image, with this process's privileges
+        hidden = own_root.replace_root(view, hide_sockets=landlock.landlock_abi() < landlock.SOCKETS_ABI)
+        self._layers["sockets"] = hidden and namespaces.start_loopback()
+
+    def _listen(self) -> None:
+        for address, port in self._spec.listeners:
+            if not self._layers["sockets"]:
+                raise OSError(errno.EPERM, "this worker cannot give a job a network of its own")
+            with socket.socket() as listener, socket.socket(fileno=os.dup(self._report)) as report:
+                listener.bind((address, port))
+                listener.listen(128)
+                socket.send_fds(report, [b'{"event": "listening"}\n'], [listener.fileno()])
 
     def _own_proc(self) -> None:
         try:
@@ -158,12 +188,17 @@ class _Launcher:
         metadata = bool(spec.user is not None or self._layers["namespaces"])
         self._layers["seccomp"] = True
         self.say(event="jailed", layers=self._layers)
-        self.step("seccomp", lambda: seccomp.install(gpu=spec.gpu, metadata=metadata))
+        sockets = bool(self._layers["sockets"])
+        self.step("seccomp", lambda: seccomp.install(gpu=spec.gpu, metadata=metadata, sockets=sockets))
         self.step("exec", self._exec)
         os._exit(REFUSED_STATUS)
 
     def _exec(self) -> None:
-        os.execve(self._spec.arguments[0], self._spec.arguments, self._spec.environment)  # noqa: S606 - no shell wanted
+        arguments, environment = self._spec.arguments, self._spec.environment
+        program = find_program(arguments[0], environment.get("PATH", ""), self._spec.folder)
+        if program is None:
+            raise FileNotFoundError(errno.ENOENT, "no such program", arguments[0])
+        os.execve(program, (program, *arguments[1:]), environment)  # noqa: S606 - no shell wanted
 
     def _set_limits(self) -> None:
         spec = self._spec
@@ -172,7 +207,6 @@ class _Launcher:
             processes += _processes_of(os.getuid())  # the kernel's limit counts all processes of this user
         for what, value in (
             (resource.RLIMIT_CORE, 0),
-            (resource.RLIMIT_DATA, spec.memory_bytes),
             (resource.RLIMIT_FSIZE, spec.file_bytes),
             (resource.RLIMIT_NOFILE, spec.open_files),
             (resource.RLIMIT_NPROC, processes),
@@ -189,14 +223,20 @@ class _Launcher:
         user = self._spec.user
         self._layers["other_user"] = user is not None
         if user is not None:
+            os.fchown(1, user, user)  # so that the job can open /dev/stdout
             os.setgroups(list(self._spec.groups))
             os.setresgid(user, user, user)
             os.setresuid(user, user, user)
 
     def _confine_files(self) -> None:
         spec = self._spec
-        private = namespaces.PRIVATE if self._layers["namespaces"] else ()
-        abi = landlock.confine(spec.readable, (*spec.writable, *private), gpu=spec.gpu)
+        readable = ["/"] if spec.image else [*landlock.SYSTEM, *spec.readable, *spec.mounts]
+        writable, devices = list(spec.writable), list(spec.devices)
+        if self._layers["namespaces"]:
+            readable += spec.texts
+            writable += own_root.PRIVATE
+            devices.append(own_root.TERMINALS)
+        abi = landlock.confine(readable, writable, devices, tcp=bool(self._layers["sockets"]))
         self._layers["landlock"] = abi
         if abi == 0 and spec.user is None and not self._layers["own_root"]:
             raise OSError(
@@ -214,6 +254,21 @@ class _Launcher:
         os.dup2(null, 0)
         if null > 0:
             os.close(null)
+
+
+def find_program(name: str, path: str, folder: str) -> str | None:
+    """The executable file that a shell in ``folder`` with this PATH would run."""
+    for place in [""] if "/" in name else path.split(":"):
+        candidate = os.path.join(folder, place, name)
+        if os.path.isfile(candidate) and os.access(candidate, os.X_OK):
+            return candidate
+    return None
+
+
+def _yield_memory_first() -> None:
+    """If the machine runs out of memory, the kernel kills the job and not the worker."""
+    with open("/proc/self/oom_score_adj", "wb") as file:
+        file.write(b"1000")
 
 
 def _die_with(parent: int) -> None:

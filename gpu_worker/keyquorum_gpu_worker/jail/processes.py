@@ -7,6 +7,7 @@ can hide by forking.
 from __future__ import annotations
 
 import os
+import re
 import signal
 import stat
 import time
@@ -14,7 +15,12 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = ["Usage", "children_of", "descendants", "end_all", "usage_of"]
+__all__ = ["Usage", "children_of", "descendants", "end_all", "exact_memory", "usage_of"]
+
+_TOTAL = re.compile(rb"\nPss_(Anon|Shmem): +(\d+)")
+_NAMELESS = re.compile(
+    rb"^[0-9a-f-]+ \S+ \S+ (\S+) \d+ +(?:\[anon_shmem:.*|.* \(deleted\))\n(?:.*\n)*?Pss: +(\d+)", re.MULTILINE
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,7 +29,7 @@ class Usage:
 
     processes: int
     memory_bytes: int
-    """Resident private and shared memory, without the pages of files."""
+    """An upper bound for :func:`exact_memory` that is quick to read."""
     unlinked_bytes: int
     """Size of deleted files that are still open."""
 
@@ -54,7 +60,8 @@ def descendants(pid: int) -> list[int]:
     return out
 
 
-def usage_of(pids: Collection[int]) -> Usage:
+def usage_of(pids: Collection[int], counted: Collection[int]) -> Usage:
+    """``counted`` are devices whose files the caller counts itself."""
     memory = 0
     unlinked: dict[tuple[int, int], int] = {}
     count = 0
@@ -65,16 +72,37 @@ def usage_of(pids: Collection[int]) -> Usage:
         count += 1
         memory += resident
         unlinked |= _unlinked(pid)
-    return Usage(count, memory, sum(unlinked.values()))
+    return Usage(count, memory, sum(size for (device, _), size in unlinked.items() if device not in counted))
+
+
+def exact_memory(pids: Collection[int], counted: Collection[int]) -> int:
+    """The resident memory of the processes. Shared pages count once.
+
+    Pages of mapped files do not count if the file has a name, or is on one of the ``counted`` devices.
+    """
+    devices = {b"%02x:%02x" % (os.major(device), os.minor(device)) for device in counted}
+    return sum(_own_share(pid, devices) for pid in pids)
+
+
+def _own_share(pid: int, devices: Collection[bytes]) -> int:
+    try:
+        totals = dict(_TOTAL.findall(Path(f"/proc/{pid}/smaps_rollup").read_bytes()))
+        kib = int(totals[b"Anon"])
+        if int(totals[b"Shmem"]):
+            mappings = _NAMELESS.findall(Path(f"/proc/{pid}/smaps").read_bytes())
+            kib += sum(int(share) for device, share in mappings if device not in devices)
+    except (OSError, KeyError):
+        return _resident(pid) or 0  # the process has ended, or hides its mappings
+    return 1024 * kib
 
 
 def _resident(pid: int) -> int | None:
     try:
-        status = Path(f"/proc/{pid}/status").read_text()
+        status = Path(f"/proc/{pid}/status").read_text(errors="replace")
     except OSError:
         return None
     total = 0
-    for line in status.splitlines():
+    for line in status.split("\n"):
         if line.startswith(("RssAnon:", "RssShmem:")):
             total += 1024 * int(line.split()[1])
     return total

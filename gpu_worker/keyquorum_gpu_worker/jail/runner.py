@@ -1,10 +1,4 @@
-"""Runs one job in the jail, collects its output, and ends it if it exceeds a limit or is cancelled.
-
-The kernel's own limits (``jail.py``) apply to single processes. The worker measures the whole job every
-:data:`LOOK_SECONDS` seconds, so a job can exceed a limit for that time. Times use the monotonic clock. RLIMIT_AS is not
-used, because CUDA reserves terabytes of address space. Instead, RLIMIT_DATA applies, and the worker counts the resident
-memory and the files in the job's private /tmp and /dev/shm.
-"""
+"""Runs one job in the jail, collects its output, and ends it if it exceeds a limit or is cancelled."""
 
 from __future__ import annotations
 
@@ -12,11 +6,12 @@ import contextlib
 import json
 import os
 import selectors
+import socket
 import subprocess
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, cast
@@ -24,15 +19,14 @@ from typing import IO, cast
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.jail.namespaces import private_bytes_used
-from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all, usage_of
-from keyquorum_gpu_worker.jail.specification import PATH, choose_user, most_processes, specify
-from keyquorum_gpu_worker.scratch import MAX_DEPTH, MAX_ENTRIES, JobFolder, measure
+from keyquorum_gpu_worker.jail.limits import LOOK_SECONDS, Watch
+from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
+from keyquorum_gpu_worker.jail.specification import PATH, Setup, choose_user, specify
+from keyquorum_gpu_worker.scratch import JobFolder
 
 __all__ = ["LOG_BYTES", "JobRun", "probe", "run_job"]
 
 LOG_BYTES = 16 << 20
-LOOK_SECONDS = 0.2
 _MAX_REPORT = 64 << 10
 
 
@@ -52,73 +46,24 @@ class JobRun:
     seconds: float
 
 
-class _Watch:
-    """Checks the limits of a running job, and stores a verdict when one is exceeded."""
-
-    def __init__(
-        self,
-        folder: JobFolder,
-        resources: Resources,
-        cancelled: threading.Event,
-        using: Callable[[dict[str, int]], None],
-    ) -> None:
-        self._using = using
-        self._folder = folder
-        self._resources = resources
-        self._cancelled = cancelled
-        self._before = measure(folder.work, folder.output, folder.tmp).size
-        self.started = time.monotonic()
-        self.verdict: tuple[str, str] | None = None
-
-    def look(self, pids: list[int]) -> None:
-        """Measure the job. Sets :attr:`verdict` to (outcome, reason) if a limit is exceeded."""
-        limits = self._resources
-        if self._cancelled.is_set():
-            self.verdict = ("cancelled", "the job was cancelled or given to another worker")
-        elif time.monotonic() - self.started > limits.wall_seconds:
-            self.verdict = ("timeout", f"the job ran longer than its limit of {limits.wall_seconds} s")
-        else:
-            used = usage_of(pids)
-            # A private file that a process maps is counted twice. This is better than not counting it.
-            memory = used.memory_bytes + private_bytes_used(pids)
-            held = measure(self._folder.work, self._folder.output, self._folder.tmp)
-            written = max(0, held.size - self._before) + used.unlinked_bytes
-            most = most_processes(limits)
-            seconds = int(time.monotonic() - self.started)
-            self._using(
-                {
-                    "seconds": seconds,
-                    "processes": used.processes,
-                    "memory_bytes": memory,
-                    "written_bytes": written,
-                }
-            )
-            if memory > limits.memory_mib << 20:
-                self.verdict = ("out-of-memory", f"the job used more memory than its limit of {limits.memory_mib} MiB")
-            elif used.processes > most:
-                self.verdict = ("failed", f"the job started more than {most} processes")
-            elif written > limits.output_mib << 20:
-                self.verdict = ("output-too-large", f"the job wrote more than its limit of {limits.output_mib} MiB")
-            elif held.entries > MAX_ENTRIES or held.depth > MAX_DEPTH or held.closed:
-                self.verdict = (
-                    "output-too-large",
-                    f"the job made more than {MAX_ENTRIES} files, folders deeper than {MAX_DEPTH} levels, or a folder"
-                    " that cannot be read",
-                )
-
-
 class _Output:
     """The job's log. Output above the limit is read and dropped, so that the job does not block."""
 
-    def __init__(self, limit: int) -> None:
+    def __init__(self, limit: int, printed: Callable[[bytes], None]) -> None:
+        self._printed = printed
         self.kept = bytearray()
         self._limit = limit
         self._dropped = 0
 
-    def take(self, data: bytes) -> None:
-        room = self._limit - len(self.kept)
-        self.kept += data[: max(0, room)]
-        self._dropped += max(0, len(data) - max(0, room))
+    def read(self, log: int) -> bool:
+        """Returns False at the log's end."""
+        data = os.read(log, 1 << 16)
+        kept = data[: self._limit - len(self.kept)]
+        self.kept += kept
+        self._dropped += len(data) - len(kept)
+        if kept:
+            self._printed(kept)
+        return bool(data)
 
     def finish(self) -> bytearray:
         if self._dropped:
@@ -136,33 +81,37 @@ def run_job(
     log_bytes: int = LOG_BYTES,
     confined: Callable[[dict[str, object]], None] = lambda layers: None,
     using: Callable[[dict[str, int]], None] = lambda used: None,
+    printed: Callable[[bytes], None] = lambda data: None,
+    setup: Setup | None = None,
 ) -> JobRun:
     """Run a job to its end and end all of its processes. This blocks. A process can run only one job at a time.
 
     ``confined`` gets the protections just before the job starts. ``using`` gets the job's resource usage after every
-    measurement. Raises :class:`RefusedError`: ``SANDBOX`` if the job could not be confined (it did not run) or could
-    not be ended, and ``JOB_FAILED`` if its entrypoint cannot be executed.
+    measurement, and ``printed`` each piece of the log that is kept.
+
+    Raises :class:`RefusedError`: ``SANDBOX`` if the job could not be confined (it did not run) or could not be ended,
+    and ``JOB_FAILED`` if its entrypoint cannot be executed.
     """
-    spec = specify(entrypoint, folder, resources, user)
+    setup = setup or Setup()
+    spec = specify(entrypoint, folder, resources, user, setup)
     spared = children_of(os.getpid())
     kernel.set_subreaper(True)
-    report_end, report_start = os.pipe()
+    report_end, report_start = socket.socketpair()
     try:
         launcher = subprocess.Popen(
-            [sys.executable, "-I", "-m", "keyquorum_gpu_worker.jail.launcher", str(report_start)],
+            [sys.executable, "-I", "-m", "keyquorum_gpu_worker.jail.launcher", str(report_start.fileno())],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             env={"PATH": PATH, "LANG": "C.UTF-8"},
             cwd="/",
-            pass_fds=(report_start,),
+            pass_fds=(report_start.fileno(),),
             start_new_session=True,
         )
-        os.close(report_start)
-        report_start = -1
-        output = _Output(log_bytes)
-        watch = _Watch(folder, resources, cancelled, using)
-        events = _Events(confined)
+        report_start.close()
+        output = _Output(log_bytes, printed)
+        watch = Watch(folder, resources, setup.most_files, cancelled, using)
+        events = _Events(confined, setup.egress.values())
         to_launcher, log = cast(IO[bytes], launcher.stdin), cast(IO[bytes], launcher.stdout)
         try:
             with (
@@ -179,17 +128,19 @@ def run_job(
         seconds = time.monotonic() - watch.started
     finally:
         kernel.set_subreaper(False)
-        for descriptor in (report_end, report_start):
-            if descriptor >= 0:
-                os.close(descriptor)
+        report_end.close()
+        report_start.close()
     return _conclude(output, events, watch, seconds, survivors)
 
 
 class _Events:
     """Parses the launcher's reports."""
 
-    def __init__(self, confined: Callable[[dict[str, object]], None]) -> None:
+    def __init__(
+        self, confined: Callable[[dict[str, object]], None], egress: Iterable[Callable[[socket.socket], None]]
+    ) -> None:
         self._confined = confined
+        self._egress = iter(egress)
         self._text = b""
         self.layers: dict[str, object] = {}
         self.jailed = False
@@ -197,7 +148,11 @@ class _Events:
         self.ended: int | None = None
         """Exit code. A negative number is a signal."""
 
-    def take(self, data: bytes) -> None:
+    def read(self, report: socket.socket) -> bool:
+        """Returns False at the report's end."""
+        data, listeners, _, _ = socket.recv_fds(report, 1 << 16, 1)
+        for descriptor in listeners:
+            next(self._egress)(socket.socket(fileno=descriptor))
         self._text += data
         if len(self._text) > _MAX_REPORT:
             raise RefusedError(Reason.SANDBOX, "the launcher's report is too long")
@@ -211,26 +166,22 @@ class _Events:
                 self.refused = f"{event['step']}: {event['error']}"
             elif event["event"] == "ended":
                 self.ended = -event["signal"] or event["code"]
+        return bool(data)
 
 
 def _follow(
-    launcher: subprocess.Popen[bytes], log: int, report: int, output: _Output, events: _Events, watch: _Watch
+    launcher: subprocess.Popen[bytes], log: int, report: socket.socket, output: _Output, events: _Events, watch: Watch
 ) -> None:
     """Read the job's output and check its limits, until it ends or exceeds a limit."""
     os.set_blocking(log, False)
-    os.set_blocking(report, False)
     next_look = time.monotonic()
     with selectors.DefaultSelector() as selector:
         selector.register(log, selectors.EVENT_READ)
         selector.register(report, selectors.EVENT_READ)
         while True:
             for key, _ in selector.select(timeout=max(0.0, next_look - time.monotonic())):
-                data = os.read(key.fd, 1 << 16)
-                if key.fd == log:
-                    output.take(data)
-                else:
-                    events.take(data)
-                if not data:
+                more = output.read(log) if key.fd == log else events.read(report)
+                if not more:
                     selector.unregister(key.fd)
             if events.ended is not None or events.refused or report not in selector.get_map():
                 return  # the launcher closed its report, so it has ended
@@ -244,13 +195,13 @@ def _follow(
 def _drain(log: int, output: _Output) -> None:
     """Read the rest of the job's output. All of its processes have ended."""
     try:
-        while data := os.read(log, 1 << 16):
-            output.take(data)
+        while output.read(log):
+            pass
     except OSError:
         return
 
 
-def _conclude(output: _Output, events: _Events, watch: _Watch, seconds: float, survivors: list[int]) -> JobRun:
+def _conclude(output: _Output, events: _Events, watch: Watch, seconds: float, survivors: list[int]) -> JobRun:
     log = output.finish()
     if events.refused.startswith(("exec:", "folder:")):
         return JobRun("failed", 127, f"the job could not be started: {events.refused}", log, events.layers, seconds)

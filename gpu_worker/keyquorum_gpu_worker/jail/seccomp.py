@@ -2,7 +2,7 @@
 
 Its purposes, most important first:
 
-- no network: ``socket`` is refused, and only connected pairs of stream sockets between the job's processes are possible
+- no network: a job gets only sockets that its network namespace contains, and without one only connected pairs
 - no access to other processes
 - no kernel functions that computations do not need
 - no memory that the worker cannot measure
@@ -21,21 +21,25 @@ import struct
 
 from keyquorum_gpu_worker.jail.kernel import prctl
 
-__all__ = ["DENIED", "HIDDEN", "MODES", "OWNERS", "architecture", "install", "program"]
+__all__ = ["DENIED", "HIDDEN", "MODES", "OWNERS", "SOCKETS", "architecture", "install", "program"]
 
 _ARCHITECTURES = {"x86_64": (0xC000003E, 0), "aarch64": (0xC00000B7, 1)}  # AUDIT_ARCH_…, column of the tables
 
 Table = dict[str, tuple[int | None, int | None]]
 """System call → its numbers on x86_64 and aarch64, or None if it does not exist there."""
 
-DENIED: Table = {
-    # network; the filter checks the arguments of socketpair separately
-    "socket": (41, 198),
+_SOCKET = (41, 198)
+SOCKETS: Table = {
+    "socket": _SOCKET,
     "connect": (42, 203),
     "bind": (49, 200),
     "listen": (50, 201),
     "accept": (43, 202),
     "accept4": (288, 242),
+}
+"""Refused with EPERM unless the job has its own network."""
+
+DENIED: Table = {
     # other processes
     "ptrace": (101, 117),
     "process_vm_readv": (310, 270),
@@ -182,9 +186,27 @@ def _return(value: int) -> bytes:
     return _instruction(_RETURN, value)
 
 
-def program(machine: str, *, gpu: bool = False, metadata: bool = True) -> bytes:
+def _socket_checks() -> list[bytes]:
+    """Allows TCP, UDP, UNIX sockets and the list of interfaces. Families such as vsock would leave the namespace."""
+    allowed = [(family, protocol) for family in (2, 10) for protocol in (0, 6, 17)]  # AF_INET and AF_INET6
+    allowed += [(16, 0), (1, 0)]  # NETLINK_ROUTE, AF_UNIX
+    out = []
+    for family, protocol in allowed:
+        # Protocol 0 with another type than these would select SCTP, DCCP or packet sockets.
+        kinds = {1: (1, 2, 5), 16: (2, 3)}.get(family, (1, 2))
+        for kind in kinds:
+            out += [
+                *(_instruction(_LOAD, _low(0)), _instruction(_EQUAL, family, 0, 6)),
+                *(_instruction(_LOAD, _low(1)), _instruction(_AND, 0xF), _instruction(_EQUAL, kind, 0, 3)),
+                *(_instruction(_LOAD, _low(2)), _instruction(_EQUAL, protocol, 0, 1)),
+                _return(_ALLOW),
+            ]
+    return out
+
+
+def program(machine: str, *, gpu: bool = False, metadata: bool = True, sockets: bool = False) -> bytes:
     """The filter as an array of ``struct sock_filter``. ``gpu`` allows memfd_create, which the CUDA driver uses.
-    ``metadata`` allows the calls in :data:`MODES` and :data:`OWNERS`."""
+    ``metadata`` allows the calls in :data:`MODES` and :data:`OWNERS`, and ``sockets`` those in :data:`SOCKETS`."""
     audit, column = _ARCHITECTURES[machine]
     refuse, hide = _return(_ERRNO | errno.EPERM), _return(_ERRNO | errno.ENOSYS)
     out = [
@@ -202,6 +224,11 @@ def program(machine: str, *, gpu: bool = False, metadata: bool = True) -> bytes:
         out.extend(checks)
 
     tables = [(DENIED, refuse), (HIDDEN, hide)]
+    if sockets:
+        judge(_SOCKET[column], *_socket_checks(), refuse)
+        judge(_SOCKETPAIR[column], *_socket_checks(), refuse)
+    else:
+        tables.append((SOCKETS, refuse))
     if not gpu:
         tables.append((_MEMFD, hide))
     if not metadata:
@@ -245,8 +272,8 @@ class _SockFprog(ctypes.Structure):
     _fields_ = [("len", ctypes.c_ushort), ("filter", ctypes.c_char_p)]
 
 
-def install(*, gpu: bool, metadata: bool) -> None:
+def install(*, gpu: bool, metadata: bool, sockets: bool) -> None:
     """Install the filter for this process and its future children. This needs no_new_privs. Raises :class:`OSError`."""
-    code = program(architecture(), gpu=gpu, metadata=metadata)
+    code = program(architecture(), gpu=gpu, metadata=metadata, sockets=sockets)
     wrapped = _SockFprog(len(code) // 8, code)
     prctl(_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, ctypes.addressof(wrapped))

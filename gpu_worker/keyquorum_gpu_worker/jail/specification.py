@@ -4,24 +4,50 @@ from __future__ import annotations
 
 import os
 import re
+import socket
 import stat
 import sys
 import sysconfig
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import kernel, namespaces
-from keyquorum_gpu_worker.jail.launcher import JailSpec
-from keyquorum_gpu_worker.scratch import JobFolder
+from keyquorum_gpu_worker.jail import kernel, landlock, namespaces
+from keyquorum_gpu_worker.jail.launcher import JailSpec, find_program
+from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
+from keyquorum_gpu_worker.scratch import MAX_ENTRIES, JobFolder
 
-__all__ = ["PATH", "check_gpus", "choose_user", "count_gpus", "most_processes", "specify"]
+__all__ = ["PATH", "Setup", "check_gpus", "choose_user", "count_gpus", "most_processes", "specify"]
 
 PATH = "/usr/local/bin:/usr/bin:/bin"
-_OPEN_FILES = 1024
+_OPEN_FILES = 8192
+_THREADS_PER_PROCESS = 4
+_NO_MOUNTS = (*landlock.SYSTEM, "/dev", "/etc", "/sys", "/keyquorum")
 _GPU = re.compile(r"nvidia[0-9]+")
 _NEEDED_FOR_ANOTHER_USER = (0, 1, 3, 5, 6, 7)  # chown, dac_override, fowner, kill, setgid, setuid
 _JOB_USERS = (61184, 65519)  # systemd's range for dynamic users
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Setup:
+    """What a job gets in addition to its folder. ``mounts``, ``image`` and ``egress`` need namespaces."""
+
+    variables: Mapping[str, str] = field(default_factory=dict, repr=False)
+    gpus: Mapping[int, str] | None = None
+    """The N of each /dev/nvidiaN, with its entry in CUDA_VISIBLE_DEVICES. None shows a job with GPUs all of them."""
+    readable: tuple[Path, ...] = ()
+    """Files and folders that the job may read where they are."""
+    mounts: Mapping[str, Path] = field(default_factory=dict)
+    """Read-only files and folders, by the absolute paths that the job's owner chose."""
+    python: Path = Path(sys.executable)
+    image: Path | None = None
+    driver: Mapping[str, Path] = field(default_factory=dict)
+    """Files of the GPU driver, by their paths in the image."""
+    egress: Mapping[str, Callable[[socket.socket], None]] = field(default_factory=dict)
+    """For each ``name:port``, a function that takes over the socket at which the job's connections arrive."""
+    most_files: int = MAX_ENTRIES
 
 
 def choose_user(scratch: Path) -> int | None:
@@ -64,28 +90,44 @@ def _interpreter_folders() -> tuple[str, ...]:
     return tuple(sorted(path for path in found if path != "/" and os.path.isdir(path)))
 
 
-def _command(entrypoint: tuple[str, ...], work: Path) -> tuple[str, ...]:
-    """The command line for an entrypoint.
-
-    ``python`` is the worker's own Python. A name without ``/`` is a program in the system's folders. A name with ``/``
-    is a file in the bundle. Raises :class:`RefusedError` (``JOB_FAILED``).
-    """
-    name, *arguments = entrypoint
-    if name in ("python", "python3"):
-        return (sys.executable, *arguments)
-    candidates = [work / name] if "/" in name else [Path(folder) / name for folder in PATH.split(":")]
-    for candidate in candidates:
-        if candidate.is_file() and os.access(candidate, os.X_OK):
-            return (str(candidate), *arguments)
-    raise RefusedError(
-        Reason.JOB_FAILED,
-        "the job's entrypoint cannot be executed",
-        expected="python, a program of the system, or an executable file in the bundle with a / in its name",
-        actual=ascii(name[:80]),
-    )
+def _check_entrypoint(name: str, path: str, work: Path) -> None:
+    if find_program(name, path, str(work)) is None:
+        raise RefusedError(
+            Reason.JOB_FAILED,
+            "the job's entrypoint cannot be executed",
+            expected="python, a program of the system, or an executable file in the bundle with a / in its name",
+            actual=ascii(name[:80]),
+        )
 
 
-def _environment(folder: JobFolder, resources: Resources) -> dict[str, str]:
+def _check_mounts(targets: list[str], taken: tuple[str, ...]) -> None:
+    for target in targets:
+        others = (*_NO_MOUNTS, *taken, *(each for each in targets if each != target))
+        plain = target == os.path.normpath("/" + target.lstrip("/"))
+        if not plain or inside(target, others) or any(inside(each, [target]) for each in (*others, *PRIVATE)):
+            raise RefusedError(
+                Reason.JOB_FAILED,
+                "data cannot be mounted at this path",
+                expected="an absolute path outside of the system's folders and other mounts, such as /data/NAME",
+                actual=ascii(target[:80]),
+            )
+
+
+def _python_folder(python: Path, folder: JobFolder) -> Path:
+    """A folder in which ``python`` and ``python3`` are this interpreter. Virtual environments have one."""
+    names = ("python", "python3")
+    if all((python.parent / name).resolve() == python.resolve() for name in names):
+        return python.parent
+    links = folder.path / "bin"
+    if not links.exists():
+        links.mkdir()
+        links.chmod(0o755)
+        for name in names:
+            (links / name).symlink_to(python)
+    return links
+
+
+def _environment(folder: JobFolder, resources: Resources, gpus: Mapping[int, str] | None) -> dict[str, str]:
     threads = str(resources.cpus)
     out = {
         "PATH": PATH,
@@ -95,16 +137,35 @@ def _environment(folder: JobFolder, resources: Resources) -> dict[str, str]:
         "PYTHONUNBUFFERED": "1",  # otherwise the last output of a killed job would be lost
         "PYTHONDONTWRITEBYTECODE": "1",
         "KEYQUORUM_OUTPUT": str(folder.output),
+        "KEYQUORUM_CHECKPOINT": str(folder.checkpoint),
     }
     for name in ("OMP", "OPENBLAS", "MKL", "NUMEXPR"):
         out[f"{name}_NUM_THREADS"] = threads
     if resources.gpus:
         devices = os.environ.get("CUDA_VISIBLE_DEVICES") or ",".join(str(number) for number in range(resources.gpus))
-        out["CUDA_VISIBLE_DEVICES"] = devices
+        out["CUDA_VISIBLE_DEVICES"] = devices if gpus is None else ",".join(gpus.values())
         out["CUPY_CACHE_DIR"] = str(folder.tmp / "cupy")
     else:
         out["CUDA_VISIBLE_DEVICES"] = ""
     return out
+
+
+def _texts(user: int | None, home: Path, addresses: Mapping[str, str]) -> dict[str, str]:
+    uid, gid = (os.geteuid(), os.getegid()) if user is None else (user, user)
+    hosts = "".join(f"{address} {name}\n" for name, address in addresses.items())
+    return {
+        "/etc/hosts": f"127.0.0.1 localhost {namespaces.HOST_NAME}\n{hosts}",
+        "/etc/nsswitch.conf": "passwd: files\ngroup: files\nhosts: files\n",
+        "/etc/passwd": f"job:x:{uid}:{gid}::{home}:/bin/sh\nroot:x:0:0::/:/bin/sh\n",
+        "/etc/group": f"job:x:{gid}:\nroot:x:0:\n",
+    }
+
+
+def _gpu_devices(gpus: Mapping[int, str] | None) -> list[str]:
+    """The chosen GPUs, and the driver's devices that belong to no single GPU."""
+    names = [name for name in os.listdir("/dev") if name.startswith("nvidia")]
+    chosen = names if gpus is None else [f"nvidia{number}" for number in gpus]
+    return [f"/dev/{name}" for name in names if name in chosen or not _GPU.fullmatch(name)]
 
 
 def _device_groups() -> tuple[int, ...]:
@@ -136,27 +197,45 @@ def check_gpus(resources: Resources, devices: Path = Path("/dev")) -> None:
         )
 
 
-def specify(entrypoint: tuple[str, ...], folder: JobFolder, resources: Resources, user: int | None) -> JailSpec:
+def specify(
+    entrypoint: tuple[str, ...], folder: JobFolder, resources: Resources, user: int | None, setup: Setup
+) -> JailSpec:
+    """Raises :class:`RefusedError` (``JOB_FAILED``) for a missing entrypoint, or a mount that would hide something."""
     memory = resources.memory_mib << 20
+    environment = {**_environment(folder, resources, setup.gpus), **setup.variables}
+    readable = tuple(map(str, setup.readable))
+    if setup.image is None:
+        programs = _python_folder(setup.python, folder)
+        environment["PATH"] = f"{programs}:{environment['PATH']}"
+        readable += (str(programs), *_interpreter_folders())
+        if not inside(entrypoint[0], setup.mounts):
+            _check_entrypoint(entrypoint[0], environment["PATH"], folder.work)
+    _check_mounts(list(setup.mounts), (*readable, str(folder.path)))
+    destinations = [each.split(":") for each in setup.egress]
+    addresses = {name: f"127.77.0.{number}" for number, (name, _) in enumerate(destinations, 1)}
     return JailSpec(
-        arguments=_command(entrypoint, folder.work),
-        environment=_environment(folder, resources),
+        arguments=entrypoint,
+        environment=environment,
         folder=str(folder.work),
-        readable=_interpreter_folders(),
-        writable=(str(folder.work), str(folder.output), str(folder.tmp)),
+        readable=readable,
+        writable=tuple(map(str, folder.writable)),
         user=user,
         groups=_device_groups() if resources.gpus else (),
         memory_bytes=memory,
-        file_bytes=resources.output_mib << 20,
+        file_bytes=2 * max(memory, resources.output_mib << 20),  # above the limits that have a message
         open_files=_OPEN_FILES,
-        processes=most_processes(resources),
+        processes=_THREADS_PER_PROCESS * most_processes(resources),
         cpu_seconds=resources.cpus * resources.wall_seconds + 1,
         cpus=resources.cpus,
         gpu=resources.gpus > 0,
+        devices=(*landlock.DEVICES, *(_gpu_devices(setup.gpus) if resources.gpus else ())),
+        texts=_texts(user, folder.work, addresses),
+        mounts={target: str(source) for target, source in {**setup.mounts, **setup.driver}.items()},
+        image=str(setup.image or ""),
+        listeners=[(addresses[name], int(port)) for name, port in destinations],
     )
 
 
 def most_processes(resources: Resources) -> int:
-    """The largest number of threads and processes. It is enough for the thread pools of libraries and the CUDA
-    driver."""
+    """The largest number of processes."""
     return 128 + 32 * min(resources.cpus, 256) + 64 * resources.gpus

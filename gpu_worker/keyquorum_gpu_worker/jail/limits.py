@@ -1,0 +1,130 @@
+"""Measures a running job, and says when it exceeds one of its manifest's limits.
+
+The kernel's limits for memory are not used: they count address space, such as mapped files and CUDA's reservations.
+The worker instead looks every :data:`LOOK_SECONDS` seconds, so a job can exceed a limit for that time. If the machine
+runs out of memory meanwhile, the kernel kills the job's processes first.
+
+Each look takes cheap estimates. The exact measurements read every mapping or visit every file. They are made when an
+estimate says that a limit may be exceeded, and otherwise take about :data:`_SHARE` of the time.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from collections.abc import Callable
+
+from keyquorum_core.job.manifest import Resources
+from keyquorum_gpu_worker.jail.namespaces import private_bytes_used
+from keyquorum_gpu_worker.jail.processes import exact_memory, usage_of
+from keyquorum_gpu_worker.jail.specification import most_processes
+from keyquorum_gpu_worker.scratch import MAX_DEPTH, JobFolder, measure
+
+__all__ = ["LOOK_SECONDS", "Watch", "setting"]
+
+LOOK_SECONDS = 0.2
+_SHARE = 0.005
+_LONGEST_PAUSE = 30.0
+
+
+def setting(name: str) -> str:
+    """Names a limit in a message."""
+    return f"`{name}` under [resources] in job.toml"
+
+
+def _next_time(began: float) -> float:
+    """When to repeat a measurement that began at this CPU time of the thread."""
+    return time.monotonic() + min((time.thread_time() - began) / _SHARE, _LONGEST_PAUSE)
+
+
+class Watch:
+    """Checks the limits of one job. ``verdict`` becomes (outcome, reason) when the job must end."""
+
+    def __init__(
+        self,
+        folder: JobFolder,
+        resources: Resources,
+        most_files: int,
+        cancelled: threading.Event,
+        using: Callable[[dict[str, int]], None],
+    ) -> None:
+        self._folder = folder
+        self._resources = resources
+        self._most_files = most_files
+        self._cancelled = cancelled
+        self._using = using
+        self._own = (folder.work, folder.output, folder.tmp)
+        began = time.thread_time()
+        self._before = measure(*self._own)
+        self._count_at = _next_time(began)
+        self._free = os.statvfs(folder.path)
+        self._written = self._saved = self._files = 0
+        self._counted_twice = 0
+        self._exact_at = 0.0
+        self.started = time.monotonic()
+        self.verdict: tuple[str, str] | None = None
+
+    def look(self, pids: list[int]) -> None:
+        """Measure the job whose processes these are."""
+        limits = self._resources
+        seconds = time.monotonic() - self.started
+        if self._cancelled.is_set():
+            self.verdict = ("cancelled", "the job was cancelled or given to another worker")
+            return
+        if seconds > limits.wall_seconds:
+            self._end("timeout", f"ran longer than its limit of {limits.wall_seconds} s", "wall_seconds")
+            return
+        private = private_bytes_used(pids)
+        used = usage_of(pids, private)
+        memory = self._memory(pids, used.memory_bytes, private)
+        if self._count_is_due():
+            self._count_files()
+        written = self._written + used.unlinked_bytes
+        self._using(
+            {"seconds": int(seconds), "processes": used.processes, "memory_bytes": memory, "written_bytes": written}
+        )
+        if memory > limits.memory_mib << 20:
+            self._end("out-of-memory", f"used more memory than its limit of {limits.memory_mib} MiB", "memory_mib")
+        elif used.processes > most_processes(limits):
+            self._end("failed", f"started more than {most_processes(limits)} processes", "cpus")
+        elif max(written, self._saved) > limits.output_mib << 20:
+            self._end("output-too-large", f"wrote more than its limit of {limits.output_mib} MiB", "output_mib")
+
+    def _end(self, outcome: str, what: str, name: str) -> None:
+        self.verdict = (outcome, f"the job {what}; raise {setting(name)}")
+
+    def _memory(self, pids: list[int], resident: int, private: dict[int, int]) -> int:
+        """``resident`` includes mapped files of the job, and counts shared pages once for each process."""
+        estimate, most = resident + sum(private.values()), self._resources.memory_mib << 20
+        if estimate <= most:
+            return estimate
+        if estimate - self._counted_twice > most or time.monotonic() >= self._exact_at:
+            began = time.thread_time()
+            self._counted_twice = resident - exact_memory(pids, private)
+            self._exact_at = _next_time(began)
+        return max(0, estimate - self._counted_twice)
+
+    def _count_is_due(self) -> bool:
+        now = os.statvfs(self._folder.path)
+        grown = (self._free.f_bfree - now.f_bfree) * now.f_frsize
+        return (
+            time.monotonic() >= self._count_at
+            or max(self._written, self._saved) + grown > self._resources.output_mib << 20
+            or self._files + self._free.f_ffree - now.f_ffree > self._most_files
+        )
+
+    def _count_files(self) -> None:
+        began = time.thread_time()
+        self._free = os.statvfs(self._folder.path)
+        held = measure(*self._own, most=self._before.entries + self._most_files)
+        saved = measure(self._folder.checkpoint, most=self._most_files)
+        self._count_at = _next_time(began)
+        self._written, self._saved = max(0, held.size - self._before.size), saved.size
+        self._files = max(held.entries - self._before.entries, saved.entries)
+        if self._files > self._most_files or any(each.depth > MAX_DEPTH or each.closed for each in (held, saved)):
+            self.verdict = (
+                "output-too-large",
+                f"the job made more than {self._most_files} files, folders deeper than {MAX_DEPTH} levels, or a folder"
+                " that cannot be read",
+            )
