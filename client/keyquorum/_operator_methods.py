@@ -55,6 +55,7 @@ class ClusterClient:
         self._clock = clock
         self._connections: dict[str, Connection] = {}
         self._unlocked: dict[str, LoadedKeys] = {}
+        self._unlocking = asyncio.Lock()  # simultaneous calls ask for the passphrase once
         self._certificates: dict[str, KeyRecord] = {}
         self._shown: VerifiedEpochs | None = None  # for the status only
 
@@ -80,11 +81,12 @@ class ClusterClient:
         return self._connections[role]
 
     async def _keys(self, role: str) -> LoadedKeys:
-        if role not in self._unlocked:
-            principal = self.profile.principal(role)
-            self._unlocked[role] = await asyncio.to_thread(
-                unlock, principal.key_file, role, principal.name, self._passphrase
-            )
+        async with self._unlocking:
+            if role not in self._unlocked:
+                principal = self.profile.principal(role)
+                self._unlocked[role] = await asyncio.to_thread(
+                    unlock, principal.key_file, role, principal.name, self._passphrase
+                )
         return self._unlocked[role]
 
     async def _newest(self, connection: Connection, key_id: str) -> KeyRecord:

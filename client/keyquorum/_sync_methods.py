@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, Coroutine, Generator, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Generator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from keyquorum.aio import AsyncClient
+from keyquorum.arguments import Duration, JobId, Time
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
 from keyquorum.jobs.job import Job, JobEvent
 from keyquorum.jobs.results import Result
@@ -329,28 +330,27 @@ class SyncMethods(ABC):
         *,
         key: str,
         classification: str | None = None,
-        regions: Sequence[str] | None = None,
+        regions: str | Sequence[str] | None = None,
         export_control: str | None = None,
-        evidence: Sequence[str] | None = None,
-        purposes: Sequence[str] | None = None,
+        evidence: str | Sequence[str] | None = None,
+        purposes: str | Sequence[str] | None = None,
         provenance: Sequence[str | os.PathLike[str]] = (),
-        entrypoint: Sequence[str] | None = None,
-        resources: Resources | None = None,
-        not_before: int | None = None,
-        not_after: int | None = None,
+        entrypoint: str | Sequence[str] | None = None,
+        resources: Resources | Mapping[str, int] | None = None,
+        not_before: Time | None = None,
+        not_after: Time | None = None,
         progress: ProgressCallback | None = None,
     ) -> SubmittedJob:
         """Submit a folder as a job. Returns when the job is encrypted, uploaded and ready for a worker.
 
-        If the coordinator's store is full or does not answer, the upload waits and is tried again until ``not_after``.
-        ``progress`` then gets the reason.
+        Any number of calls can run at once. A call waits until ``not_after`` while the coordinator is away, busy or
+        full. ``progress`` then gets the reason.
 
-        The owner signs the job's manifest, and the custodians release the job's key, which encrypts the folder's files.
-
-        ``key`` names the cluster's key for the job. The other arguments override the settings in the folder's
-        ``job.toml`` (:mod:`keyquorum.jobs.folder`). ``not_before`` and ``not_after`` are unix seconds; by default a
-        worker can get the key for a day, or for twice the job's ``wall_seconds`` if that is longer. ``provenance``
-        names files with signed statements about how data in the folder was prepared.
+        ``key`` names the cluster's key for the job. The other arguments override the folder's ``job.toml``. A text as
+        ``entrypoint`` is split as a shell does it. :class:`Resources` replace the whole table ``[resources]``; a
+        dictionary changes only its members. By default a worker can get the key for a day, or for twice the job's
+        ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
+        folder was prepared.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
@@ -373,7 +373,7 @@ class SyncMethods(ABC):
             )
         )
 
-    def job(self, job_id: str) -> Job:
+    def job(self, job_id: JobId) -> Job:
         """Return one job. Its manifest is verified; its state is what the coordinator reports."""
         return self._run(self._async.job(job_id))
 
@@ -381,26 +381,28 @@ class SyncMethods(ABC):
         """Return the owner's latest jobs, at most ``limit``, the newest first."""
         return self._run(self._async.jobs(limit=limit))
 
-    def cancel(self, job_id: str, *, why: str = "") -> Job:
+    def cancel(self, job_id: JobId, *, why: str = "") -> Job:
         """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history."""
         return self._run(self._async.cancel(job_id, why=why))
 
-    def watch(self, job_id: str, *, after: int = 0) -> Generator[JobEvent, None, None]:
+    def watch(self, job_id: JobId, *, after: int = 0) -> Generator[JobEvent, None, None]:
         """Yield the job's events until the job ends: first the past events, then each new one.
 
-        ``after`` skips the events up to this sequence number. If the coordinator restarts, the client reconnects and
-        continues. Raises :class:`RefusedError` (``STATE``) if the coordinator's sequence numbers go backwards.
+        ``after`` skips the events up to this sequence number. If the coordinator is away, the client waits for it
+        and continues. Raises :class:`RefusedError` (``STATE``) if the coordinator's sequence numbers go backwards.
         """
         return self._iterate(self._async.watch(job_id, after=after))
 
-    def wait(self, job_id: str, *, timeout: float | None = None, progress: ProgressCallback | None = None) -> str:
+    def wait(self, job_id: JobId, *, timeout: Duration | None = None, progress: ProgressCallback | None = None) -> str:
         """Wait until the job ends, and return its final state: completed, failed, cancelled or expired.
 
         Raises :class:`UnavailableError` (``TIMEOUT``) after ``timeout`` seconds. The job itself continues.
         """
         return self._run(self._async.wait(job_id, timeout=timeout, progress=progress))
 
-    def result(self, job_id: str, *, timeout: float | None = None, progress: ProgressCallback | None = None) -> Result:
+    def result(
+        self, job_id: JobId, *, timeout: Duration | None = None, progress: ProgressCallback | None = None
+    ) -> Result:
         """Wait until the job ends, then download, verify and decrypt its result.
 
         Raises :class:`JobFailedError` if the worker signed that the job failed. The error contains the result with the
@@ -410,7 +412,7 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.result(job_id, timeout=timeout, progress=progress))
 
-    def telemetry(self, job_id: str) -> Telemetry:
+    def telemetry(self, job_id: JobId) -> Telemetry:
         """Return the telemetry that the job's worker has sent so far, verified and decrypted.
 
         Raises :class:`StateError` (``STATE``) if no worker has received the job's key yet, and :class:`RefusedError` if

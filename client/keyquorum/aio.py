@@ -6,7 +6,8 @@
         job = await client.submit("examples/h2_vqe", key="demo", regions=["eu"])
         async for event in client.watch(job.id):
             print(event.state)
-        result = await client.result(job.id)
+        async with client.result(job) as result:
+            result.save("out")
 """
 
 from __future__ import annotations
@@ -15,38 +16,42 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from pathlib import Path
 
-import grpc.aio
-
 from keyquorum._operator_methods import CONFIRM_GRACE
+from keyquorum.arguments import Duration, JobId, Time, command, job_id_of, seconds, unix_time, words
 from keyquorum.connection import Connection
 from keyquorum.data.methods import DataClient
 from keyquorum.files.keyfiles import PassphraseSource
-from keyquorum.jobs.folder import read_folder
-from keyquorum.jobs.job import Job, JobEvent, event_from_wire, job_from_wire, own_manifest
+from keyquorum.jobs.folder import JobFolder, read_folder
+from keyquorum.jobs.job import Job, JobEvent, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
 from keyquorum.jobs.outcome import no_statement, outcome_from_wire
+from keyquorum.jobs.regions import Regions
 from keyquorum.jobs.results import JobFailedError, Result, fetch_result
-from keyquorum.jobs.submit import encrypt_folder, gather, prepare
+from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, gather, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.telemetry import Telemetry, fetch_batches, verify_telemetry
-from keyquorum.jobs.transfer import patient, upload, waiting
+from keyquorum.jobs.transfer import waiting
 from keyquorum.jobs.verify import MadeFor, VerifiedOutcome, VerifiedRelease, verify_outcome, verify_release
+from keyquorum.jobs.watching import events_of
+from keyquorum.opened import opens
+from keyquorum.operators.keys import KeyRecord
 from keyquorum.profile import Profile, load_profile
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.job.manifest import Opening, Resources, sign_opening
+from keyquorum_core.job.manifest import Resources
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_protos.wire.retry import insist, may_pass
 
 __all__ = ["AsyncClient", "connect"]
 
 _LOG = logging.getLogger("keyquorum")
+TRANSFERS = 8  # submits at the same time, and as many downloads; the others wait for their turn
 COSIGNED_SECONDS = 15.0  # how long to wait until custodians have cosigned a checkpoint that includes the release
 
 
@@ -71,6 +76,12 @@ class AsyncClient(DataClient):
     ) -> None:
         super().__init__(profile, passphrase=passphrase, confirm_grace=confirm_grace, clock=clock)
         self._cache = RootCache(profile.state_dir)
+        self._regions = Regions()
+        self._uploads = asyncio.Semaphore(TRANSFERS)
+        self._downloads = asyncio.Semaphore(TRANSFERS)
+
+    def __repr__(self) -> str:
+        return f"AsyncClient({self.profile.cluster} at {self.profile.coordinator}, {self.profile.callers()})"
 
     async def submit(
         self,
@@ -78,95 +89,94 @@ class AsyncClient(DataClient):
         *,
         key: str,
         classification: str | None = None,
-        regions: Sequence[str] | None = None,
+        regions: str | Sequence[str] | None = None,
         export_control: str | None = None,
-        evidence: Sequence[str] | None = None,
-        purposes: Sequence[str] | None = None,
+        evidence: str | Sequence[str] | None = None,
+        purposes: str | Sequence[str] | None = None,
         provenance: Sequence[str | os.PathLike[str]] = (),
-        entrypoint: Sequence[str] | None = None,
-        resources: Resources | None = None,
-        not_before: int | None = None,
-        not_after: int | None = None,
+        entrypoint: str | Sequence[str] | None = None,
+        resources: Resources | Mapping[str, int] | None = None,
+        not_before: Time | None = None,
+        not_after: Time | None = None,
         progress: ProgressCallback | None = None,
     ) -> SubmittedJob:
         """Submit a folder as a job. Returns when the job is encrypted, uploaded and ready for a worker.
 
-        If the coordinator's store is full or does not answer, the upload waits and is tried again until ``not_after``.
-        ``progress`` then gets the reason.
+        Any number of calls can run at once. A call waits until ``not_after`` while the coordinator is away, busy or
+        full. ``progress`` then gets the reason.
 
-        The owner signs the job's manifest, and the custodians release the job's key, which encrypts the folder's files.
-
-        ``key`` names the cluster's key for the job. The other arguments override the settings in the folder's
-        ``job.toml`` (:mod:`keyquorum.jobs.folder`). ``not_before`` and ``not_after`` are unix seconds; by default a
-        worker can get the key for a day, or for twice the job's ``wall_seconds`` if that is longer. ``provenance``
-        names files with signed statements about how data in the folder was prepared.
+        ``key`` names the cluster's key for the job. The other arguments override the folder's ``job.toml``. A text as
+        ``entrypoint`` is split as a shell does it. :class:`Resources` replace the whole table ``[resources]``; a
+        dictionary changes only its members. By default a worker can get the key for a day, or for twice the job's
+        ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
+        folder was prepared.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
         """
         report = progress or silent
-        found = await asyncio.to_thread(read_folder, Path(folder))
-        settings = found.settings.overridden(
-            entrypoint=entrypoint,
-            classification=classification,
-            export_control=export_control,
-            regions=regions,
-            evidence_types=evidence,
-            purposes=purposes,
-            resources=resources,
-        )
+        start = None if not_before is None else unix_time(not_before, "not_before", self._clock())
+        end = None if not_after is None else unix_time(not_after, "not_after", self._clock())
+        statements = [provenance] if isinstance(provenance, str | os.PathLike) else provenance
+        async with self._uploads:
+            found = await asyncio.to_thread(read_folder, Path(folder))
+            settings = found.settings.overridden(
+                entrypoint=command(entrypoint, "entrypoint"),
+                classification=classification,
+                export_control=export_control,
+                regions=words(regions, "regions"),
+                evidence_types=words(evidence, "evidence"),
+                purposes=words(purposes, "purposes"),
+                resources=resources_of(resources, found.settings.resources),
+            )
+            owner = await self._keys("owner")
+            connection = self._connection("owner")
+            with connection.waiting(end or time.time() + DEFAULT_WINDOW):
+                record = await self._newest(connection, key)
+                settings = replace(settings, regions=await self._regions.spell(connection, settings.regions))
+            await self._check_usable(record)
+            subjects = await asyncio.to_thread(found.subjects)
+            prepared = await asyncio.to_thread(
+                prepare,
+                owner,
+                settings,
+                subjects,
+                key_id=record.key_id,
+                epoch=record.epoch,
+                now=int(self._clock()),
+                not_before=start,
+                not_after=end,
+                provenance=[Path(each) for each in statements],
+            )
+            request = pb.SubmitRequest(manifest=prepared.envelope)
+            try:
+                with connection.waiting(prepared.manifest.not_after):
+                    return await self._hand_in(request, prepared, found, record, report)
+            except KeyquorumError as error:
+                error.details.setdefault("job", prepared.binding.job_id)
+                raise
+
+    async def _hand_in(
+        self,
+        request: pb.SubmitRequest,
+        prepared: PreparedJob,
+        folder: JobFolder,
+        record: KeyRecord,
+        report: ProgressCallback,
+    ) -> SubmittedJob:
+        """Send the manifest, get the job's key from the custodians, and send the folder."""
         owner = await self._keys("owner")
         connection = self._connection("owner")
-        record = await self._newest(connection, key)
-        await self._check_usable(record)
-        subjects = await asyncio.to_thread(found.subjects)
-        prepared = await asyncio.to_thread(
-            prepare,
-            owner,
-            settings,
-            subjects,
-            key_id=record.key_id,
-            epoch=record.epoch,
-            now=int(self._clock()),
-            not_before=not_before,
-            not_after=not_after,
-            provenance=[Path(each) for each in provenance],
-        )
         job = prepared.binding
-        try:
-            accepted = await connection.unary(connection.jobs.Submit, pb.SubmitRequest(manifest=prepared.envelope))
-            job_from_wire(accepted, owner.identity.public, job.job_id)
-            answers = self._answers(job, MadeFor(record.quorum, self.profile.roster), owner.recipient)
-            opened = await gather(
-                connection, answers, job.job_id, grace=self._grace, progress=report, total=len(answers.committee)
-            )
-            self._warn(job.job_id, opened)
-            await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
-            bundle = await asyncio.to_thread(
-                encrypt_folder, found, subjects, job.job_id, opened.key.purpose_key("bundle"), report
-            )
-            with bundle.file:
-                until = prepared.manifest.not_after
-                await upload(
-                    connection, job.job_id, "bundle", bundle.file, bundle.size, bundle.sha256, report, until=until
-                )
-            opening = Opening(
-                job_id=job.job_id,
-                key_check=opened.key.key_check.hex(),
-                bundle_sha256=bundle.sha256.hex(),
-                bundle_size=bundle.size,
-                confirmed=opened.confirmed,
-            )
-            commit = pb.CommitRequest(job_id=job.job_id, opening=sign_opening(opening, owner.identity))
-            committed = await insist(
-                lambda: connection.unary(connection.jobs.Commit, commit),
-                patient(until),
-                waiting(Stage.UPLOAD, bundle.size, report),
-            )
-            state = job_from_wire(committed, owner.identity.public, job.job_id)
-        except KeyquorumError as error:
-            error.details.setdefault("job", job.job_id)
-            raise
+        accepted = await connection.unary(connection.jobs.Submit, request, waits=waiting(Stage.OPEN, 0, report))
+        job_from_wire(accepted, owner.identity.public, job.job_id)
+        answers = self._answers(job, MadeFor(record.quorum, self.profile.roster), owner.recipient)
+        opened = await gather(
+            connection, answers, job.job_id, grace=self._grace, progress=report, total=len(answers.committee)
+        )
+        self._warn(job.job_id, opened)
+        await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
+        state = await send(connection, owner, prepared, folder, opened, report)
         return SubmittedJob(
             job=state,
             custodians=tuple(sorted(answers.answered)),
@@ -188,8 +198,9 @@ class AsyncClient(DataClient):
         for name in opened.blamed:
             _LOG.warning("job %s: custodian %s gave a wrong answer", job_id, name)
 
-    async def job(self, job_id: str) -> Job:
+    async def job(self, job_id: JobId) -> Job:
         """Return one job. Its manifest is verified; its state is what the coordinator reports."""
+        job_id = job_id_of(job_id)
         owner = await self._keys("owner")
         connection = self._connection("owner")
         message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job_id))
@@ -202,60 +213,50 @@ class AsyncClient(DataClient):
         message = await connection.unary(connection.jobs.List, pb.ListJobsRequest(limit=limit))
         return tuple(job_from_wire(each, owner.identity.public) for each in message.jobs[:limit])
 
-    async def cancel(self, job_id: str, *, why: str = "") -> Job:
+    async def cancel(self, job_id: JobId, *, why: str = "") -> Job:
         """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history."""
+        job_id = job_id_of(job_id)
         owner = await self._keys("owner")
         connection = self._connection("owner")
         message = await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=job_id, why=why))
         return job_from_wire(message, owner.identity.public, job_id)
 
-    async def watch(self, job_id: str, *, after: int = 0) -> AsyncGenerator[JobEvent, None]:
+    async def watch(self, job_id: JobId, *, after: int = 0) -> AsyncGenerator[JobEvent, None]:
         """Yield the job's events until the job ends: first the past events, then each new one.
 
-        ``after`` skips the events up to this sequence number. If the coordinator restarts, the client reconnects and
-        continues. Raises :class:`RefusedError` (``STATE``) if the coordinator's sequence numbers go backwards.
+        ``after`` skips the events up to this sequence number. If the coordinator is away, the client waits for it
+        and continues. Raises :class:`RefusedError` (``STATE``) if the coordinator's sequence numbers go backwards.
         """
-        connection = self._connection("owner")
-        backoff = connection.backoff()
-        while True:
-            try:
-                request = pb.WatchRequest(job_id=job_id, after=after)
-                async with aclosing(connection.stream(connection.jobs.Watch, request)) as events:
-                    async for message in events:
-                        backoff.reset()
-                        event = event_from_wire(message, after)
-                        after = event.sequence
-                        yield event
-                        if event.final:
-                            return
-            except grpc.aio.AioRpcError as error:
-                passing = connection.transient(error) or may_pass(connection.error(error))
-                if not (passing and await backoff.wait()):
-                    raise connection.error(error) from None
-            else:
-                if not await backoff.wait():
-                    raise UnavailableError(Reason.UNAVAILABLE, "the coordinator stopped reporting before the job ended")
+        async with aclosing(events_of(self._connection("owner"), job_id_of(job_id), after)) as events:
+            async for event in events:
+                yield event
 
-    async def wait(self, job_id: str, *, timeout: float | None = None, progress: ProgressCallback | None = None) -> str:
+    async def wait(
+        self, job_id: JobId, *, timeout: Duration | None = None, progress: ProgressCallback | None = None
+    ) -> str:
         """Wait until the job ends, and return its final state: completed, failed, cancelled or expired.
 
         Raises :class:`UnavailableError` (``TIMEOUT``) after ``timeout`` seconds. The job itself continues.
         """
         report = progress or silent
-        state = "submitted"
+        job_id, limit = job_id_of(job_id), seconds(timeout, "timeout")
+        if timeout is not None:
+            self._connection("owner").expect()
+        state = f"no answer from the coordinator at {self.profile.coordinator}"
         try:
-            async with asyncio.timeout(timeout), aclosing(self.watch(job_id)) as events:
+            async with asyncio.timeout(limit), aclosing(self.watch(job_id)) as events:
                 async for event in events:
                     state = event.state
                     report(Progress(Stage.WAIT, event.sequence, 0, f"{event.state} {event.detail}".strip()))
         except TimeoutError:
             raise UnavailableError(
-                Reason.TIMEOUT, f"job {job_id} has not ended yet", expected=f"within {timeout} s", actual=state
+                Reason.TIMEOUT, f"job {job_id} has not ended yet", expected=f"within {limit:g} s", actual=state
             ) from None
         return state
 
+    @opens
     async def result(
-        self, job_id: str, *, timeout: float | None = None, progress: ProgressCallback | None = None
+        self, job_id: JobId, *, timeout: Duration | None = None, progress: ProgressCallback | None = None
     ) -> Result:
         """Wait until the job ends, then download, verify and decrypt its result.
 
@@ -264,8 +265,12 @@ class AsyncClient(DataClient):
         :class:`RefusedError` if anything cannot be verified, and :class:`UnavailableError` (``TIMEOUT``) if the job has
         not ended after ``timeout`` seconds.
         """
-        report = progress or silent
+        until = time.time() + seconds(timeout, "timeout")
         await self.wait(job_id, timeout=timeout, progress=progress)
+        with Connection.waiting(until):
+            return await self._result(job_id_of(job_id), progress or silent)
+
+    async def _result(self, job_id: str, report: ProgressCallback) -> Result:
         owner = await self._keys("owner")
         connection = self._connection("owner")
         message = await self._outcome(connection, job_id)
@@ -291,17 +296,19 @@ class AsyncClient(DataClient):
                 details={"job": job_id},
             )
         key, from_cache = await self._job_key(connection, outcome, owner, report)
-        result = await fetch_result(connection, outcome, key, from_cache=from_cache, progress=report)
+        async with self._downloads:
+            result = await fetch_result(connection, outcome, key, from_cache=from_cache, progress=report)
         if ran != "completed" or result.exit_code != 0:
             raise JobFailedError(result)
         return result
 
-    async def telemetry(self, job_id: str) -> Telemetry:
+    async def telemetry(self, job_id: JobId) -> Telemetry:
         """Return the telemetry that the job's worker has sent so far, verified and decrypted.
 
         Raises :class:`StateError` (``STATE``) if no worker has received the job's key yet, and :class:`RefusedError` if
         anything cannot be verified.
         """
+        job_id = job_id_of(job_id)
         owner = await self._keys("owner")
         connection = self._connection("owner")
         message = await self._release(connection, job_id)
@@ -385,12 +392,15 @@ class AsyncClient(DataClient):
 
 
 def connect(
-    profile: str | os.PathLike[str] | Profile,
+    profile: str | os.PathLike[str] | Profile | None = None,
     *,
     passphrase: PassphraseSource = None,
-    confirm_grace: float = CONFIRM_GRACE,
+    confirm_grace: Duration = CONFIRM_GRACE,
 ) -> AsyncClient:
     """Create a client for the cluster that the profile names. Use it in an ``async with`` block.
+
+    ``profile`` is a path, or the name of ``~/.config/keyquorum/NAME/profile.toml``. The default is the environment
+    variable ``KEYQUORUM_PROFILE``, then ``~/.config/keyquorum/profile.toml``.
 
     ``passphrase`` opens the key files. It is a text, or a function that gets the path of a key file and returns its
     passphrase, or ``None`` to use the environment variable ``KEYQUORUM_PASSPHRASE``.
@@ -401,4 +411,4 @@ def connect(
     Raises the errors of :func:`keyquorum.load_profile`.
     """
     loaded = profile if isinstance(profile, Profile) else load_profile(profile)
-    return AsyncClient(loaded, passphrase=passphrase, confirm_grace=confirm_grace)
+    return AsyncClient(loaded, passphrase=passphrase, confirm_grace=seconds(confirm_grace, "confirm_grace"))

@@ -1,37 +1,80 @@
 """A connection to the coordinator over mTLS that survives its restarts and raises typed errors.
 
 Every call of this library can be repeated safely: submissions, commits and uploads are identified by the job's digest,
-ceremonies by their id. So a call is repeated if the connection fails. If the coordinator itself returns an error, the
-call is not repeated.
+ceremonies by their id. So a call is repeated if the connection fails, and if the coordinator says that it is stopping
+or busy. While the coordinator is away, the profile is read again, because it may name a replacement by now.
 """
 
 from __future__ import annotations
 
+import logging
+import math
+import os
 import time
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import TypeVar
 
 import grpc
 import grpc.aio
 
-from keyquorum.profile import Profile
-from keyquorum_core.errors import KeyquorumError
+from keyquorum.profile import Profile, load_profile
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import certificates_pb2_grpc as certificates_rpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc as drills_rpc
 from keyquorum_protos.wire.caller_tls import CallerTls
-from keyquorum_protos.wire.errors import from_rpc_error
-from keyquorum_protos.wire.retry import BROKEN, Backoff
+from keyquorum_protos.wire.errors import busy, from_rpc_error
+from keyquorum_protos.wire.retry import BROKEN, Backoff, may_pass
 from keyquorum_protos.wire.tls import dns_name
 from keyquorum_protos.wire.tls_files import TlsFiles
 
-__all__ = ["Connection"]
+__all__ = ["Connection", "check_process"]
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
 
 FIRST_CONTACT_SECONDS = 5.0  # short, so that a wrong address or certificate is reported soon
 PATIENCE_SECONDS = 60.0  # a coordinator that has answered before is probably being restarted
+_STARTING_SECONDS = 15.0  # a coordinator that is back needs a moment to reach the custodians
+_LOOK_SECONDS = 2.0  # between two readings of the profile
+_STOPPING = "the coordinator is stopping"  # the same words in every release
+
+_LOG = logging.getLogger("keyquorum")
+_until: ContextVar[float | None] = ContextVar("until", default=None)
+_connected_process = 0
+
+
+def check_process() -> None:
+    """Raise :class:`StateError` (``STATE``) in the fork of a process that had connected.
+
+    A fork does not have gRPC's threads, so calls would hang, also those of a new client.
+    """
+    if _connected_process not in (0, os.getpid()):
+        raise StateError(
+            Reason.STATE,
+            "this process was forked after its parent had called the coordinator, and gRPC does not work in it",
+            next_step='Start processes with multiprocessing.get_context("spawn"), use threads, or fork before the '
+            "first call.",
+        )
+
+
+class _Patience(Backoff):
+    """Gives up early as long as the coordinator has never answered."""
+
+    def __init__(self, seconds: float, until: float | None, reached: Callable[[], bool]) -> None:
+        super().__init__(seconds, until=until)
+        self._reached = reached
+
+    def _end(self) -> float:
+        return super()._end() if self._reached() else self._deadline - max(0.0, self._seconds - FIRST_CONTACT_SECONDS)
+
+
+def _place(profile: Profile) -> tuple[str, list[bytes], str]:
+    """The coordinator's address, its certificates, and its name in them."""
+    name = dns_name(profile.cluster, "coordinator", profile.coordinator_name)
+    return profile.coordinator, [pem.encode() for pem in profile.roster.coordinator_tls], name
 
 
 class Connection:
@@ -49,16 +92,17 @@ class Connection:
         patience: float = PATIENCE_SECONDS,
         clock: Callable[[], float] = time.time,
     ) -> None:
-        self._peer = f"coordinator {profile.coordinator_name} at {profile.coordinator}"
+        global _connected_process
+        check_process()
+        _connected_process = os.getpid()
+        self._profile = profile
         self._patience = patience
         self._reached = False
-        roots = [pem.encode() for pem in profile.roster.coordinator_tls]
-        name = dns_name(profile.cluster, "coordinator", profile.coordinator_name)
+        self._away = False
+        self._broke = self._looked = -math.inf
         self._tls = CallerTls(
             files,
-            profile.coordinator,
-            roots,
-            name,
+            *_place(profile),
             peer=self._peer,
             remedy="Ask an operator for the newest roster, then run `keyquorum roster follow`.",
             clock=clock,
@@ -72,15 +116,41 @@ class Connection:
         self.jobs = rpc.JobsStub(channel)
         self.artifacts = rpc.ArtifactsStub(channel)
 
-    async def close(self) -> None:
-        await self._tls.close()
+    @property
+    def _peer(self) -> str:
+        return f"coordinator {self._profile.coordinator_name} at {self._profile.coordinator}"
 
-    def backoff(self) -> Backoff:
-        return Backoff(self._patience if self._reached else min(self._patience, FIRST_CONTACT_SECONDS))
+    async def close(self) -> None:
+        if _connected_process == os.getpid():
+            await self._tls.close()
+
+    @staticmethod
+    @contextmanager
+    def waiting(until: float) -> Iterator[None]:
+        """Within the block, calls wait until this unix time for a coordinator that is away, busy or without storage."""
+        before = _until.set(until)
+        try:
+            yield
+        finally:
+            _until.reset(before)
+
+    def backoff(self, *, until: float | None = None) -> Backoff:
+        """The pauses between the attempts of one call: for a minute, and beyond that ``until`` a unix time."""
+        check_process()
+        return _Patience(self._patience, until or _until.get(), lambda: self._reached)
+
+    def expect(self) -> None:
+        """Wait for the coordinator as if it had answered before. This is for callers that set a time limit."""
+        self._reached = True
+
+    @property
+    def starting(self) -> bool:
+        """Whether the coordinator was away a moment ago."""
+        return time.monotonic() - self._broke < _STARTING_SECONDS
 
     def reached(self) -> None:
         """Note that the coordinator has answered. From now on, calls wait longer for it."""
-        self._reached = True
+        self._reached, self._away = True, False
         self._tls.reached()
 
     def error(self, error: grpc.aio.AioRpcError) -> KeyquorumError:
@@ -95,9 +165,41 @@ class Connection:
         return decided
 
     def transient(self, error: grpc.aio.AioRpcError) -> bool:
-        """Whether the connection failed, so that the call can be repeated."""
-        decided = self.decided(error)
-        return error.code() in BROKEN and not decided
+        """Whether to repeat the call, because the coordinator is away, stopping, starting or busy."""
+        meant = self.error(error)
+        passing = _until.get() is not None and may_pass(meant)
+        if self.decided(error) and not meant.message.startswith(_STOPPING):
+            early = self.starting and meant.reason in (Reason.UNAVAILABLE, Reason.NO_QUORUM)
+            lasting = meant.reason is Reason.UNAVAILABLE  # custodians are missing
+            return early or meant.retry_after > 0 or (passing and not lasting)
+        if not (error.code() in BROKEN or busy(error) or passing):
+            return False
+        if self._reached and not self._away:
+            _LOG.info("%s is away; waiting for it", self._peer)
+        self._away, self._broke = True, time.monotonic()
+        self._follow_profile()
+        return self._tls.expired() is None
+
+    def _follow_profile(self) -> None:
+        """Connect to another coordinator of the same cluster, if the profile's file names one by now."""
+        known = self._profile
+        if known.path is None or time.monotonic() - self._looked < _LOOK_SECONDS:
+            return
+        self._looked = time.monotonic()
+        try:
+            found = load_profile(known.path)
+        except KeyquorumError:  # it may be half written
+            return
+        same = found.cluster == known.cluster and found.roster.version >= known.roster.version
+        if same and _place(found) != _place(known):
+            self._profile = found
+            self._tls.move(*_place(found), peer=self._peer)
+
+    async def pause(self, error: grpc.aio.AioRpcError, backoff: Backoff) -> None:
+        """Wait before a failed call is repeated. Raises its typed error if it is not to be repeated."""
+        meant = self.error(error)
+        if not (self.transient(error) and await backoff.wait(meant.retry_after)):
+            raise meant from None
 
     async def unary(
         self,
@@ -106,10 +208,12 @@ class Connection:
         *,
         timeout: float = 30.0,
         patient: bool = True,
+        waits: Callable[[KeyquorumError], None] = lambda error: None,
     ) -> Response:
         """Make a call, and repeat it while the connection fails. Raises a typed error.
 
-        Unless ``patient``, the call is made once and takes at most :data:`FIRST_CONTACT_SECONDS`.
+        Unless ``patient``, the call is made once and takes at most :data:`FIRST_CONTACT_SECONDS`. ``waits`` gets the
+        reason for each repetition.
         """
         backoff = self.backoff()
         timeout = timeout if patient else min(timeout, FIRST_CONTACT_SECONDS)
@@ -117,8 +221,10 @@ class Connection:
             try:
                 response = await method(request, timeout=timeout)
             except grpc.aio.AioRpcError as error:
-                if not (self.transient(error) and patient and await backoff.wait()):
+                if not patient:
                     raise self.error(error) from None
+                await self.pause(error, backoff)
+                waits(self.error(error))
             else:
                 self.reached()
                 return response

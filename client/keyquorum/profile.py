@@ -33,6 +33,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from keyquorum.files.keyfiles import read_public_keys
+from keyquorum.files.profiles import find_profile
+from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
@@ -43,9 +45,8 @@ from keyquorum_protos.wire.expiry import Expiry, own_expiry
 from keyquorum_protos.wire.files import parse_toml, read_bytes
 from keyquorum_protos.wire.tls_files import TlsFiles
 
-__all__ = ["ENVIRONMENT", "Principal", "Profile", "load_profile"]
+__all__ = ["Principal", "Profile", "load_profile"]
 
-ENVIRONMENT = "KEYQUORUM_PROFILE"
 MAX_EARLIER = 64
 ROSTERS = "rosters"
 """The folder with earlier versions of the roster, next to the current one."""
@@ -78,6 +79,17 @@ class Profile:
     """The identity that signs drill reports, if the profile pins one."""
     earlier: Mapping[str, Roster] = field(default_factory=dict)
     """Rosters before the pinned one, by digest. They verify the keys that were made under them."""
+    path: Path | None = None
+    """The file that the profile was read from."""
+    verified: dict[bytes, EpochCertificate] = field(default_factory=dict, init=False, compare=False)
+    """A cache of the certificates that were verified against these rosters, by the SHA-256 of their envelope."""
+
+    def __repr__(self) -> str:
+        return f"Profile({self.cluster} at {self.coordinator}, {self.callers()})"
+
+    def callers(self) -> str:
+        """The roles and names in the profile, in words."""
+        return ", ".join(f"{each.role} {each.name}" for each in (self.owner, self.operator) if each is not None)
 
     def roster_of(self, digest: str) -> Roster:
         """The roster with this digest, or the pinned roster if that one is not available."""
@@ -112,8 +124,10 @@ class Profile:
         return found
 
 
-def load_profile(path: str | os.PathLike[str], *, now: int | None = None, expired: bool = False) -> Profile:
-    """Read and verify the profile at ``path``.
+def load_profile(
+    path: str | os.PathLike[str] | None = None, *, now: int | None = None, expired: bool = False
+) -> Profile:
+    """Read and verify a profile. ``path`` can also be a name or ``None``, as in :func:`keyquorum.connect`.
 
     ``now`` (unix seconds) defaults to the current time. Set ``expired`` to accept an expired roster, for example to
     replace it with a newer one.
@@ -122,7 +136,7 @@ def load_profile(path: str | os.PathLike[str], *, now: int | None = None, expire
     :class:`RefusedError` (``ROSTER``, ``SIGNATURE``, ``EXPIRED`` …) for a roster that has expired, is not the pinned
     one, or is not signed by the pinned operators.
     """
-    file = Path(path)
+    file = find_profile(path).absolute()  # the program may change its working folder later
     base = file.parent
     fields = parse_toml(read_bytes(file, "profile"), f"profile {file}")
     cluster = fields.text("cluster", max_length=64)
@@ -169,6 +183,7 @@ def load_profile(path: str | os.PathLike[str], *, now: int | None = None, expire
         state_dir,
         drill,
         _earlier(roster, roster_path.parent / ROSTERS),
+        path=file,
     )
 
 

@@ -17,6 +17,8 @@ from typing import Any, Self, TypeVar
 from keyquorum._operator_methods import CONFIRM_GRACE
 from keyquorum._sync_methods import SyncMethods
 from keyquorum.aio import AsyncClient
+from keyquorum.arguments import Duration, seconds
+from keyquorum.connection import check_process
 from keyquorum.files.keyfiles import PassphraseSource
 from keyquorum.profile import Profile, load_profile
 from keyquorum_core.errors import Reason, StateError, UnavailableError
@@ -42,11 +44,12 @@ class Client(SyncMethods):
     ) -> None:
         self.profile = profile
         self._async = AsyncClient(profile, passphrase=passphrase, confirm_grace=confirm_grace)
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._loop.run_forever, name="keyquorum-client", daemon=True)
-        self._thread.start()
-        self._closing = threading.Lock()
+        self._process = 0  # the one that has the background thread
+        self._lock = threading.Lock()
         self._closed = False
+
+    def __repr__(self) -> str:
+        return repr(self._async).removeprefix("Async")
 
     def __enter__(self) -> Self:
         return self
@@ -56,11 +59,25 @@ class Client(SyncMethods):
     ) -> None:
         self.close()
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _running_loop(self) -> asyncio.AbstractEventLoop:
+        """Start the background thread at the first call, so that a client can be made before a fork."""
         if self._closed:
-            work.close()
             raise StateError(Reason.STATE, "this client is closed", next_step="Connect again.")
-        future = asyncio.run_coroutine_threadsafe(work, self._loop)
+        if self._process != os.getpid():
+            self._loop = asyncio.new_event_loop()
+            self._thread = threading.Thread(target=self._loop.run_forever, name="keyquorum-client", daemon=True)
+            self._thread.start()
+            self._process = os.getpid()
+        return self._loop
+
+    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        try:
+            check_process()
+            with self._lock:
+                future = asyncio.run_coroutine_threadsafe(work, self._running_loop())
+        except StateError:
+            work.close()
+            raise
         try:
             return future.result()
         except CancelledError:
@@ -74,16 +91,16 @@ class Client(SyncMethods):
 
         Calls that are still running in other threads are cancelled.
         """
-        with self._closing:
-            if self._closed:
-                return
-            self._closed = True
-            try:
-                asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop).result()
-            finally:
-                self._loop.call_soon_threadsafe(self._loop.stop)
-                self._thread.join()
-                self._loop.close()
+        with self._lock:
+            closed, self._closed = self._closed, True
+        if closed or self._process != os.getpid():
+            return
+        try:
+            asyncio.run_coroutine_threadsafe(self._shut_down(), self._loop).result()
+        finally:
+            self._loop.call_soon_threadsafe(self._loop.stop)
+            self._thread.join()
+            self._loop.close()
 
     async def _shut_down(self) -> None:
         others = asyncio.all_tasks() - {asyncio.current_task()}
@@ -118,12 +135,15 @@ async def _close(items: AsyncGenerator[T, None]) -> None:
 
 
 def connect(
-    profile: str | os.PathLike[str] | Profile,
+    profile: str | os.PathLike[str] | Profile | None = None,
     *,
     passphrase: PassphraseSource = None,
-    confirm_grace: float = CONFIRM_GRACE,
+    confirm_grace: Duration = CONFIRM_GRACE,
 ) -> Client:
     """Create a client for the cluster that the profile names. Use it in a ``with`` block.
+
+    ``profile`` is a path, or the name of ``~/.config/keyquorum/NAME/profile.toml``. The default is the environment
+    variable ``KEYQUORUM_PROFILE``, then ``~/.config/keyquorum/profile.toml``.
 
     ``passphrase`` opens the key files. It is a text, or a function that gets the path of a key file and returns its
     passphrase, or ``None`` to use the environment variable ``KEYQUORUM_PASSPHRASE``.
@@ -134,4 +154,4 @@ def connect(
     Raises the errors of :func:`keyquorum.load_profile`.
     """
     loaded = profile if isinstance(profile, Profile) else load_profile(profile)
-    return Client(loaded, passphrase=passphrase, confirm_grace=confirm_grace)
+    return Client(loaded, passphrase=passphrase, confirm_grace=seconds(confirm_grace, "confirm_grace"))

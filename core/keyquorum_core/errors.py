@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import ClassVar, Final
 
 __all__ = [
+    "RETRY_AFTER",
     "KeyquorumError",
     "MalformedError",
     "Reason",
@@ -29,6 +30,8 @@ __all__ = [
     "printable",
 ]
 
+RETRY_AFTER: Final = "retry_after"
+"""The detail behind :attr:`KeyquorumError.retry_after`."""
 _FRAMES: Final = 30  # of each exception: a deep recursion must not fill the log
 
 
@@ -157,6 +160,16 @@ class KeyquorumError(Exception):
         if self.next_step:
             text += f". {self.next_step}"
         return text
+
+    def __reduce__(self) -> tuple[object, ...]:
+        # Subclasses have other constructors, so the copy is made without calling one.
+        return type(self).__new__, (type(self), *self.args), self.__getstate__()
+
+    @property
+    def retry_after(self) -> int:
+        """The seconds after which a busy service wants to be asked again. 0 if it did not say."""
+        said = self.details.get(RETRY_AFTER, "")
+        return int(said) if said.isascii() and said.isdigit() and len(said) <= 6 else 0
 
     def for_people(self) -> str:
         """The error as text for a terminal: the message, then each other field that is not empty on its own line."""

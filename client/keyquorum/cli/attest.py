@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeVar
 
@@ -11,7 +10,7 @@ import typer
 
 from keyquorum.cli import enrol, measure
 from keyquorum.cli.operator import trusted
-from keyquorum.cli.ui import output
+from keyquorum.cli.ui import durations, output
 from keyquorum_core.errors import MalformedError, Reason
 
 if TYPE_CHECKING:
@@ -280,15 +279,7 @@ def _read(path: Path, what: str) -> bytes:
 
 
 def _moment(text: str | None) -> int:
-    if text is None:
-        return int(time.time())
-    if text.isascii() and text.isdigit():
-        return int(text)
-    try:
-        moment = datetime.fromisoformat(text)
-    except ValueError:
-        raise typer.BadParameter(f"{text!r} is not a time: write Unix seconds or ISO 8601", param_hint="--at") from None
-    return int((moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp())
+    return int(time.time()) if text is None else durations.moment(text, time.time(), "--at", past=True)
 
 
 def _hex(text: str) -> bytes:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import logging
-import re
 import sys
 import time
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.ui import output
+from keyquorum.cli.ui import durations, output
 from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import printable
 
@@ -32,26 +30,10 @@ TimeoutOption = Annotated[
     float | None, typer.Option(help="Wait at most this many seconds for the job to end. Default: no limit.")
 ]
 
-_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-
 
 def moment(text: str | None, now: float) -> int | None:
-    """Reads a time from the command line and returns Unix seconds.
-
-    ``text`` is an ISO 8601 time (in UTC if it has no offset), or a time span after ``now``: 90s, 30m, 12h or 2d.
-    """
-    if text is None:
-        return None
-    relative = re.fullmatch(r"([0-9]{1,6})([smhd])", text)
-    if relative:
-        return int(now) + int(relative[1]) * _UNITS[relative[2]]
-    try:
-        parsed = datetime.fromisoformat(text)
-    except ValueError:
-        raise typer.BadParameter(
-            f"{text!r} is not a time: write 2026-01-31T12:00:00Z, or a time span such as 12h"
-        ) from None
-    return int((parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).timestamp())
+    """Reads an optional time from the command line and returns Unix seconds."""
+    return None if text is None else durations.moment(text, now)
 
 
 @app.command()

@@ -1,5 +1,6 @@
 """Encrypts data that stays with its owner (docs/spec/data.md).
 
+- ``methods``: the client's methods for data
 - ``keys``: a data key, and the files that it encrypts and decrypts
 - ``sessions``: requests the key that a file needs
 - ``key_requests``: signed requests to the custodians

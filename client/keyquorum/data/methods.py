@@ -8,6 +8,7 @@ from pathlib import Path
 from keyquorum._operator_methods import ClusterClient
 from keyquorum.data import key_requests, sessions
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
+from keyquorum.opened import opens
 from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.derivation import DerivedKey
 
@@ -59,6 +60,7 @@ class DataClient(ClusterClient):
             key_requests.require_confirmed(opened, purpose, committee.quorum.ids)
         return opened.key
 
+    @opens
     async def data_key(
         self,
         key: str,

@@ -2,6 +2,8 @@
 
 - ``atomic``: replaces a file completely or not at all
 - ``outputs``: writes new files completely or not at all
+- ``placing``: writes files whose names a job chose
+- ``profiles``: finds the default profile and named ones
 - ``documents``: reads documents that people write, in YAML or JSON
 - ``keyfiles``: key files of owners and operators
 - ``known_keys``: remembers the owner's confirmed keys and unconfirmed data files

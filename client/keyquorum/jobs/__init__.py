@@ -6,6 +6,8 @@
 - ``settings``: reads job.toml
 - ``provenance``: adds statements about prepared data
 - ``job``: the state and the history of a job
+- ``regions``: the spelling of a job's regions
+- ``watching``: follows a job's events
 - ``outcome``: the coordinator's answer for a finished job
 - ``verify``: all checks of a result
 - ``results``: fetches and decrypts a result

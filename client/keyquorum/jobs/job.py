@@ -40,6 +40,9 @@ class Job:
     error: KeyquorumError | None = None
     waits_for: str = ""
 
+    def __repr__(self) -> str:
+        return f"Job({self.id}, {self.state}, key {self.key_id})"
+
     @property
     def final(self) -> bool:
         return self.state in FINAL_STATES

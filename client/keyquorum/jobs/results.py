@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import io
 import os
-import secrets
+import reprlib
 import shutil
 import tempfile
 import weakref
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO, Self
 
 from keyquorum.connection import Connection
+from keyquorum.files.placing import place
 from keyquorum.jobs.transfer import download
 from keyquorum.jobs.verify import VerifiedOutcome
 from keyquorum.progress import Progress, ProgressCallback, Stage
@@ -60,6 +59,12 @@ class ResultFiles(Mapping[str, bytes]):
 
     def __len__(self) -> int:
         return len(self._places)
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._places  # without reading the file
+
+    def __repr__(self) -> str:
+        return f"ResultFiles({reprlib.repr(list(self))})"
 
     def size(self, name: str) -> int:
         """The size of a file in bytes, without reading it."""
@@ -174,11 +179,11 @@ class Result:
         try:
             root.mkdir(mode=0o700, parents=True, exist_ok=True)
             for name in self.files:
-                with _place(root, name, executable=self.files.executable(name)) as file:
+                with place(root, name, executable=self.files.executable(name)) as file:
                     self.files.copy(name, file)
                 written.append(root / name)
             if self.log and "job.log" not in self.files:
-                with _place(root, "job.log", executable=False) as file:
+                with place(root, "job.log", executable=False) as file:
                     file.write(self.log)
                 written.append(root / "job.log")
         except OSError as error:
@@ -202,53 +207,6 @@ class Result:
         return f"Result({self.job_id}, {self.statement.outcome}, {len(self.files)} files)"
 
 
-@contextmanager
-def _place(root: Path, name: str, *, executable: bool) -> Iterator[BinaryIO]:
-    """A new file that becomes ``root/name`` at the end of the block. After an error it is deleted.
-
-    ``name`` comes from a bundle, so it has no ``..``. Each folder is opened relative to the one above it, without
-    following links. So no link can redirect the file to another place, even if it is created at this moment.
-    """
-    folders = name.split("/")
-    last = folders.pop()
-    folder = os.open(root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        for each in folders:
-            inner = _open_folder(root, name, each, folder)
-            os.close(folder)
-            folder = inner
-        temporary = f".{secrets.token_hex(8)}.part"
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        handle = os.open(temporary, flags, 0o700 if executable else 0o600, dir_fd=folder)
-        try:
-            with os.fdopen(handle, "wb") as file:
-                yield file
-            os.replace(temporary, last, src_dir_fd=folder, dst_dir_fd=folder)
-        except BaseException:
-            with contextlib.suppress(OSError):
-                os.unlink(temporary, dir_fd=folder)
-            raise
-    finally:
-        os.close(folder)
-
-
-def _open_folder(root: Path, name: str, component: str, within: int) -> int:
-    with contextlib.suppress(FileExistsError):
-        os.mkdir(component, 0o700, dir_fd=within)
-    try:
-        return os.open(component, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=within)
-    except OSError as error:
-        if error.errno not in (errno.ELOOP, errno.ENOTDIR):
-            raise
-        raise UnavailableError(
-            Reason.STORAGE,
-            f"{name} can't be written to {root}, because {component} is not a folder",
-            expected="a folder",
-            actual="a link or a file",
-            next_step="Remove it, or write the result to another folder.",
-        ) from None
-
-
 class JobFailedError(StateError):
     """The job ran and failed (``JOB_FAILED``). The worker signed this.
 
@@ -258,7 +216,7 @@ class JobFailedError(StateError):
 
     def __init__(self, result: Result) -> None:
         statement = result.statement
-        self.result = result
+        self._result = result
         super().__init__(
             Reason.JOB_FAILED,
             f"job {result.job_id} ended as {statement.outcome}" + (f": {statement.reason}" if statement.reason else ""),
@@ -267,6 +225,17 @@ class JobFailedError(StateError):
             next_step=f"Read its log: keyquorum job logs {result.job_id}",
             details={"job": result.job_id, "outcome": statement.outcome, "exit_code": str(statement.exit_code)},
         )
+
+    def __getstate__(self) -> dict[str, object]:
+        # Task queues store pickled errors, so the plaintext stays in this process.
+        return {name: value for name, value in vars(self).items() if name != "_result"}
+
+    @property
+    def result(self) -> Result:
+        """The job's result. A copy of the error in another process does not have it."""
+        if "_result" not in vars(self):
+            raise AttributeError(f"a pickled error has no result: call client.result({self.details['job']!r}) here")
+        return self._result
 
 
 async def fetch_result(

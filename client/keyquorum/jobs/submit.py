@@ -15,39 +15,57 @@ import os
 import secrets
 import tempfile
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import BinaryIO
 
 import grpc.aio
 
+from keyquorum.arguments import wrong
 from keyquorum.connection import Connection
 from keyquorum.jobs.folder import JobFolder, JobSettings
+from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.provenance import read_statements
+from keyquorum.jobs.transfer import upload, waiting
 from keyquorum.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combination
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import EncryptingWriter, binding
 from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.manifest import (
     MAX_LIFETIME,
     Manifest,
+    Opening,
+    Resources,
     Subject,
     job_id,
     payload,
     sign_manifest,
+    sign_opening,
     subject,
 )
 from keyquorum_core.release.answers import Answers, JobBinding
 from keyquorum_core.release.protocol import Answer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import from_status
+from keyquorum_protos.wire.timestamps import utc
 
-__all__ = ["CLOCK_SKEW", "PreparedJob", "SealedBundle", "encrypt_folder", "gather", "prepare"]
+__all__ = [
+    "CLOCK_SKEW",
+    "DEFAULT_WINDOW",
+    "PreparedJob",
+    "SealedBundle",
+    "encrypt_folder",
+    "gather",
+    "prepare",
+    "resources_of",
+    "send",
+]
 
 CLOCK_SKEW = 120  # how many seconds a custodian's clock may be behind the owner's
+DEFAULT_WINDOW = 24 * 3600
 OPEN_SECONDS = 60.0
 
 
@@ -80,8 +98,11 @@ def prepare(
     """
     start = now - CLOCK_SKEW if not_before is None else not_before
     end = not_after
+    if end is not None and not_before is None:
+        start = min(now, max(start, end - MAX_LIFETIME))  # so that "30d" fits
     if end is None:
-        end = min(now + max(24 * 3600, 2 * settings.resources.wall_seconds), start + MAX_LIFETIME)
+        end = min(now + max(DEFAULT_WINDOW, 2 * settings.resources.wall_seconds), start + MAX_LIFETIME)
+    _check_window(start, end, now)
     manifest = Manifest(
         subjects=subjects,
         key_id=key_id,
@@ -111,6 +132,28 @@ def prepare(
     )
 
 
+def _check_window(start: int, end: int, now: int) -> None:
+    if not max(start, now) < end <= start + MAX_LIFETIME:
+        raise MalformedError(
+            Reason.MALFORMED,
+            "not_after is " + ("too late" if end > max(start, now) else "too early"),
+            expected=f"a time from {utc(max(start, now))} to {utc(start + MAX_LIFETIME)} UTC",
+            actual=f"{utc(end)} UTC",
+            next_step=f"A job's time window lasts at most {MAX_LIFETIME // 86400} days. A number is a unix time; write "
+            'a duration as "12h" or as a timedelta.',
+        )
+
+
+def resources_of(given: Resources | Mapping[str, int] | None, base: Resources) -> Resources | None:
+    """The argument ``resources``. A mapping changes only the members of ``base`` that it names."""
+    if given is None or isinstance(given, Resources):
+        return given
+    members = [each.name for each in fields(Resources)]
+    if not isinstance(given, Mapping) or not set(given) <= set(members):
+        raise wrong("resources", f"Resources, or a dictionary with some of {', '.join(members)}", given)
+    return replace(base, **given)
+
+
 async def gather(
     connection: Connection,
     answers: Answers,
@@ -133,13 +176,10 @@ async def gather(
         try:
             await _ask(connection, answers, job, request, grace, lambda n: progress(Progress(Stage.OPEN, n, total)))
         except grpc.aio.AioRpcError as error:
-            if answers.combination(confirmed=False) is None:
-                if connection.transient(error):
-                    if await backoff.wait():
-                        continue
-                    raise connection.error(error) from None
-                if not (answers.answered or answers.refused or answers.rejected):
-                    raise connection.error(error) from None
+            unheard = not (answers.answered or answers.refused or answers.rejected)
+            if answers.combination(confirmed=False) is None and (unheard or connection.transient(error)):
+                await connection.pause(error, backoff)
+                continue
         found = answers.combination(confirmed=False)
         if found is None:
             raise answers.failure()
@@ -190,6 +230,34 @@ def _take(answers: Answers, event: pb.AnswerEvent) -> None:
         )
     elif event.answer.HasField("refusal"):
         answers.take_refusal(custodian, from_status(event.answer.refusal))
+
+
+async def send(
+    connection: Connection,
+    owner: LoadedKeys,
+    prepared: PreparedJob,
+    folder: JobFolder,
+    opened: Combination,
+    progress: ProgressCallback,
+) -> Job:
+    """Encrypt and upload the folder, then sign the opening, which lets the job run."""
+    job, until = prepared.binding.job_id, prepared.manifest.not_after
+    key = opened.key.purpose_key("bundle")
+    bundle = await asyncio.to_thread(encrypt_folder, folder, prepared.manifest.subjects, job, key, progress)
+    with bundle.file:
+        await upload(connection, job, "bundle", bundle.file, bundle.size, bundle.sha256, progress, until=until)
+    opening = Opening(
+        job_id=job,
+        key_check=opened.key.key_check.hex(),
+        bundle_sha256=bundle.sha256.hex(),
+        bundle_size=bundle.size,
+        confirmed=opened.confirmed,
+    )
+    commit = pb.CommitRequest(job_id=job, opening=sign_opening(opening, owner.identity))
+    committed = await connection.unary(
+        connection.jobs.Commit, commit, waits=waiting(Stage.UPLOAD, bundle.size, progress)
+    )
+    return job_from_wire(committed, owner.identity.public, job)
 
 
 @dataclass(frozen=True, slots=True)

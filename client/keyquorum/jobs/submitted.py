@@ -29,6 +29,9 @@ class SubmittedJob:
     missing: tuple[str, ...] = ()
     """Custodians whose answers could have confirmed the key."""
 
+    def __repr__(self) -> str:
+        return f"SubmittedJob({self.id}, {self.state}, key {'confirmed' if self.confirmed else 'not confirmed'})"
+
     @property
     def id(self) -> str:
         return self.job.id

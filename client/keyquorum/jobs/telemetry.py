@@ -107,20 +107,26 @@ class Telemetry:
 async def fetch_batches(connection: Connection, job_id: str) -> list[BatchBytes]:
     """Fetch a job's telemetry from the coordinator, without verifying it. Raises the coordinator's error, and
     :class:`MalformedError` (``TOO_LARGE``)."""
+    backoff = connection.backoff()
+    while True:
+        try:
+            return await _batches(connection, job_id)
+        except grpc.aio.AioRpcError as error:
+            await connection.pause(error, backoff)
+
+
+async def _batches(connection: Connection, job_id: str) -> list[BatchBytes]:
     out: list[BatchBytes] = []
     total = 0
     request = pb.GetTelemetryRequest(job_id=job_id)
-    try:
-        async with aclosing(connection.stream(connection.jobs.GetTelemetry, request, timeout=_SECONDS)) as batches:
-            async for each in batches:
-                total += len(each.statement) + len(each.content)
-                if len(out) >= _MOST or total > _MOST_BYTES:
-                    raise MalformedError(
-                        Reason.TOO_LARGE, "the coordinator sends too much telemetry", expected=f"{_MOST_BYTES} bytes"
-                    )
-                out.append(BatchBytes(each.statement, each.content, each.leaf, each.leaf_proof))
-    except grpc.aio.AioRpcError as error:
-        raise connection.error(error) from None
+    async with aclosing(connection.stream(connection.jobs.GetTelemetry, request, timeout=_SECONDS)) as batches:
+        async for each in batches:
+            total += len(each.statement) + len(each.content)
+            if len(out) >= _MOST or total > _MOST_BYTES:
+                raise MalformedError(
+                    Reason.TOO_LARGE, "the coordinator sends too much telemetry", expected=f"{_MOST_BYTES} bytes"
+                )
+            out.append(BatchBytes(each.statement, each.content, each.leaf, each.leaf_proof))
     return out
 
 

@@ -303,7 +303,7 @@ class Ceremonies:
         envelope = sign_many([each.identity for each in self._operators], PLAN_TYPE, plan.to_payload())
         request = pb.RunCeremonyRequest(plan=envelope)
         connection = self._connection
-        backoff = connection.backoff()
+        backoff = connection.backoff(until=float("inf"))
         while True:
             try:
                 return await self._follow(plan, request, progress)

@@ -153,7 +153,7 @@ class Drills:
         request = pb.RunDrillRequest(drill_id=secrets.token_hex(16), kind=kind, key_id=key_id)
         if kind in ("revocation", FULL):
             request.revoke, request.lift = await self._revocations(kind, now)
-        backoff = self._connection.backoff()
+        backoff = self._connection.backoff(until=float("inf"))
         while True:
             try:
                 return await self._follow(request, moment)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 
 from keyquorum.connection import Connection
@@ -16,6 +17,8 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 __all__ = ["KeyRecord", "get_key", "list_epochs", "list_keys", "open_certificate", "record"]
+
+_KEPT = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +51,9 @@ class KeyRecord:
     """Custodians that lack the epoch and need a repair."""
     roster_digest: str = ""
     """The digest of the roster that the epoch was made under."""
+
+    def __repr__(self) -> str:
+        return f"KeyRecord({self.key_id}, epoch {self.epoch}, {self.state})"
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
@@ -98,8 +104,14 @@ class KeyRecord:
 
 
 def record(message: pb.Key, profile: Profile) -> KeyRecord:
-    """Read an epoch from the coordinator, and verify its certificate."""
-    return record_of(message, open_certificate(message.certificate, profile))
+    """Read an epoch from the coordinator, and verify its certificate. Each profile verifies the same bytes once."""
+    digest = hashlib.sha256(message.certificate).digest()
+    certificate = profile.verified.get(digest)
+    if certificate is None:
+        if len(profile.verified) >= _KEPT:
+            profile.verified.clear()
+        certificate = profile.verified[digest] = open_certificate(message.certificate, profile)
+    return record_of(message, certificate)
 
 
 def record_of(message: pb.Key, certificate: EpochCertificate) -> KeyRecord:

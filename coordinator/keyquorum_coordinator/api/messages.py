@@ -137,6 +137,7 @@ def health_messages(fanout: Fanout) -> list[pb.CustodianHealth]:
                 custodian=name,
                 jurisdiction=link.jurisdiction,
                 reachable=link.connected,
+                regions=[each[:64] for each in link.described.regions[:1024]] if link.described else (),
                 circuit=link.circuit_state(),
                 latency_ms=1000 * link.latency.mean,
                 latency_p95_ms=1000 * link.latency.p95,

@@ -35,7 +35,7 @@ from keyquorum_core.errors import MalformedError, Reason, StateError, Unavailabl
 __all__ = ["CHUNK", "KINDS", "PART", "ArtifactState", "ArtifactStore", "Upload", "WriteRight"]
 
 PART: Final = 8 << 20
-KINDS: Final = ("bundle", "result", "log")
+KINDS: Final = ("bundle", "result", "log", "ckpt-a", "ckpt-b")
 _MAX_UPLOADS: Final = 32
 _MAX_KNOWN: Final = 256
 _MAX_TROUBLES: Final = 4096

@@ -9,6 +9,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Iterable
 
+from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__
 from keyquorum_custodian.node import Node
@@ -50,7 +51,9 @@ class Description:
 
 def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str) -> pb.DescribeResponse:
     revoked, announced = node.bulletins.accepted(REVOCATIONS), node.operator_recovery.announced
+    inventory = node.bulletins.last(INVENTORY)
     return pb.DescribeResponse(
+        regions=sorted({each.region for each in inventory.machines.values()})[:1024] if inventory else (),
         release_group=MAX_GROUP,
         custodian=node.config.id,
         jurisdiction=node.config.jurisdiction,

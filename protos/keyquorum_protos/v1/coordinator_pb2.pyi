@@ -470,6 +470,7 @@ class CustodianHealth(_message.Message):
     LATENCY_P95_MS_FIELD_NUMBER: _builtins.int
     LAST_ERROR_FIELD_NUMBER: _builtins.int
     CLOCK_SKEW_MS_FIELD_NUMBER: _builtins.int
+    REGIONS_FIELD_NUMBER: _builtins.int
     custodian: _builtins.str
     jurisdiction: _builtins.str
     reachable: _builtins.bool
@@ -480,6 +481,10 @@ class CustodianHealth(_message.Message):
     latency_p95_ms: _builtins.float
     last_error: _builtins.str
     clock_skew_ms: _builtins.int
+    @_builtins.property
+    def regions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The regions in the custodian's inventory. Empty in earlier releases."""
+
     def __init__(
         self,
         *,
@@ -491,10 +496,11 @@ class CustodianHealth(_message.Message):
         latency_p95_ms: _builtins.float = ...,
         last_error: _builtins.str = ...,
         clock_skew_ms: _builtins.int = ...,
+        regions: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["circuit", b"circuit", "clock_skew_ms", b"clock_skew_ms", "custodian", b"custodian", "jurisdiction", b"jurisdiction", "last_error", b"last_error", "latency_ms", b"latency_ms", "latency_p95_ms", b"latency_p95_ms", "reachable", b"reachable"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["circuit", b"circuit", "clock_skew_ms", b"clock_skew_ms", "custodian", b"custodian", "jurisdiction", b"jurisdiction", "last_error", b"last_error", "latency_ms", b"latency_ms", "latency_p95_ms", b"latency_p95_ms", "reachable", b"reachable", "regions", b"regions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

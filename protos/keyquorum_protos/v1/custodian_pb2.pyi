@@ -334,6 +334,7 @@ class DescribeResponse(_message.Message):
     REVOCATIONS_DIGEST_FIELD_NUMBER: _builtins.int
     SEALED_FIELD_NUMBER: _builtins.int
     SCHEME_FIELD_NUMBER: _builtins.int
+    REGIONS_FIELD_NUMBER: _builtins.int
     RELEASE_GROUP_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
     LEDGER_DECIDED_AT_FIELD_NUMBER: _builtins.int
@@ -393,6 +394,10 @@ class DescribeResponse(_message.Message):
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyEpoch]: ...
     @_builtins.property
+    def regions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The regions of the machines in the inventory, at most 1024. Empty in earlier releases."""
+
+    @_builtins.property
     def ledger_vouchers(self) -> _containers.RepeatedCompositeFieldContainer[Global___LedgerVoucher]:
         """The time until which each of the other custodians and witnesses has confirmed it."""
 
@@ -423,6 +428,7 @@ class DescribeResponse(_message.Message):
         revocations_digest: _builtins.str = ...,
         sealed: _builtins.bool = ...,
         scheme: _builtins.str = ...,
+        regions: _abc.Iterable[_builtins.str] | None = ...,
         release_group: _builtins.int = ...,
         restored: _builtins.bool = ...,
         ledger_decided_at: _builtins.int = ...,
@@ -436,7 +442,7 @@ class DescribeResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

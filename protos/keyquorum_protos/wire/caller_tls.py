@@ -20,7 +20,7 @@ from keyquorum_protos.v1.certificates_pb2_grpc import CertificatesStub
 from keyquorum_protos.wire.atomic import replace_file
 from keyquorum_protos.wire.certificates import dates_of, same_names
 from keyquorum_protos.wire.expiry import expired_peer, own_expiry
-from keyquorum_protos.wire.tls import open_channel
+from keyquorum_protos.wire.tls import connector, open_channel
 from keyquorum_protos.wire.tls_files import TlsFiles
 
 if TYPE_CHECKING:
@@ -64,6 +64,11 @@ class CallerTls:
             raise expired
         self.channel = open_channel(address, files, roots, server_name)
         self._stub: CertificatesAsyncStub = CertificatesStub(self.channel)
+
+    def move(self, address: str, roots: Sequence[bytes], server_name: str, *, peer: str) -> None:
+        """Make new calls to the coordinator that has replaced this one."""
+        self._peer, self._roots = peer, tuple(roots)
+        self.channel.move(connector(address, server_name), roots)
 
     def expired(self) -> KeyquorumError | None:
         """Why no connection is possible: the caller's certificate or all of the coordinator's are not valid now."""

@@ -12,11 +12,11 @@ import grpc.aio
 
 from keyquorum_protos.wire.certificates import TlsIdentity, TlsSource
 
-__all__ = ["FollowingChannel", "Roots", "present_roots"]
+__all__ = ["Connect", "FollowingChannel", "Roots", "present_roots"]
 
 Roots = Sequence[bytes] | Callable[[], Sequence[bytes]]
 """Trusted certificates (PEM), or a function that returns the ones to trust now."""
-_Connect = Callable[[TlsIdentity, tuple[bytes, ...]], grpc.aio.Channel]
+Connect = Callable[[TlsIdentity, tuple[bytes, ...]], grpc.aio.Channel]
 
 _OLD_CALLS_SECONDS = 30 * 86400.0  # the old certificate has ended by then
 
@@ -33,7 +33,7 @@ class FollowingChannel(grpc.aio.Channel):
     channel with an identity and trusted certificates.
     """
 
-    def __init__(self, connect: _Connect, identity: TlsSource, roots: Roots) -> None:
+    def __init__(self, connect: Connect, identity: TlsSource, roots: Roots) -> None:
         self._connect = connect
         self._identity = identity
         self._roots = roots
@@ -45,11 +45,22 @@ class FollowingChannel(grpc.aio.Channel):
         """The channel for new calls."""
         wanted = self._identity.current(), present_roots(self._roots)
         if wanted != self._used:
-            old, self._channel, self._used = self._channel, self._connect(*wanted), wanted
-            task = asyncio.get_running_loop().create_task(old.close(_OLD_CALLS_SECONDS))
-            self._closing[task] = old
-            task.add_done_callback(lambda done: self._closing.pop(done, None))
+            self._used = wanted
+            self._reconnect()
         return self._channel
+
+    def _reconnect(self) -> None:
+        """Open another channel for new calls."""
+        old, self._channel = self._channel, self._connect(*self._used)
+        task = asyncio.get_running_loop().create_task(old.close(_OLD_CALLS_SECONDS))
+        self._closing[task] = old
+        task.add_done_callback(lambda done: self._closing.pop(done, None))
+
+    def move(self, connect: Connect, roots: Roots) -> None:
+        """Make new calls to another server."""
+        self._connect, self._roots = connect, roots
+        self._used = self._identity.current(), present_roots(roots)
+        self._reconnect()
 
     async def close(self, grace: float | None = None) -> None:
         closing, self._closing = self._closing, {}

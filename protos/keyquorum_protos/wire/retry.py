@@ -63,20 +63,26 @@ class Backoff:
         self._deadline = 0.0
         self._last = -math.inf
 
-    async def wait(self) -> bool:
-        """Wait before the next attempt. Returns False if the time is used up."""
+    async def wait(self, asked: float = 0.0) -> bool:
+        """Wait before the next attempt, at least the seconds that the peer ``asked`` for, up to a minute.
+
+        Returns False if the time is used up."""
         now = time.monotonic()
         quiet = now - self._last
         if quiet == math.inf or (self._until is None and quiet > self._seconds):
             self._delay = 0.1
             self._deadline = now + self._seconds
-        delay = self._delay * random.uniform(0.75, 1.25)  # noqa: S311 - not used for security
-        if now + delay > max(self._deadline, self._until or 0.0):
+        delay = max(self._delay, min(asked, 60.0) / 0.75) * random.uniform(0.75, 1.25)  # noqa: S311 - no secret
+        if now + delay > self._end():
             return False
         await asyncio.sleep(delay)
         self._delay = min(self._longest, 2 * self._delay)
         self._last = time.monotonic()
         return True
+
+    def _end(self) -> float:
+        """The monotonic time after which there is no more attempt."""
+        return max(self._deadline, self._until or 0.0)
 
 
 async def insist(attempt: Callable[[], Awaitable[T]], backoff: Backoff, waits: Callable[[KeyquorumError], None]) -> T:
@@ -88,5 +94,5 @@ async def insist(attempt: Callable[[], Awaitable[T]], backoff: Backoff, waits: C
             if not may_pass(error):
                 raise
             waits(error)
-            if not await backoff.wait():
+            if not await backoff.wait(error.retry_after):
                 raise

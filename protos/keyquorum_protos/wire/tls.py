@@ -24,12 +24,13 @@ from keyquorum_protos.wire.certificates import (
     self_signed,
     spiffe_id,
 )
-from keyquorum_protos.wire.channels import FollowingChannel, Roots, present_roots
+from keyquorum_protos.wire.channels import Connect, FollowingChannel, Roots, present_roots
 
 __all__ = [
     "MAX_MESSAGE",
     "CertificateAuthority",
     "TlsIdentity",
+    "connector",
     "dns_name",
     "open_channel",
     "self_signed",
@@ -100,16 +101,21 @@ def server_options() -> list[tuple[str, int]]:
     ]
 
 
-def open_channel(address: str, identity: TlsSource, server_roots: Roots, server_name: str) -> grpc.aio.Channel:
+def open_channel(address: str, identity: TlsSource, server_roots: Roots, server_name: str) -> FollowingChannel:
     """Open an encrypted connection as a client.
 
     The server at ``address`` must have a certificate for ``server_name`` (:func:`dns_name`), issued under
     ``server_roots`` (PEM). Each new call uses the present identity and roots.
     """
+    return FollowingChannel(connector(address, server_name), identity, server_roots)
+
+
+def connector(address: str, server_name: str) -> Connect:
+    """A function that opens channels to one server."""
 
     def connect(present: TlsIdentity, roots: tuple[bytes, ...]) -> grpc.aio.Channel:
         credentials = grpc.ssl_channel_credentials(b"\n".join(roots), present.key, present.certificate)
         options = [*_CHANNEL_OPTIONS, ("grpc.ssl_target_name_override", server_name)]
         return grpc.aio.secure_channel(address, credentials, options=options)
 
-    return FollowingChannel(connect, identity, server_roots)
+    return connect

@@ -6,15 +6,13 @@ The options name the trusted roster (in a profile, or as files) and the place of
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Callable, Coroutine
-from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 
 import typer
 
-from keyquorum.cli.ui import output
+from keyquorum.cli.ui import durations, output
 from keyquorum_core.errors import Reason, RefusedError
 
 if TYPE_CHECKING:
@@ -111,21 +109,8 @@ def auditor_of(
 
 
 def moment(text: str, now: int, option: str) -> int:
-    """Reads a time and returns Unix seconds.
-
-    ``text`` is Unix seconds, an ISO 8601 time (in UTC if it has no offset), or a time span before now, such as 30d.
-    """
-    if text.isascii() and text.isdigit() and len(text) <= 11:
-        return int(text)
-    if match := re.fullmatch(r"([1-9][0-9]{0,5})([mhd])", text):
-        return now - int(match[1]) * {"m": 60, "h": 3600, "d": 86400}[match[2]]
-    try:
-        parsed = datetime.fromisoformat(text)
-    except ValueError:
-        raise typer.BadParameter(
-            f"{text!r} is not a time: write ISO 8601, Unix seconds, or a time span such as 30d", param_hint=option
-        ) from None
-    return int((parsed if parsed.tzinfo else parsed.replace(tzinfo=UTC)).timestamp())
+    """Reads a time and returns Unix seconds. A time span such as 30d is before ``now``."""
+    return durations.moment(text, now, option, past=True)
 
 
 def read_log(

@@ -1,14 +1,20 @@
-"""Durations on a command line: ``90``, ``90s``, ``30m``, ``12h``, ``30d``, ``2w``, ``1y``, or ``never`` for 0."""
+"""Times and durations in commands: ``90``, ``90s``, ``30m``, ``12h``, ``30d``, ``2w``, ``1y``, or ``never`` for 0."""
 
 from __future__ import annotations
 
+import contextlib
 import re
+from datetime import UTC, datetime
 
 import typer
 
-__all__ = ["duration", "in_words"]
+from keyquorum.arguments import UNITS, seconds, unix_time
+from keyquorum.cli.ui.output import note
+from keyquorum_core.errors import MalformedError
 
-_UNITS = {"": 1, "s": 1, "m": 60, "h": 3600, "d": 86400, "w": 7 * 86400, "y": 365 * 86400}
+__all__ = ["duration", "in_words", "moment"]
+
+_UNITS = {"": 1, **UNITS}
 _DURATION = re.compile(r"([0-9]{1,10})([smhdwy]?)", re.ASCII)
 
 
@@ -28,3 +34,21 @@ def in_words(seconds: int) -> str:
         return "never"
     unit = next(name for name, size in reversed(_UNITS.items()) if name and seconds % size == 0)
     return f"{seconds // _UNITS[unit]}{unit}"
+
+
+def moment(text: str, now: float, option: str | None = None, *, past: bool = False) -> int:
+    """Returns Unix seconds for Unix seconds, an ISO 8601 time, or a duration after ``now`` (with ``past``: before it).
+
+    A time without an offset is in UTC, and a note says so. Raises :class:`typer.BadParameter`.
+    """
+    with contextlib.suppress(ValueError):
+        if not text.isdigit() and (parsed := datetime.fromisoformat(text)).tzinfo is None:
+            note(f"{text} has no time zone, so it is read as UTC. Add Z, or an offset such as +02:00.")
+            return int(parsed.replace(tzinfo=UTC).timestamp())
+    try:
+        return int(now - seconds(text, "")) if past and text[-1:] in UNITS else unix_time(text, "", now)
+    except MalformedError:
+        raise typer.BadParameter(
+            f"{text!r} is not a time: write 2026-01-31T12:00:00Z, Unix seconds, or a time span such as 12h",
+            param_hint=option,
+        ) from None

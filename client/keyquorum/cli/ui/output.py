@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from keyquorum.files.profiles import ENVIRONMENT, default_profile, find_profile
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
 from keyquorum_protos.wire.timestamps import utc
 
@@ -42,9 +43,20 @@ __all__ = [
 Command = Callable[..., None]
 PASSPHRASE = "KEYQUORUM_PASSPHRASE"  # noqa: S105 - the name of a variable
 
+
+def _profile_file(given: Path | None) -> Path | None:
+    return find_profile(given) if given is not None or os.path.isfile(default_profile()) else None
+
+
 ProfileOption = Annotated[
     Path | None,
-    typer.Option("--profile", envvar="KEYQUORUM_PROFILE", help="Your client profile (TOML).", show_default=False),
+    typer.Option(
+        "--profile",
+        envvar=ENVIRONMENT,
+        callback=_profile_file,
+        help="Your profile: a TOML file or a name. Default: ~/.config/keyquorum/profile.toml.",
+        show_default=False,
+    ),
 ]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
 PassphraseFileOption = Annotated[
@@ -166,7 +178,7 @@ def _prompt(text: str) -> str:
 def needs_profile(profile: Path | None) -> Path:
     """Returns the profile's path. Without one, the command ends as wrong usage (exit status 2)."""
     if profile is None:
-        raise typer.BadParameter("no profile: give --profile FILE or set KEYQUORUM_PROFILE")
+        raise typer.BadParameter(f"no profile: give --profile FILE, set {ENVIRONMENT}, or create {default_profile()}")
     return profile
 
 

@@ -1,0 +1,50 @@
+"""Lets callers write ``async with client.result(…)`` as well as ``with await client.result(…)``."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import AbstractContextManager
+from typing import Any, Generic, ParamSpec, TypeVar
+
+__all__ = ["Opened", "opens"]
+
+P = ParamSpec("P")
+T = TypeVar("T", bound=AbstractContextManager[Any])
+
+
+class Opened(Coroutine[Any, Any, T], Generic[T]):
+    """A coroutine whose value is closed at the end of an ``async with`` block. Tasks can run it like any other."""
+
+    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
+        self._work = work
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return self._work.__await__()
+
+    def send(self, value: Any, /) -> Any:
+        return self._work.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._work.throw(*error)
+
+    def close(self) -> None:
+        self._work.close()
+
+    async def __aenter__(self) -> T:
+        self._value = await self._work
+        self._value.__enter__()
+        return self._value
+
+    async def __aexit__(self, *error: Any) -> None:
+        self._value.__exit__(*error)
+
+
+def opens(method: Callable[P, Coroutine[Any, Any, T]]) -> Callable[P, Opened[T]]:
+    """Decorates an asynchronous method that returns something to close."""
+
+    @functools.wraps(method)
+    def call(*given: P.args, **named: P.kwargs) -> Opened[T]:
+        return Opened(method(*given, **named))
+
+    return call
