@@ -158,7 +158,6 @@ class Trust:
     roster: Roster
     roster_envelope: bytes
     tls: TlsFiles
-    clients_ca: bytes
 
 
 _TEXTS = (
@@ -317,7 +316,7 @@ def load_trust(config: CoordinatorConfig, now: int, clock: Callable[[], float] =
     roster = open_roster(envelope, operators, threshold, now, cluster=config.cluster)
     tls = load_tls(config, roster, clock)
     tls.look()
-    return Trust(roster, envelope, tls, read_bytes(config.path(config.clients_ca), "the callers' authority", 64 << 10))
+    return Trust(roster, envelope, tls)
 
 
 def load_tls(config: CoordinatorConfig, roster: Roster, clock: Callable[[], float] = time.time) -> TlsFiles:

@@ -26,6 +26,9 @@ from grpc_reflection.v1alpha import reflection
 from keyquorum_coordinator import __version__, migrations
 from keyquorum_coordinator.api.access import Desk
 from keyquorum_coordinator.api.call_limits import CallLimits
+from keyquorum_coordinator.api.certificate_watch import CertificateWatch
+from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
+from keyquorum_coordinator.api.certificates import Callers, CertificatesService
 from keyquorum_coordinator.api.cluster_status import Standing
 from keyquorum_coordinator.api.services import (
     READING,
@@ -40,6 +43,7 @@ from keyquorum_coordinator.api.services import (
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CoordinatorConfig, Trust, load_config, load_trust
+from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.drills import store as drill_store
 from keyquorum_coordinator.drills.engine import Circumstances, Drills
@@ -53,6 +57,7 @@ from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.quarantine import WorkerQuarantine
 from keyquorum_coordinator.jobs.releases import Releases
 from keyquorum_coordinator.jobs.revocations import Withdrawals
+from keyquorum_coordinator.jobs.storage_health import ARTIFACTS, DATABASE, StorageHealth
 from keyquorum_coordinator.jobs.store import JobStore
 from keyquorum_coordinator.jobs.telemetry import TelemetryStore
 from keyquorum_coordinator.keys.epochs import KnownEpochs
@@ -71,12 +76,14 @@ from keyquorum_coordinator.ledger.setup import check_log_key, open_log
 from keyquorum_coordinator.metrics import Metrics
 from keyquorum_coordinator.storage.database import Database, make_engine
 from keyquorum_coordinator.storage.objects import ObjectStorage, open_objects
+from keyquorum_coordinator.storage.rosters import previous_roster
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.types import RosterInUse
+from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
-from keyquorum_protos.v1 import drills_pb2_grpc
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.guard import Guard
+from keyquorum_protos.wire.logs import report
 
 __all__ = ["CoordinatorServer", "lock_folder", "serve"]
 
@@ -137,6 +144,7 @@ class CoordinatorServer:
             log = open_log(config, clock=clock, unconfirmed=True)
             check_log_key(log.keys, trust.roster.log_key)
             drill_key = load_drill_key(config.directory)
+            previous = previous_roster(self.database, trust.roster)
             policy = CoordinatorPolicy(config, trust.roster.quorum_of(), self.database, clock=clock)
         except BaseException:
             self._lock.close()
@@ -145,6 +153,7 @@ class CoordinatorServer:
         self.fanout = Fanout(
             trust.roster,
             trust.tls,
+            accepted=AcceptedCertificates(trust.roster, previous),
             deadline=config.release_deadline,
             max_releases=config.max_releases,
             clock=clock,
@@ -200,6 +209,9 @@ class CoordinatorServer:
             clock=clock,
             on_bytes=lambda direction, count: self.metrics.artifact_bytes.labels(direction).inc(count),
         )
+        self.storage = StorageHealth(self.database, self.artifacts, self._say_health)
+        self.callers = Callers(config, clock)
+        self.certificates = CertificateWatch(config, trust, self.callers, self.metrics.certificate_expires, clock)
         self.ceremonies = Ceremonies(
             self.database, self.fanout, clock=clock, on_end=self._ceremony_ended, spared=self._drilled
         )
@@ -278,7 +290,13 @@ class CoordinatorServer:
 
     async def start(self) -> None:
         """Start to listen and to serve. Raises :class:`UnavailableError` if an address can't be used."""
-        guard = Guard(self.config.cluster, ROLES | DRILL_ROLES, observe=self.metrics.observe_call, report=_report)
+        guard = Guard(
+            self.config.cluster,
+            ROLES | DRILL_ROLES | CERTIFICATE_ROLES,
+            observe=self.metrics.observe_call,
+            report=report,
+            admit=self.callers.admit,
+        )
         limits = CallLimits(
             _MAX_CALLS, {"/keyquorum.v1.Workers/Claim": _MAX_WAITING}, require=self._require_newest_ledger
         )
@@ -290,13 +308,14 @@ class CoordinatorServer:
         rpc.add_WorkersServicer_to_server(WorkersService(self.desk), server)
         rpc.add_RevocationsServicer_to_server(RevocationsService(self.desk), server)
         drills_pb2_grpc.add_DrillsServicer_to_server(DrillsService(self.drills), server)
+        certificates = CertificatesService(self.callers, lambda: (self.fanout.offers(), self.certificates.offered()))
+        certificates_pb2_grpc.add_CertificatesServicer_to_server(certificates, server)
         await self._set_health()
         health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
         reflection.enable_server_reflection((*_SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME), server)
-        # Trust our own certificate too, so that `status` can call: role coordinator may use health and Cluster.
-        roots = [self._trust.clients_ca, self._trust.tls.certificate]
+        credentials = tls.server_credentials(self._trust.tls, self.certificates.roots)
         try:
-            port = server.add_secure_port(self.config.listen, tls.server_credentials(self._trust.tls, roots))
+            port = server.add_secure_port(self.config.listen, credentials)
         except RuntimeError:
             port = 0
         if not port:
@@ -325,6 +344,8 @@ class CoordinatorServer:
             asyncio.create_task(self.independent.run()),
             asyncio.create_task(self.outbox.run()),
             asyncio.create_task(Announcements(self.fanout, self.outbox, clock=self._clock).forever()),
+            asyncio.create_task(self.certificates.run()),
+            asyncio.create_task(self.storage.run()),
             asyncio.create_task(self._sweep()),
             asyncio.create_task(self._measure()),
             asyncio.create_task(self.withdrawals.relay()),
@@ -351,11 +372,13 @@ class CoordinatorServer:
         self._tasks.append(asyncio.create_task(self._set_health()))
 
     async def _set_health(self) -> None:
-        """Report that all services are ready, or only the one that shows the status."""
+        """Report which services are ready. The one that shows the status always is."""
         states = health_pb2.HealthCheckResponse
-        ready = states.SERVING if self.confirmation.problem is None else states.NOT_SERVING
-        for name in ("", *_SERVICES):
-            await self._health.set(name, states.SERVING if name == _SERVICES[0] else ready)
+        writes = self.confirmation.problem is None and DATABASE not in self.storage.problems
+        ready = dict.fromkeys(("", *_SERVICES), writes) | {"keyquorum.v1.Cluster": True}
+        ready["keyquorum.v1.Artifacts"] &= ARTIFACTS not in self.storage.problems
+        for name, serves in ready.items():
+            await self._health.set(name, states.SERVING if serves else states.NOT_SERVING)
 
     def _ceremony_ended(self) -> None:
         self.outbox.wake()
@@ -419,22 +442,8 @@ class CoordinatorServer:
 
 def _server_options() -> list[tuple[str, int]]:
     options = dict(tls.server_options())
-    options |= {
-        "grpc.max_receive_message_length": _MAX_RECEIVE,
-        "grpc.keepalive_time_ms": 30_000,
-        "grpc.keepalive_timeout_ms": 10_000,
-        "grpc.keepalive_permit_without_calls": 1,
-    }
+    options |= {"grpc.max_receive_message_length": _MAX_RECEIVE, "grpc.keepalive_permit_without_calls": 1}
     return list(options.items())
-
-
-def _report(method: str, reference: str, error: BaseException) -> None:
-    # Log the error's type and place, but not its text, which could contain anything.
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    where = f"{Path(trace.tb_frame.f_code.co_filename).name}:{trace.tb_lineno}" if trace is not None else ""
-    _log.error("call.internal_error", method=method, reference=reference, error=type(error).__name__, where=where)
 
 
 async def serve(directory: Path) -> None:
@@ -444,6 +453,7 @@ async def serve(directory: Path) -> None:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
+    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, server.certificates.look)
     try:
         await server.start()
         print(

@@ -16,7 +16,7 @@ from pathlib import Path
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.roster import EnrolmentCard, RosterCustodian, make_card
@@ -67,6 +67,14 @@ def admin_identity(config: CustodianConfig, now: int) -> TlsIdentity:
 
 def make_keys(config: CustodianConfig, address: str, now: int, suite: str) -> OwnKeys:
     """Generate all keys of a custodian that others reach at ``address``. Raises :class:`MalformedError`."""
+    if address.rpartition(":")[0] in ("0.0.0.0", "[::]"):  # noqa: S104 - refused
+        raise MalformedError(
+            Reason.MALFORMED,
+            "other machines cannot reach a custodian at this address",
+            expected="the host name or IP address of this machine, and a port",
+            actual=address,
+            next_step="Give it with --address, for example ch-1.example:7443.",
+        )
     identity = Identity.generate()
     recipient = RecipientKey.generate(suite)
     cosigner = Cosigner.generate(witness_name(config.cluster, config.id))

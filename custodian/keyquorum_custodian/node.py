@@ -50,7 +50,7 @@ from keyquorum_custodian.release.revocations import Withdrawn
 from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.renewal import prefix_for, prepared, take_over
-from keyquorum_custodian.tls_files import load_tls
+from keyquorum_custodian.tls_files import load_tls, make_offer, tls_warnings
 from keyquorum_custodian.trust.bulletins import Bulletins
 from keyquorum_custodian.trust.data_notices import DataNotices
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
@@ -94,6 +94,19 @@ class Node:
     started_at: int
     releases: int = 0
     refusals: int = 0
+    _offer: bytes = b""
+
+    @property
+    def offer(self) -> bytes:
+        """The card with a new TLS certificate for the next roster. Empty if the present certificate lasts, or if all
+        keys are being replaced: their files have then taken the place of the offer's."""
+        return self._offer if self._offer and prepared(self.config, self.keystore) is None else b""
+
+    def prepare_offer(self) -> None:
+        """Make the :attr:`offer` when it is due. Raises ``STORAGE``."""
+        if not self._offer and prepared(self.config, self.keystore) is None:
+            entry = self.roster.custodian(self.config.id)
+            self._offer = make_offer(self.config, entry, self.keystore.identity(), int(self.clock()))
 
     @property
     def trusts_development(self) -> bool:
@@ -154,8 +167,9 @@ class Node:
             )
         if self.roster.log_key is None:
             out.append("the roster names no ledger, so this custodian releases nothing")
-        if self.roster.expires_at - self.clock() < 14 * 86400:
-            out.append("the roster expires within 14 days; ask the operators to sign a new one")
+        if (problem := self.keystore.problem) is not None:
+            out.append(f"KEYS CANNOT BE RELEASED: {problem}")
+        out += tls_warnings(self.config, self.roster, self.tls_identity, now)
         out += [
             f"no {kind.name} accepted yet, so no worker gets a share; see docs/acceptance.md"
             for kind in BULLETIN_KINDS

@@ -27,7 +27,7 @@ from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, CARD, TLS_CERTIFICATE, TLS_KEY
 from keyquorum_protos.wire.atomic import replace_file, sync_file
 from keyquorum_protos.wire.certificates import DAY, dates_of, is_authority, self_signed
-from keyquorum_protos.wire.expiry import Expiry, expiry_of
+from keyquorum_protos.wire.expiry import Expiry, expiry_of, warnings
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.logs import logger
 from keyquorum_protos.wire.roster_expiry import roster_expiries
@@ -45,6 +45,7 @@ __all__ = [
     "put_next",
     "renew_admin",
     "take_next",
+    "tls_warnings",
 ]
 
 NEXT: Final = "next"
@@ -168,6 +169,11 @@ def expiries(config: CustodianConfig, roster: Roster) -> list[Expiry]:
     with contextlib.suppress(KeyquorumError):
         found.append(expiry_of(read_bytes(config.path(ADMIN_CERTIFICATE), _ADMIN, _MAX), "operator", _ADMIN, remedy))
     return found
+
+
+def tls_warnings(config: CustodianConfig, roster: Roster, files: TlsFiles, now: int) -> list[str]:
+    """Warnings for `status`: the :func:`expiries` of the next 60 days, and new files that are not in use."""
+    return [*warnings(expiries(config, roster), now), *([files.problem] if files.problem else [])]
 
 
 def _names(folder: Path, certificate: str) -> bool:

@@ -73,7 +73,7 @@ class ClusterStatus:
 
     @property
     def healthy(self) -> bool:
-        """Whether every key that new jobs use has a quorum, except canary keys."""
+        """Whether every key that new jobs use has a quorum, except canary keys, and the ledger is complete."""
         return not any(each.critical for each in self.findings)
 
     @property
@@ -96,11 +96,11 @@ class ClusterStatus:
                 "roster_pinned": self.roster_pinned,
             },
             "roster": self.roster.as_dict(),
+            "expires": {each.label: each.expires_at for each in self.ending},
             "quorum_reachable": self.quorum_reachable,
             "jurisdictions": [
                 {
                     "jurisdiction": name,
-                    "expires": {each.label: each.expires_at for each in self.ending},
                     "custodians": [each.custodian for each in members],
                     "serving": [each.custodian for each in members if each.serving],
                 }
@@ -142,7 +142,14 @@ async def cluster_status(
     keys = await _keys(connection, profile, message, custodians, certificates, patient=patient)
     roster = RosterHealth(profile.roster.version, profile.roster.digest, profile.roster.expires_at)
     witnessed_at = max((each.ledger_witnessed_at for each in custodians), default=0)
-    ledger = LedgerHealth(message.ledger.size, message.ledger.signed_at, message.ledger.witnessed_size, witnessed_at)
+    ledger = LedgerHealth(
+        message.ledger.size,
+        message.ledger.signed_at,
+        message.ledger.witnessed_size,
+        witnessed_at,
+        message.ledger.state[:16],
+        message.ledger.problem[:2048],
+    )
     ceremonies = tuple(ceremony_record(each) for each in message.ceremonies[:_MAX_EPOCHS])
     drills = tuple(
         Drill(each.kind[:32], each.last_passed, each.last_run, each.next_run) for each in message.drills[:64]

@@ -20,8 +20,8 @@ _LEDGER_WARNING = 300  # by default, custodians stop releasing keys when a quoru
 class Finding:
     """A problem that needs attention.
 
-    ``critical`` means that a key for new jobs has no quorum, or that this is unknown. ``about`` names the affected key,
-    custodian or other part of the cluster.
+    ``critical`` means that a key for new jobs cannot be released, or that this is unknown. ``about`` names the affected
+    key, custodian or other part of the cluster.
     """
 
     critical: bool
@@ -73,6 +73,8 @@ def find(
                 False, "coordinator", f"its clock differs from this machine's by {coordinator_skew_ms / 1000:+.0f} s"
             )
         )
+    if ledger.problem:
+        found.append(Finding(ledger.state in ("behind", "forked"), "ledger", f"{ledger.state}: {ledger.problem}"))
     if ledger.witnessed_at and now - ledger.witnessed_at > _LEDGER_WARNING:
         found.append(
             Finding(

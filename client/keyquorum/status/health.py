@@ -252,6 +252,10 @@ class LedgerHealth:
     signed_at: int
     witnessed_size: int
     witnessed_at: int
+    state: str = ""
+    """``current``, ``asking``, ``behind`` or ``forked`` (``docs/ledger.md``). Empty with a coordinator of 0.1."""
+    problem: str = ""
+    """Why the coordinator writes nothing, and what to do. Empty if it writes."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""

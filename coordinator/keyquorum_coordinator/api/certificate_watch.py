@@ -9,7 +9,7 @@ import structlog
 from prometheus_client import Gauge
 
 from keyquorum_coordinator.api.certificates import Callers, next_certificate
-from keyquorum_coordinator.config import CoordinatorConfig
+from keyquorum_coordinator.config import CoordinatorConfig, Trust
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.wire.expiry import DailyWarnings, Expiry, expiries_of
@@ -36,10 +36,11 @@ class CertificateWatch:
     """Looks once a minute. ``gauge`` has the label ``certificate``. ``clock`` returns unix seconds."""
 
     def __init__(
-        self, config: CoordinatorConfig, roster: Roster, callers: Callers, gauge: Gauge, clock: Callable[[], float]
+        self, config: CoordinatorConfig, trust: Trust, callers: Callers, gauge: Gauge, clock: Callable[[], float]
     ) -> None:
         self._config = config
-        self._roster = roster
+        self._roster = trust.roster
+        self._tls = trust.tls
         self._callers = callers
         self._gauge = gauge
         self._clock = clock
@@ -49,20 +50,25 @@ class CertificateWatch:
         """The coordinator's new certificate (PEM) for the next roster, or nothing."""
         return next_certificate(self._config, self._roster, int(self._clock()))
 
+    def roots(self) -> tuple[bytes, ...]:
+        """The issuers of callers' certificates. The coordinator's own are among them, so that `status` can call."""
+        return (*self._callers.roots(), *self._tls.certificates)
+
     def look(self) -> None:
-        """Raises ``STORAGE`` or :class:`MalformedError`."""
-        found = expiries(self._config, self._roster, self._callers)
-        self._daily.look(found, int(self._clock()))
-        self._gauge.clear()
-        for each in found:
-            self._gauge.labels(each.label).set(each.expires_at)
-        self._callers.save()
-        self.offered()
+        """Read all files again, and update warnings and metrics. Problems are logged."""
+        try:
+            self._tls.look()
+            found = expiries(self._config, self._roster, self._callers)
+            self._daily.look(found, int(self._clock()))
+            self._gauge.clear()
+            for each in found:
+                self._gauge.labels(each.label).set(each.expires_at)
+            self._callers.save()
+            self.offered()
+        except KeyquorumError as error:
+            _log.error("certificates.not_checked", reason=str(error.reason), message=error.message)
 
     async def run(self) -> None:
         while True:
-            try:
-                self.look()
-            except KeyquorumError as error:
-                _log.error("certificates.not_checked", reason=str(error.reason), message=error.message)
+            self.look()
             await asyncio.sleep(_SECONDS)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -78,6 +79,8 @@ def next_certificate(config: CoordinatorConfig, roster: Roster, now: int) -> byt
     paths, following = config.tls_files, config.next_tls_files
     present = read_bytes(paths[0], "the coordinator's TLS certificate", 64 << 10)
     made = read_bytes(following[0], "the next TLS certificate", 64 << 10) if following[0].is_file() else b""
+    if made == present:  # it has taken the old one's place, and needs a successor itself one day
+        made = b""
     if made.decode("ascii", "replace") in roster.coordinator_tls:
         if present.decode("ascii", "replace") not in roster.coordinator_tls or dates_of(present)[1] <= now:
             replace_file(paths[1], read_bytes(following[1], "the next TLS key", 64 << 10), mode=0o600)
@@ -130,6 +133,7 @@ class Callers:
         :meth:`CertificateAuthority.renew`."""
         authority = load_authority(self._config)
         made = authority.renew(peer.cluster, peer.role, peer.name, peer.certificate, now=int(self._clock()))
+        self._note(replace(peer, certificate=made))
         _log.info("certificate.renewed", role=peer.role, name=peer.name, expires=dates_of(made)[1])
         return made
 

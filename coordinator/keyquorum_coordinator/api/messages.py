@@ -9,6 +9,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.artifacts import ArtifactState
 from keyquorum_coordinator.jobs.records import Job, JobEvent
 from keyquorum_coordinator.jobs.releases import ReleaseRecord
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import to_status
 
@@ -141,11 +142,15 @@ def health_messages(fanout: Fanout) -> list[pb.CustodianHealth]:
                 circuit=link.circuit_state(),
                 latency_ms=1000 * link.latency.mean,
                 latency_p95_ms=1000 * link.latency.p95,
-                last_error=f"{error.reason}: {error.message}" if error is not None and not link.connected else "",
+                last_error=_why(error) if error is not None and not link.connected else "",
                 clock_skew_ms=int(1000 * link.clock_skew),
             )
         )
     return out
+
+
+def _why(error: KeyquorumError) -> str:
+    return f"{error.reason}: {error.message}" + (f": {error.actual}" if error.actual else "")
 
 
 def revocations_message(

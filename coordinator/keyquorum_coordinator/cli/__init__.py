@@ -209,6 +209,9 @@ def _show(found: dict[str, Any]) -> None:
     typer.echo(f"coordinator {found['name']} of {found['cluster']} at {found['address']}, version {found['version']}")
     for warning in found["warnings"]:
         typer.echo(printable(f"WARNING: {warning}"))
+    ledger = found["ledger"]
+    if ledger["state"]:
+        typer.echo(printable(f"  ledger: {ledger['state']}, {ledger['size']} leaves. {ledger['problem']}".rstrip()))
     for each in found["custodians"]:
         state = "reachable" if each["reachable"] else "NOT reachable"
         line = (

@@ -44,6 +44,7 @@ async def fetch_status(directory: Path, timeout: float = 5.0) -> dict[str, objec
         "address": config.listen,
         "version": found.version,
         "warnings": [*ending, *([identity.problem] if identity.problem else [])],
+        "ledger": {"state": found.ledger.state, "size": found.ledger.size, "problem": found.ledger.problem},
         "custodians": [
             {
                 "custodian": each.custodian,

@@ -41,8 +41,8 @@ class StorageHealth:
 
         async def forever(name: str, check: Callable[[], Coroutine[Any, Any, None]]) -> None:
             while True:
-                await self.look(name, check)
                 await asyncio.sleep(_EVERY_SECONDS)
+                await self.look(name, check)
 
         await asyncio.gather(forever(DATABASE, self.check_database), forever(ARTIFACTS, self.check_artifacts))
 

@@ -136,7 +136,7 @@ class LedgerReader:
         listener = _listen(address)
         options: dict[str, Any] = {}
         if certificate is not None:
-            options = {"ssl_certfile": certificate, "ssl_keyfile": key}
+            options = {"ssl_context_factory": lambda *_: _following_context(certificate, key or certificate)}
         config = uvicorn.Config(
             self._app,
             http="h11",
@@ -166,6 +166,33 @@ class LedgerReader:
             self._server.should_exit = True
             await self._task
             self._server = self._task = None
+
+
+def _following_context(certificate: Path, key: Path) -> ssl.SSLContext:
+    """A context that gives each new connection the newest valid pair of these files. Raises :class:`OSError`."""
+
+    def stamps() -> list[tuple[int, int]]:
+        return [(found.st_ino, found.st_ctime_ns) for found in (certificate.stat(), key.stat())]
+
+    def load() -> ssl.SSLContext:
+        made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        made.load_cert_chain(certificate, key, password=b"")  # never ask at a terminal
+        return made
+
+    seen, newest = stamps(), load()
+
+    def choose(connection: ssl.SSLSocket | ssl.SSLObject, name: str | None, first: object) -> None:
+        nonlocal seen, newest
+        try:
+            if (found := stamps()) != seen:
+                seen = found
+                newest = load()
+        except OSError as error:
+            _log.error("ledger.certificate_refused", file=str(certificate), why=str(error)[:200])
+        connection.context = newest
+
+    newest.sni_callback = choose
+    return newest
 
 
 def _listen(address: str) -> socket.socket:

@@ -3,5 +3,6 @@
 - ``database``: tables, and transactions for the event loop
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
 - ``objects``: files of ciphertext
+- ``rosters``: the roster before the present one
 - ``errors``: errors as stored JSON
 """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -11,6 +12,7 @@ from typing import Any
 import grpc.aio
 
 from keyquorum_core.ceremony.states import FINAL, REBUILDING, State
+from keyquorum_core.errors import UnavailableError
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, TLS_CERTIFICATE
 from keyquorum_custodian.tls_files import certificates
@@ -20,6 +22,7 @@ from keyquorum_protos.v1 import renewal_pb2 as renewal
 from keyquorum_protos.v1 import renewal_pb2_grpc as renewal_rpc
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.expiry import expired_peer, expiry_of
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.timestamps import iso
 
@@ -49,9 +52,19 @@ async def admin_channel(directory: Path) -> AsyncIterator[tuple[grpc.aio.Channel
         read_bytes(config.path(ADMIN_KEY), "the operator's TLS key", 64 << 10),
     )
     roots = certificates(config, TLS_CERTIFICATE, "the custodian's TLS certificate")
+    now = int(time.time())
+    remedy = (
+        f"Start the custodian, which renews it. On another machine, copy {ADMIN_CERTIFICATE} and {ADMIN_KEY} again."
+    )
+    expiry_of(identity.certificate, "operator", f"the TLS certificate {ADMIN_CERTIFICATE}", remedy).check(now)
     name = tls.dns_name(config.cluster, "custodian", config.id)
-    async with tls.open_channel(config.admin_listen, identity, roots, name) as channel:
-        yield channel, f"custodian {config.id} at {config.admin_listen}"
+    try:
+        async with tls.open_channel(config.admin_listen, identity, roots, name) as channel:
+            yield channel, f"custodian {config.id} at {config.admin_listen}"
+    except UnavailableError as error:
+        remedy = "Send next/card.json from its folder to the cluster's operators, for `keyquorum roster change --card`."
+        expired = expired_peer(roots[:1], f"the TLS certificate of custodian {config.id}", remedy, now)
+        raise (expired or error) from None
 
 
 @asynccontextmanager

@@ -52,6 +52,7 @@ class Description:
 def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str) -> pb.DescribeResponse:
     revoked, announced = node.bulletins.accepted(REVOCATIONS), node.operator_recovery.announced
     inventory = node.bulletins.last(INVENTORY)
+    problem = node.keystore.problem
     return pb.DescribeResponse(
         regions=sorted({each.region for each in inventory.machines.values()})[:1024] if inventory else (),
         release_group=MAX_GROUP,
@@ -77,7 +78,8 @@ def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str) -> pb.Descri
         ledger_vouchers=[
             pb.LedgerVoucher(name=name, until=until) for name, until in node.witness.vouched_until.items()
         ],
-        waits_for=node.restoration.waits_for,
+        waits_for=node.restoration.waits_for or (f"{problem.reason}: {problem.message}" if problem else ""),
+        card=node.offer,
         unheard=node.standing.unheard,
         operator_recovery=state_message(announced) if announced is not None else None,
     )

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from typing import Any, Final
 
+from keyquorum_custodian.server.release_stream import MAX_GROUP
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 __all__ = ["ReleaseStream", "for_token"]
@@ -27,14 +28,20 @@ class ReleaseStream:
         self._pending: asyncio.Future[pb.ReleaseRequest] | None = None
         self._late: set[asyncio.Task[pb.ReleaseAnswer | None]] = set()
 
-    def later(self, answer: Coroutine[Any, Any, pb.ReleaseAnswer | None]) -> bool:
-        """Send this answer when it is there, unless it is None. Returns False if too many others are late already; the
-        answer is then dropped. ``answer`` must not raise."""
-        if len(self._late) >= _MAX_LATE:
+    def later(self, answer: Coroutine[Any, Any, pb.ReleaseAnswer | None]) -> None:
+        """Send this answer when it is there, unless it is None. ``answer`` must not raise. If too many others are late
+        already, it is dropped, and the coordinator's deadline ends the request."""
+        if len(self._late) < _MAX_LATE:
+            self._late.add(asyncio.create_task(answer))
+        else:
             answer.close()
-            return False
-        self._late.add(asyncio.create_task(answer))
-        return True
+
+    async def rest(self) -> AsyncIterator[pb.ReleaseAnswer]:
+        """The answers that are still missing after the last request, unless the stream must end."""
+        while self._late and not self.ending:
+            await asyncio.wait(self._late, return_when=asyncio.FIRST_COMPLETED)
+            for answer in self.due():
+                yield answer
 
     def due(self) -> Iterator[pb.ReleaseAnswer]:
         """The late answers that are there."""
@@ -77,6 +84,8 @@ def for_token(request: pb.ReleaseRequest) -> tuple[pb.ReleaseRequest | None, pb.
     """Split a message into what the custodian can answer at once, and the releases for which it needs its token."""
     if not request.group:
         return (None, request) if request.leaf else (request, None)
+    if len(request.group) > MAX_GROUP or any(each.group for each in request.group):
+        return request, None  # it is refused
     parts = [each for each in request.group if not each.leaf], [each for each in request.group if each.leaf]
     at_once, later = (pb.ReleaseRequest(group=part) if part else None for part in parts)
     return at_once, later

@@ -13,6 +13,8 @@ from grpc_reflection.v1alpha import reflection
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.wire import tls
+from keyquorum_protos.wire.certificates import TlsSource
+from keyquorum_protos.wire.channels import Roots
 from keyquorum_protos.wire.guard import ANY_ROLE, Guard
 from keyquorum_protos.wire.logs import report
 
@@ -53,6 +55,11 @@ class Listener:
     health: health.aio.HealthServicer
     address: str
 
+    async def report(self, service: str, *, serving: bool) -> None:
+        """Set the health of a service."""
+        states = health_pb2.HealthCheckResponse
+        await self.health.set(service, states.SERVING if serving else states.NOT_SERVING)
+
     async def stop(self, grace: float) -> None:
         """Stop accepting calls, and let running calls end within ``grace`` seconds."""
         await self.server.stop(grace)
@@ -60,8 +67,8 @@ class Listener:
 
 async def listen(
     address: str,
-    identity: tls.TlsIdentity,
-    client_roots: list[bytes],
+    identity: TlsSource,
+    client_roots: Roots,
     cluster: str,
     services: Mapping[str, str],
     add: Callable[[grpc.aio.Server], None],

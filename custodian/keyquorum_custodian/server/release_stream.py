@@ -48,6 +48,7 @@ class Answering:
     async def answer_with_token(self, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
         """:meth:`answer` for releases whose seeds are in a hardware module. The event loop continues while the module
         computes. All checks are then made again."""
+        started = time.perf_counter()
         asked = list(request.group) or [request]
         computed: dict[bytes, dict[int, bytes]] = {}
         outcomes = self._outcomes(asked, computed)
@@ -61,6 +62,7 @@ class Answering:
         for position, outcome in zip(again, self._outcomes([asked[each] for each in again], computed), strict=True):
             outcomes[position] = outcome
         answers = [self._released(*each) for each in zip(asked, outcomes, strict=True)]
+        self._measure(answers, started)
         return pb.ReleaseAnswer(group=answers) if request.group else answers[0]
 
     def _answers(self, requests: Sequence[pb.ReleaseRequest]) -> list[pb.ReleaseAnswer]:
@@ -85,11 +87,14 @@ class Answering:
             return []
         started = time.perf_counter()
         answers = [self._released(*each) for each in zip(requests, self._outcomes(requests), strict=True)]
+        self._measure(answers, started)
+        return answers
+
+    def _measure(self, answers: Sequence[pb.ReleaseAnswer], started: float) -> None:
         seconds = time.perf_counter() - started
         for answer in answers:
             if answer.HasField("share"):
                 self._metrics.release_seconds.observe(seconds)
-        return answers
 
     def _outcomes(
         self, requests: Sequence[pb.ReleaseRequest], computed: Computed | None = None

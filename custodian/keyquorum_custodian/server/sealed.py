@@ -7,9 +7,9 @@ All other calls are refused with ``SEALED``. The health service reports NOT_SERV
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import secrets
 from collections.abc import AsyncIterator, Callable, Iterable
+from functools import partial
 from typing import Any, NoReturn
 
 import grpc
@@ -20,6 +20,7 @@ from keyquorum_custodian import __version__
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.server.certificate_watch import watch_certificates
 from keyquorum_custodian.server.listener import (
     ADMIN,
     BACKUPS,
@@ -63,7 +64,7 @@ class SealedServer:
         self.admin_address = ""
         self.witness_address = ""
         self._listeners: list[Listener] = []
-        self._expiring: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
         self._stop_metrics: Callable[[], None] | None = None
         self.metrics = Metrics(node.config.id, node.config.jurisdiction)
 
@@ -101,7 +102,7 @@ class SealedServer:
         )
         self._listeners.append(custodian)
         self.address = custodian.address
-        operator = certificates(config, ADMIN_CERTIFICATE, "the operator's certificate")
+        operator = partial(certificates, config, ADMIN_CERTIFICATE, "the operator's certificate")
         admin = await listen(
             config.admin_listen,
             node.tls_identity,
@@ -113,7 +114,8 @@ class SealedServer:
         )
         self._listeners.append(admin)
         self.admin_address = admin.address
-        self._expiring = asyncio.create_task(self._expire())
+        watch = watch_certificates(node, self.metrics.certificate_expires)
+        self._tasks = [asyncio.create_task(self._expire()), asyncio.create_task(watch)]
         for warning in node.warnings():
             logger().warning(warning, custodian=config.id)
 
@@ -140,10 +142,9 @@ class SealedServer:
         for each in self._listeners:
             await each.health.enter_graceful_shutdown()
         await asyncio.gather(*(each.stop(grace) for each in self._listeners))
-        if self._expiring is not None:
-            self._expiring.cancel()
-            with contextlib.suppress(asyncio.CancelledError):
-                await self._expiring
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._stop_metrics is not None:
             await asyncio.to_thread(self._stop_metrics)
 

@@ -21,7 +21,7 @@ from keyquorum_custodian.keystore.sealing.schemes import Secret
 from keyquorum_custodian.keystore.sealing.shares import HeldShares
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import Node, assemble, load_roster
-from keyquorum_custodian.tls_files import load_tls
+from keyquorum_custodian.tls_files import load_tls, tls_warnings
 from keyquorum_protos.wire.logs import logger
 from keyquorum_protos.wire.tls_files import TlsFiles
 
@@ -143,7 +143,7 @@ class SealedNode:
         out = ["SEALED: no keys are released until `unseal`; see docs/sealing.md"]
         if failed := self.progress.failed_attempts:
             out.append(f"failed attempts to unseal since the last successful one: {failed}")
-        return out
+        return out + tls_warnings(self.config, self.roster, self.tls_identity, int(self.clock()))
 
     def close(self) -> None:
         self.forget()

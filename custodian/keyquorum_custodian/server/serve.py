@@ -3,7 +3,6 @@
 It has two listeners with mutual TLS. On one, the roster's coordinators call services such as ``Custodian`` and
 ``Ceremonies``. On the other, this custodian's operator calls services such as ``CustodianAdmin``, with the operator's
 certificate. Both offer health and reflection. An optional third listener serves witness requests over plain HTTP.
-Nothing here creates or replaces keys.
 """
 
 from __future__ import annotations
@@ -16,6 +15,7 @@ import secrets
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 
 import grpc
 import grpc.aio
@@ -26,6 +26,7 @@ from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Beside
+from keyquorum_custodian.server.certificate_watch import watch_certificates
 from keyquorum_custodian.server.drills import CanaryService
 from keyquorum_custodian.server.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.server.listener import (
@@ -47,6 +48,7 @@ from keyquorum_custodian.server.restore import BackupsService, RestorationServic
 from keyquorum_custodian.server.sealed import SealedServer
 from keyquorum_custodian.server.sealed_node import SealedNode
 from keyquorum_custodian.server.services import AdminService, CeremoniesService, CustodianService
+from keyquorum_custodian.tls_files import certificates
 from keyquorum_protos.v1 import (
     custodian_pb2_grpc,
     drills_pb2_grpc,
@@ -55,7 +57,7 @@ from keyquorum_protos.v1 import (
     renewal_pb2_grpc,
     restoration_pb2_grpc,
 )
-from keyquorum_protos.wire.files import read_bytes
+from keyquorum_protos.wire.channels import Roots
 from keyquorum_protos.wire.logs import logger, report
 from keyquorum_protos.wire.witness_http import WitnessListener
 
@@ -63,6 +65,7 @@ __all__ = ["CustodianServer", "serve"]
 
 _FLUSH_SECONDS = 1.0
 _PREPARE_SECONDS = 10.0
+_TEST_SECONDS = 5.0
 
 
 class CustodianServer:
@@ -112,24 +115,26 @@ class CustodianServer:
             dict.fromkeys((CUSTODIAN, CEREMONIES, CANARY, RESTORATION, LEDGER_COPIES), "coordinator"),
             add_services,
         )
-        operator = read_bytes(node.config.path(ADMIN_CERTIFICATE), "the operator's certificate", 64 << 10)
+        operator = partial(certificates, node.config, ADMIN_CERTIFICATE, "the operator's certificate")
         self.admin_address = await self._listen(
             node.config.admin_listen,
-            [operator],
+            operator,
             dict.fromkeys((ADMIN, BACKUPS, OPERATOR_RECOVERY, RENEWALS), "operator"),
             add_operators_services,
         )
         if node.config.witness_listen:
             self._witness = WitnessListener(node.witness, report)
             self.witness_address = await self._witness.start(node.config.witness_listen)
-        self._tasks = [asyncio.create_task(self._prepare_windows()), asyncio.create_task(self._flush())]
+        watch = watch_certificates(node, self.metrics.certificate_expires)
+        tasks = self._prepare_windows(), self._flush(), self._test_keystore(), watch
+        self._tasks = [asyncio.create_task(each) for each in tasks]
         for warning in node.warnings():
             self._log.warning(warning, custodian=node.config.id)
 
     async def _listen(
         self,
         address: str,
-        client_roots: list[bytes],
+        client_roots: Roots,
         services: Mapping[str, str],
         add: Callable[[grpc.aio.Server], None],
     ) -> str:
@@ -146,6 +151,7 @@ class CustodianServer:
     def _prepare_metrics(self) -> None:
         node = self._node
         self.metrics.track_window(node.windows.number)
+        self.metrics.serving.set_function(lambda: not (node.keystore.problem or node.standing.restored))
         self.metrics.epochs.set_function(lambda: len(node.epochs.all()))
         self.metrics.seeds.set_function(lambda: sum(len(held.indices) for held in node.epochs.all()))
         self.metrics.ledger_size.set_function(lambda: node.witness.size)
@@ -168,6 +174,21 @@ class CustodianServer:
             with self._reported("preparing windows"):
                 await asyncio.to_thread(self._node.windows.prepare_next)
             await asyncio.sleep(_PREPARE_SECONDS)
+
+    async def _test_keystore(self) -> None:
+        """Notice a full disk or a missing token, and their return, also while no caller asks for a key."""
+        keystore, serving = self._node.keystore, True
+        while True:
+            await asyncio.sleep(_TEST_SECONDS)
+            with self._reported("testing the keystore"):
+                await keystore.test()
+            problem = keystore.problem
+            if problem is not None and serving:
+                self._log.error("keys cannot be released", **problem.as_dict())
+            elif problem is None and not serving:
+                self._log.info("keys can be released again")
+            serving = problem is None
+            await self._listeners[0].report(CUSTODIAN, serving=serving)
 
     async def _flush(self) -> None:
         while True:
@@ -255,6 +276,7 @@ async def serve(node: Node | SealedNode, announce: Callable[[str], None]) -> boo
     while True:
         server = CustodianServer(node) if isinstance(node, Node) else SealedServer(node)
         following: Node | None = None
+        loop.add_signal_handler(signal.SIGHUP, node.tls_identity.look)
         try:
             await server.start()
             if not announced:

@@ -6,8 +6,7 @@ They only convert protobuf messages. The gate and the ceremonies make all decisi
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import AsyncIterable, AsyncIterator, Callable
 from typing import Any
 
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
@@ -25,6 +24,7 @@ from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Work, on_the_spot
 from keyquorum_custodian.server.description import Description
+from keyquorum_custodian.server.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.release_stream import Answering
 from keyquorum_custodian.trust.bulletins import Accepted
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -35,54 +35,7 @@ from keyquorum_protos.wire.paging import fill_page
 __all__ = ["AdminService", "CeremoniesService", "CustodianService"]
 
 _Context = Any
-_MAX_HELD = 256
 _LISTED = 1000  # ceremonies and leases in one answer, because this thread also releases keys
-
-
-@dataclass(eq=False, slots=True)
-class _Stream:
-    """An open release stream.
-
-    ``reading``: it waits for the next request. ``held``: answers that a drill delays, each with the event loop's time
-    at which to send it.
-    """
-
-    task: asyncio.Task[Any] | None
-    requests: AsyncIterator[pb.ReleaseRequest]
-    reading: bool = False
-    ending: bool = False
-    held: list[tuple[float, pb.ReleaseAnswer]] = field(default_factory=list)
-    _pending: asyncio.Future[pb.ReleaseRequest] | None = None
-
-    def hold(self, answer: pb.ReleaseAnswer, seconds: float) -> None:
-        if len(self.held) < _MAX_HELD:
-            self.held.append((asyncio.get_running_loop().time() + seconds, answer))
-            self.held.sort(key=lambda each: each[0])
-
-    def due(self) -> Iterator[pb.ReleaseAnswer]:
-        while self.held and self.held[0][0] <= asyncio.get_running_loop().time():
-            yield self.held.pop(0)[1]
-
-    async def next(self) -> pb.ReleaseRequest | None:
-        """The next request, or None if a delayed answer must be sent first. Raises ``StopAsyncIteration``."""
-        self.reading = True
-        try:
-            if not self.held and self._pending is None:
-                return await anext(self.requests)
-            if self._pending is None:
-                self._pending = asyncio.ensure_future(anext(self.requests))
-            wait = self.held[0][0] - asyncio.get_running_loop().time() if self.held else None
-            done, _ = await asyncio.wait({self._pending}, timeout=wait if wait is None else max(0.0, wait))
-            if not done:
-                return None
-            request, self._pending = self._pending, None
-            return request.result()
-        finally:
-            self.reading = False
-
-    def close(self) -> None:
-        if self._pending is not None:
-            self._pending.cancel()
 
 
 class CustodianService(rpc.CustodianServicer):
@@ -94,12 +47,12 @@ class CustodianService(rpc.CustodianServicer):
         self._description = Description(node)
         self._log = logger()
         self._answering = Answering(node, metrics)
-        self._streams: set[_Stream] = set()
+        self._streams: set[ReleaseStream] = set()
 
     async def Release(
         self, request_iterator: AsyncIterable[pb.ReleaseRequest], context: _Context
     ) -> AsyncIterator[pb.ReleaseAnswer]:
-        stream = _Stream(asyncio.current_task(), aiter(request_iterator))
+        stream = ReleaseStream(aiter(request_iterator))
         self._streams.add(stream)
         try:
             while not stream.ending:
@@ -108,12 +61,18 @@ class CustodianService(rpc.CustodianServicer):
                 try:
                     request = await stream.next()
                 except StopAsyncIteration:
-                    return
+                    break
+                if request is not None and self._node.keystore.token_seeds is not None:
+                    request, slow = for_token(request)
+                    if slow is not None:
+                        stream.later(self._with_token(slow, stream))
                 if request is None:
                     continue
                 answer = self._answering.answer(request)
                 if not self._node.canary.any or self._leaves_something(request, answer, stream):
                     yield answer
+            async for late in stream.rest():
+                yield late
         except asyncio.CancelledError:
             if not stream.ending:
                 raise
@@ -121,7 +80,11 @@ class CustodianService(rpc.CustodianServicer):
             stream.close()
             self._streams.discard(stream)
 
-    def _leaves_something(self, request: pb.ReleaseRequest, answer: pb.ReleaseAnswer, stream: _Stream) -> bool:
+    async def _with_token(self, request: pb.ReleaseRequest, stream: ReleaseStream) -> pb.ReleaseAnswer | None:
+        answer = await self._answering.answer_with_token(request)
+        return answer if not self._node.canary.any or self._leaves_something(request, answer, stream) else None
+
+    def _leaves_something(self, request: pb.ReleaseRequest, answer: pb.ReleaseAnswer, stream: ReleaseStream) -> bool:
         """Remove the parts of the answer that a drill holds back. Returns whether anything is left."""
         if not answer.group:
             return not self._keeps_back(request, answer, stream)
@@ -131,7 +94,7 @@ class CustodianService(rpc.CustodianServicer):
         answer.group.extend(left)
         return bool(left)
 
-    def _keeps_back(self, request: pb.ReleaseRequest, answer: pb.ReleaseAnswer, stream: _Stream) -> bool:
+    def _keeps_back(self, request: pb.ReleaseRequest, answer: pb.ReleaseAnswer, stream: ReleaseStream) -> bool:
         """Whether a drill withholds or delays this answer, because its leaf names the drill's canary key. Other answers
         are not delayed."""
         try:
@@ -141,15 +104,13 @@ class CustodianService(rpc.CustodianServicer):
         if fault is None or fault.kind not in (FaultKind.SILENT, FaultKind.SLOW):
             return False
         if fault.kind is FaultKind.SLOW:
-            stream.hold(answer, fault.delay_ms / 1000)
+            stream.later(asyncio.sleep(fault.delay_ms / 1000, answer))
         return True
 
     def end_streams(self) -> None:
         """End every release stream after its current request. Coordinators keep their streams open."""
         for stream in self._streams:
-            stream.ending = True
-            if stream.reading and stream.task is not None:
-                stream.task.cancel()
+            stream.end()
 
     async def GetWindow(self, request: pb.GetWindowRequest, context: _Context) -> pb.GetWindowResponse:
         return pb.GetWindowResponse(statement=self._node.windows.current().statement)

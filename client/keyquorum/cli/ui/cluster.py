@@ -35,6 +35,8 @@ def away(status: ClusterStatus, error: KeyquorumError, since: int) -> Renderable
 
 def _parts(status: ClusterStatus) -> Iterator[RenderableType]:
     state = Text("every key has a quorum", style="green") if status.healthy else Text("NO QUORUM", style="bold red")
+    if status.ledger.state in ("behind", "forked"):
+        state = Text(f"LEDGER {status.ledger.state.upper()}", style="bold red")
     yield Text.assemble(f"{utc(status.now)} UTC · ", state, f" · coordinator {printable(status.version)}")
     roster, ledger = status.roster, status.ledger
     vouched = f"cosigned {_span(status.now - ledger.witnessed_at)} ago" if ledger.witnessed_at else "not cosigned"
