@@ -13,7 +13,12 @@ import sys
 from pathlib import Path
 
 CLIENT = Path(__file__).resolve().parent.parent / "client" / "keyquorum"
-SOURCES = {"_operator_methods.py": "ClusterClient", "data/methods.py": "DataClient", "aio.py": "AsyncClient"}
+SOURCES = {
+    "_operator_methods.py": "ClusterClient",
+    "data/keeping.py": "KeepingClient",
+    "data/methods.py": "DataClient",
+    "aio.py": "AsyncClient",
+}
 TARGET = CLIENT / "_sync_methods.py"
 BY_HAND = {"close"}
 """Public methods that :class:`keyquorum.sync.Client` defines itself."""

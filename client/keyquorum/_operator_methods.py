@@ -9,6 +9,8 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace as changed
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -19,17 +21,20 @@ from keyquorum.jobs.verify import MadeFor
 from keyquorum.operators import keys as keyring
 from keyquorum.operators.ceremonies import Ceremonies, CeremonyRecord, Ended
 from keyquorum.operators.certificates import CertificateOffers, fetch_offers
+from keyquorum.operators.dependents import Dependent, list_dependents
 from keyquorum.operators.drills import Drills, DrillState, Finished, MomentCallback
 from keyquorum.operators.keys import KeyRecord
 from keyquorum.operators.revocations import Held, fetch, hand_over
 from keyquorum.profile import Profile
 from keyquorum.progress import ProgressCallback, silent
 from keyquorum.status.cluster import ClusterStatus, cluster_status
+from keyquorum.status.erasures import erasure_findings
 from keyquorum.status.verified import VerifiedEpochs
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.drill_report import FULL
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.release.answers import Answers, JobBinding
 
 __all__ = ["CONFIRM_GRACE", "ClusterClient"]
@@ -159,7 +164,23 @@ class ClusterClient:
             patient=patient,
         )
         await asyncio.to_thread(self._shown.save)
-        return found
+        retired = [each for each in found.keys if each.state == "retired" and not each.canary]
+        dependents: tuple[Dependent, ...] = ()
+        if retired:
+            with suppress(KeyquorumError):  # the dates are shown without them
+                dependents = await list_dependents(self._widest(), "", found.now, patient=False)
+        return changed(found, findings=(*found.findings, *erasure_findings(retired, dependents, found.now)))
+
+    def _widest(self) -> Connection:
+        """The connection of the profile's role that may see the most."""
+        return self._connection("operator" if self.profile.operator is not None else "owner")
+
+    async def key_dependents(self, key_id: str) -> tuple[Dependent, ...]:
+        """Return what owners have registered under a key's epochs, as the coordinator reports it.
+
+        An operator gets all of it, an owner only its own part.
+        """
+        return await list_dependents(self._widest(), key_id, int(self._clock()))
 
     async def keys(self) -> tuple[KeyRecord, ...]:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
@@ -216,8 +237,8 @@ class ClusterClient:
         roster. ``operator_keys`` are the key files of the other operators who sign.
         """
         ceremonies = await self._ceremonies(operator_keys)
-        now = int(self._clock())
-        return await ceremonies.rotate(key_id, policy=policy, renew=renew, now=now, progress=progress or silent)
+        plan = await ceremonies.plan_rotation(key_id, policy=policy, renew=renew, now=int(self._clock()))
+        return await ceremonies.make(plan, progress or silent)
 
     async def key_repair(
         self,
@@ -235,9 +256,8 @@ class ClusterClient:
         custodian's operator must approve. ``operator_keys`` are the key files of the other operators who sign.
         """
         ceremonies = await self._ceremonies(operator_keys)
-        return await ceremonies.rebuild(
-            key_id, custodian, epoch=epoch, replace=replace, now=int(self._clock()), progress=progress or silent
-        )
+        plan = await ceremonies.plan_repair(key_id, custodian, epoch=epoch, replace=replace, now=int(self._clock()))
+        return await ceremonies.rebuild(plan, progress or silent)
 
     async def key_destroy(
         self,
@@ -253,22 +273,56 @@ class ClusterClient:
         who sign.
         """
         ceremonies = await self._ceremonies(operator_keys)
-        return await ceremonies.destroy(key_id, epoch, now=int(self._clock()), progress=progress or silent)
+        plan = await ceremonies.plan_destruction(key_id, epoch, now=int(self._clock()))
+        return await ceremonies.destroy(plan, progress or silent)
 
-    async def ceremonies(self, key_id: str = "") -> tuple[CeremonyRecord, ...]:
+    async def order_rotation(
+        self, key_id: str, *, policy: KeyPolicy | None = None, renew: bool = False, epoch: int = 0
+    ) -> bytes:
+        """Sign the order for :meth:`key_rotate`, for :meth:`order_send`. ``epoch`` 0 is the next number."""
+        ceremonies, now = await self._ceremonies(), int(self._clock())
+        return ceremonies.sign(await ceremonies.plan_rotation(key_id, policy=policy, renew=renew, epoch=epoch, now=now))
+
+    async def order_repair(self, key_id: str, custodian: str, *, epoch: int = 0, replace: bool = False) -> bytes:
+        """Sign the order for :meth:`key_repair`, for :meth:`order_send`."""
+        ceremonies, now = await self._ceremonies(), int(self._clock())
+        return ceremonies.sign(await ceremonies.plan_repair(key_id, custodian, epoch=epoch, replace=replace, now=now))
+
+    async def order_destruction(self, key_id: str, epoch: int) -> bytes:
+        """Sign the order for :meth:`key_destroy`, for :meth:`order_send`."""
+        ceremonies = await self._ceremonies()
+        return ceremonies.sign(await ceremonies.plan_destruction(key_id, epoch, now=int(self._clock())))
+
+    async def order_send(self, order: bytes, *, progress: ProgressCallback | None = None) -> KeyRecord | Ended:
+        """Run the ceremony of an order, after the other operators have signed it too. For operators.
+
+        An order is valid for 8 days, and only under the roster that it was made with. Returns the new epoch of a
+        rotation, or the outcome of a repair or destruction.
+        """
+        return await Ceremonies(self._connection("operator"), self.profile, ()).send(order, progress or silent)
+
+    async def ceremonies(self, key_id: str = "", *, limit: int = 1000) -> tuple[CeremonyRecord, ...]:
         """Return the ceremonies of one key or of all keys, the latest first. For operators.
 
-        Each record says which step the ceremony has reached, and the error if it is stopped.
+        Each record says which step the ceremony has reached, and the error if it is stopped. ``limit`` 0 returns all.
         """
-        return await (await self._ceremonies()).records(key_id)
+        return await (await self._ceremonies()).records(key_id, limit)
 
     async def ceremony_cancel(self, ceremony_id: str, why: str = "") -> CeremonyRecord:
         """Cancel a ceremony. The key's existing epochs do not change. For operators."""
         return await (await self._ceremonies()).cancel(ceremony_id, why)
 
-    async def drills(self) -> DrillState:
-        """Return the kinds of drills, when each last passed, the schedule, and the latest runs. For operators."""
-        return await Drills(self._connection("operator"), self.profile).state()
+    async def drills(self, *, before: str = "") -> DrillState:
+        """Return the kinds of drills, when each last passed, the schedule, and the latest runs. For operators.
+
+        With ``before``, the id of a drill, the runs are those that started before it.
+        """
+        return await Drills(self._connection("operator"), self.profile).state(before)
+
+    async def drill_documents(self) -> tuple[bytes, bytes]:
+        """Sign the two documents of a revocation drill, for the other operators to sign too. For operators."""
+        drills = Drills(self._connection("operator"), self.profile, await self._operators(()))
+        return await drills.documents(int(self._clock()))
 
     async def drill_run(
         self,
@@ -276,19 +330,23 @@ class ClusterClient:
         key_id: str = "canary",
         *,
         operator_keys: Sequence[str | os.PathLike[str]] = (),
+        documents: tuple[bytes, bytes] | None = None,
         moment: MomentCallback | None = None,
     ) -> Finished:
         """Run a drill: rehearse a failure on a canary key, and return the signed report. For operators.
 
         A drill that fails raises no error; see :attr:`DrillReport.passed`. ``moment`` is called with each event while
         the drill runs. The profile must have the member ``drill``. ``operator_keys`` are the key files of the other
-        operators; only drills of the kinds *revocation* and *full* need them.
+        operators; only drills of the kinds *revocation* and *full* need them. ``documents`` from
+        :meth:`drill_documents`, with the others' signatures, can take their place.
         """
         operators: list[LoadedKeys] = []
-        if kind in ("revocation", FULL):
+        if kind in ("revocation", FULL) and documents is None:
             operators = await self._operators(operator_keys)
         drills = Drills(self._connection("operator"), self.profile, operators)
-        return await drills.run(kind, key_id, now=int(self._clock()), moment=moment or (lambda moment: None))
+        return await drills.run(
+            kind, key_id, now=int(self._clock()), documents=documents, moment=moment or (lambda moment: None)
+        )
 
     async def drill_report(self, drill_id: str) -> Finished:
         """Return the signed report of a finished drill. For operators."""

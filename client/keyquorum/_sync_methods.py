@@ -16,6 +16,7 @@ from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.telemetry import Telemetry
 from keyquorum.operators.ceremonies import CeremonyRecord, Ended
 from keyquorum.operators.certificates import CertificateOffers
+from keyquorum.operators.dependents import Dependent
 from keyquorum.operators.drills import DrillState, Finished, MomentCallback
 from keyquorum.operators.keys import KeyRecord
 from keyquorum.operators.revocations import Held
@@ -53,6 +54,13 @@ class SyncMethods(ABC):
         reached.
         """
         return self._run(self._async.status(max_skew=max_skew, patient=patient))
+
+    def key_dependents(self, key_id: str) -> tuple[Dependent, ...]:
+        """Return what owners have registered under a key's epochs, as the coordinator reports it.
+
+        An operator gets all of it, an owner only its own part.
+        """
+        return self._run(self._async.key_dependents(key_id))
 
     def keys(self) -> tuple[KeyRecord, ...]:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
@@ -142,20 +150,49 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.key_destroy(key_id, epoch, operator_keys=operator_keys, progress=progress))
 
-    def ceremonies(self, key_id: str = "") -> tuple[CeremonyRecord, ...]:
+    def order_rotation(
+        self, key_id: str, *, policy: KeyPolicy | None = None, renew: bool = False, epoch: int = 0
+    ) -> bytes:
+        """Sign the order for :meth:`key_rotate`, for :meth:`order_send`. ``epoch`` 0 is the next number."""
+        return self._run(self._async.order_rotation(key_id, policy=policy, renew=renew, epoch=epoch))
+
+    def order_repair(self, key_id: str, custodian: str, *, epoch: int = 0, replace: bool = False) -> bytes:
+        """Sign the order for :meth:`key_repair`, for :meth:`order_send`."""
+        return self._run(self._async.order_repair(key_id, custodian, epoch=epoch, replace=replace))
+
+    def order_destruction(self, key_id: str, epoch: int) -> bytes:
+        """Sign the order for :meth:`key_destroy`, for :meth:`order_send`."""
+        return self._run(self._async.order_destruction(key_id, epoch))
+
+    def order_send(self, order: bytes, *, progress: ProgressCallback | None = None) -> KeyRecord | Ended:
+        """Run the ceremony of an order, after the other operators have signed it too. For operators.
+
+        An order is valid for 8 days, and only under the roster that it was made with. Returns the new epoch of a
+        rotation, or the outcome of a repair or destruction.
+        """
+        return self._run(self._async.order_send(order, progress=progress))
+
+    def ceremonies(self, key_id: str = "", *, limit: int = 1000) -> tuple[CeremonyRecord, ...]:
         """Return the ceremonies of one key or of all keys, the latest first. For operators.
 
-        Each record says which step the ceremony has reached, and the error if it is stopped.
+        Each record says which step the ceremony has reached, and the error if it is stopped. ``limit`` 0 returns all.
         """
-        return self._run(self._async.ceremonies(key_id))
+        return self._run(self._async.ceremonies(key_id, limit=limit))
 
     def ceremony_cancel(self, ceremony_id: str, why: str = "") -> CeremonyRecord:
         """Cancel a ceremony. The key's existing epochs do not change. For operators."""
         return self._run(self._async.ceremony_cancel(ceremony_id, why))
 
-    def drills(self) -> DrillState:
-        """Return the kinds of drills, when each last passed, the schedule, and the latest runs. For operators."""
-        return self._run(self._async.drills())
+    def drills(self, *, before: str = "") -> DrillState:
+        """Return the kinds of drills, when each last passed, the schedule, and the latest runs. For operators.
+
+        With ``before``, the id of a drill, the runs are those that started before it.
+        """
+        return self._run(self._async.drills(before=before))
+
+    def drill_documents(self) -> tuple[bytes, bytes]:
+        """Sign the two documents of a revocation drill, for the other operators to sign too. For operators."""
+        return self._run(self._async.drill_documents())
 
     def drill_run(
         self,
@@ -163,15 +200,19 @@ class SyncMethods(ABC):
         key_id: str = "canary",
         *,
         operator_keys: Sequence[str | os.PathLike[str]] = (),
+        documents: tuple[bytes, bytes] | None = None,
         moment: MomentCallback | None = None,
     ) -> Finished:
         """Run a drill: rehearse a failure on a canary key, and return the signed report. For operators.
 
         A drill that fails raises no error; see :attr:`DrillReport.passed`. ``moment`` is called with each event while
         the drill runs. The profile must have the member ``drill``. ``operator_keys`` are the key files of the other
-        operators; only drills of the kinds *revocation* and *full* need them.
+        operators; only drills of the kinds *revocation* and *full* need them. ``documents`` from
+        :meth:`drill_documents`, with the others' signatures, can take their place.
         """
-        return self._run(self._async.drill_run(kind, key_id, operator_keys=operator_keys, moment=moment))
+        return self._run(
+            self._async.drill_run(kind, key_id, operator_keys=operator_keys, documents=documents, moment=moment)
+        )
 
     def drill_report(self, drill_id: str) -> Finished:
         """Return the signed report of a finished drill. For operators."""
@@ -201,6 +242,25 @@ class SyncMethods(ABC):
         For operators. `keyquorum roster change --certificates` includes them.
         """
         return self._run(self._async.certificate_offers())
+
+    def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:
+        """Tell the custodians that files depend on an epoch. Then only the operators can destroy it.
+
+        ``files`` are the files' ids, or any SHA-256 digests in hex. Raises :class:`UnavailableError` (``NO_QUORUM``) if
+        too few custodians confirm it, and :class:`StateError` (``KEY_STATE``) if it is too late.
+        """
+        return self._run(self._async.data_register(key, epoch, files))
+
+    def data_deregister(self, key: str, epoch: int, files: Sequence[str] | None) -> None:
+        """Undo :meth:`data_register` for these files, or with None for all files of this owner under the epoch."""
+        return self._run(self._async.data_deregister(key, epoch, files))
+
+    def data_postpone(self, key: str, epoch: int, until: int) -> None:
+        """Ask the custodians to keep an epoch until this time: unix seconds, at most 366 days from now.
+
+        0 withdraws the request. Raises the errors of :meth:`data_register`.
+        """
+        return self._run(self._async.data_postpone(key, epoch, until))
 
     def derive_key(
         self,

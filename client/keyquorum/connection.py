@@ -107,7 +107,7 @@ class Connection:
             remedy="Ask an operator for the newest roster, then run `keyquorum roster follow`.",
             clock=clock,
         )
-        channel = self._tls.channel
+        channel = self.channel = self._tls.channel
         self.cluster = rpc.ClusterStub(channel)
         self.keys = rpc.KeysStub(channel)
         self.revocations = rpc.RevocationsStub(channel)

@@ -30,6 +30,7 @@ from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
 from keyquorum_coordinator.api.certificates import Callers, CertificatesService
 from keyquorum_coordinator.api.cluster_status import Standing
+from keyquorum_coordinator.api.data import DataNoticesService
 from keyquorum_coordinator.api.services import (
     READING,
     ROLES,
@@ -81,6 +82,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.leaves.types import RosterInUse
 from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
+from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to_server
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.guard import Guard
 from keyquorum_protos.wire.logs import report
@@ -303,6 +305,7 @@ class CoordinatorServer:
         server = grpc.aio.server(interceptors=[guard, limits], options=_server_options())
         rpc.add_ClusterServicer_to_server(ClusterService(self.desk, self.standing, self.confirmation), server)
         rpc.add_KeysServicer_to_server(KeysService(self.desk), server)
+        add_DataNoticesServicer_to_server(DataNoticesService(self.tending.notices), server)
         rpc.add_JobsServicer_to_server(JobsService(self.desk), server)
         rpc.add_ArtifactsServicer_to_server(ArtifactsService(self.desk), server)
         rpc.add_WorkersServicer_to_server(WorkersService(self.desk), server)

@@ -42,6 +42,11 @@ def test_a_full_drill_passes_on_the_local_cluster_and_touches_no_other_key(
     assert {part["kind"]: part["outcome"] for part in report["parts"]} == dict.fromkeys(KINDS, "passed")
     assert report["duration_ms"] < 180_000
     assert any("full" in path.read_text() for path in out.glob("*.html"))
+    assert run(["audit", "report", "--profile", str(running.layout.profile), "--out", str(tmp_path)]) == 0
+    audited = json.loads((tmp_path / "report.json").read_text())["summary"]
+    assert CANARY not in audited["releases"]["per_key"]
+    assert audited["in_drills"]["refused"] >= 5  # each forgery
+    assert audited["in_drills"]["releases"] > 0
     listed = operator(running, capfd, "drill", "list")
     passed = {each["kind"] for each in listed["kinds"] if each["last_passed"]}
     assert passed == {*KINDS, "full"}

@@ -8,14 +8,18 @@ import json
 import shutil
 import sqlite3
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from keyquorum.operators.orders import cosign_order
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.keywrap import load_keys
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.transcript import transcript
-from keyquorum_core.errors import StateError
+from keyquorum_core.errors import RefusedError, StateError
 from tests.support.cluster import deciding, eventually, operator_of
 from tests.support.operated import Operated, operated
 
@@ -32,6 +36,28 @@ def leaves(running: Operated, kind: str, key: str) -> list[dict[str, Any]]:
     with contextlib.closing(sqlite3.connect(running.layout.coordinator / "ledger.db")) as database:
         rows = [json.loads(bytes(leaf)) for (leaf,) in database.execute("SELECT leaf FROM ledger_leaves")]
     return [each for each in rows if each["type"] == "ceremony" and (each["kind"], each["key_id"]) == (kind, key)]
+
+
+def cosigned(running: Operated, file: Path) -> str:
+    """The second operator signs, without a profile or a network."""
+    out, per = f"{file}.signed", str(running.operator_keys[1])
+    running.client("operator", "cosign", str(file), "--operator-key", per, "--out", out, profile=False)
+    return out
+
+
+def test_operators_sign_a_weaker_policy_and_a_drill_one_after_the_other(running: Operated, tmp_path: Path) -> None:
+    signer = [load_keys(running.operator_keys[1].read_bytes(), running.layout.owner_passphrase.read_text()).identity]
+    with running.connect() as client:
+        weaker = replace(client.key_create("k0", policy=KeyPolicy(canary=True)).policy, retain_seconds=86400)
+        order = client.order_rotation("k0", policy=weaker)
+        for bad, reason in ((order, "SIGNATURE_MISSING"), (cosign_order(order, [Identity.generate()]), "SIGNATURE")):
+            with pytest.raises(RefusedError) as caught:
+                client.order_send(bad)
+            assert caught.value.reason == reason
+        assert client.order_send(cosign_order(order, signer)).policy == weaker
+    files = tmp_path / "revoke", tmp_path / "lift"
+    running.client("drill", "prepare", *map(str, files))
+    running.client("drill", "run", "revocation", "--key", "k0", "--documents", *(cosigned(running, f) for f in files))
 
 
 def epochs(running: Operated, key: str) -> dict[int, str]:
@@ -77,8 +103,9 @@ def test_destruction_waits_for_each_operator_over_a_restart_and_leaves_receipts(
     assert refused["reason"] == "SIGNATURE_MISSING"  # the roster asks for two operators
     refused = running.client("key", "destroy", "k2", "--epoch", "1", status=1)["error"]
     assert (refused["reason"], refused["message"]) == ("APPROVAL", "there is no terminal to ask for confirmation")
-    per = str(running.operator_keys[1])
-    ordered = running.later("key", "destroy", "k2", "--epoch", "1", "--yes", "--operator-key", per)
+    order = running.layout.root / "order.json"
+    assert running.client("key", "destroy", "k2", "--epoch", "1", "--out", str(order))["order"]["kind"] == "destroy"
+    ordered = running.later("key", "send", cosigned(running, order), "--yes")
     running.wait_asked("ch-1")
     (request,) = running.pending("ch-1")
     assert request["kind"] == "destroy"
@@ -169,7 +196,6 @@ def test_a_lost_custodian_is_replaced_under_its_id_and_a_job_outlives_another_ru
     layout, cluster = running.layout, running.cluster
     ops = load_keys(running.operator_keys[0].read_bytes(), layout.owner_passphrase.read_text()).identity
     running.client("key", "create", "k4")
-    per = str(running.operator_keys[1])
 
     # de-1 is lost, and set up anew on another disk: another identity under the same id.
     cluster.custodians["de-1"].kill()
@@ -189,7 +215,8 @@ def test_a_lost_custodian_is_replaced_under_its_id_and_a_job_outlives_another_ru
     eventually(lambda: _lacks(running, "k4", "de-1"), "de-1 is known to be stale")
     wrong = running.client("key", "repair", "k4", "--custodian", "de-1", status=1)["error"]
     assert "a plan to replace it" in wrong["expected"] or "replace" in wrong["message"] + str(wrong["details"])
-    ordered = running.later("key", "repair", "k4", "--custodian", "de-1", "--replace", "--operator-key", per)
+    running.client("key", "repair", "k4", "--custodian", "de-1", "--replace", "--out", str(tmp_path / "order"))
+    ordered = running.later("key", "send", cosigned(running, tmp_path / "order"))
     running.approve(*ALL)
     assert ordered.result(60)["receipts"] == ["de-1"]
     assert not _lacks(running, "k4", "de-1")

@@ -6,6 +6,8 @@ import base64
 import json
 import re
 import time
+from contextlib import closing
+from dataclasses import replace
 from html.parser import HTMLParser
 from pathlib import Path
 from typing import Any
@@ -262,3 +264,23 @@ def test_charts_escape_and_add_up_what_is_too_much() -> None:
     assert "<30>" not in many
     assert many.count("<rect") == 12
     assert 'height="0.0"' not in charts.columns("a", ("x", "y"), {"one": (0, 3), "two": (1, 0)})
+
+
+def test_drills_and_refused_requests_are_not_counted_as_releases(audited: Desk, tmp_path: Path) -> None:
+    quorum = audited.world.trust.quorum
+    leaves = [parse_leaf(leaf) for leaf in MONTH]
+    denial = next(each for each in leaves if isinstance(each, JobDenied) and each.seat != "coordinator")
+    request = next(each for each in leaves if isinstance(each, Leaf) and each.hash().hex() == denial.intent_sha256)
+    log = []
+    cases = [("real", ()), ("real", quorum.ids[:1] * 5), ("real", quorum.ids), ("canary", ()), ("canary", quorum.ids)]
+    for number, (key, refusing) in enumerate(cases):
+        asked = replace(request, key_id=key, time=request.time + number, development=True)
+        about = {"key_id": key, "intent_sha256": asked.hash().hex()}
+        log += [asked, *(replace(denial, **about, seat=f"custodian/{name}") for name in refusing)]
+    with closing(Facts(tmp_path, 0, END)) as facts:
+        facts.add(0, tuple(each.to_bytes() for each in log))
+        facts.separate(quorum, ["canary"])
+        found = summarise(facts)
+    assert (found.to_workers, found.development, found.refused, found.per_key) == (2, 2, 1, {"real": 2})
+    assert found.in_drills == {"releases": 1, "refused": 1, "ceremonies": 0}
+    assert found.totals["release.intent"] == 5

@@ -7,6 +7,7 @@ import dataclasses
 import json
 import secrets
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,7 @@ from keyquorum.operators.drill_page import render
 from keyquorum.operators.drills import find_in_ledger
 from keyquorum.profile import load_profile
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.drill_report import FULL, KINDS, Moment, open_report
+from keyquorum_core.drill_report import FULL, KINDS, Moment, Outcome, open_report
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.leaves.types import Drill as DrillLeaf
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -154,6 +155,15 @@ def test_a_page_shows_everything_and_obeys_nothing() -> None:
         assert f'<section id="{kind}">' in page
     assert "default-src 'none'" in page
     assert "<script" not in page
+
+
+def test_a_page_begins_with_the_parts_that_were_skipped() -> None:
+    report = report_of(RAN, FULL)
+    skipped = {"outcome": Outcome.SKIPPED, "checks": (), "cause": "no one signed"}
+    parts = tuple(replace(each, **skipped) if each.kind == "revocation" else each for each in report.parts)
+    head = render(replace(report, parts=parts)).partition("</header>")[0]
+    assert "The part revocation was skipped: no one signed." in head
+    assert "every check was successful" not in head
 
 
 async def test_the_ledger_has_a_leaf_about_a_report_or_the_coordinator_hides_it(tmp_path: Path) -> None:

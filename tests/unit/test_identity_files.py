@@ -148,10 +148,45 @@ def test_a_roster_is_assembled_shown_and_verified(
     assert run([*same, f"--out={tmp_path}/two.json", *(f"--card={card}" for card in cards[:2])]) == 0
     assert "The loss of one custodian ends every key" in " ".join(capsys.readouterr().err.split())
     _change_witnesses(roster, keys / "oscar.key.json", tmp_path, capsys)
+    _sign_in_turn([*same, *(f"--card={card}" for card in cards)], keys / "oscar.key.json", tmp_path / "turn", capsys)
     assert run([*line, "--json"]) == 1, "a roster is never replaced"
     assert json.loads(capsys.readouterr().out)["error"]["reason"] == "EXISTS"
     roster.write_bytes(roster.read_bytes().replace(b'"sig":"', b'"sig":"AA', 1))
     assert run(["roster", "show", str(roster), "--operators", str(operators)]) == 1
+
+
+def _sign_in_turn(create, oscar, folder, capsys):
+    """With a threshold of two, each command says who must sign next, and no command needs both keys."""
+
+    def said(*arguments, status=0):
+        capsys.readouterr()
+        assert run(list(map(str, arguments))) == status
+        return "".join(capsys.readouterr())
+
+    folder.mkdir()
+    create_keys(folder, "per", "operator", "pass")
+    by_oscar, by_per = f"--operator-key={oscar}", f"--operator-key={folder}/per.key.json"
+    draft, roster, following, pinned = (folder / f"{name}.json" for name in ("draft", "roster", "next", "operators"))
+    two = [f"--operator-pub={folder}/per.pub.json", "--operator-threshold=2", f"--operators-out={pinned}"]
+    assert "needs another signature from per" in said(*create, *two, "--out", draft)
+    refusal = " ".join(said("roster", "show", draft, "--operators", pinned, status=1).split())
+    assert "Another signature is needed, from per. Operators add theirs with `keyquorum roster sign`" in refusal
+    signed = said("roster", "sign", draft, by_per, "--out", roster)
+    assert "not valid yet" not in signed
+    assert read_public_keys(folder / "per.pub.json").identity.fingerprint in signed
+    assert "coordinator certificate main" in signed
+
+    (folder / "log.vkey").write_text(LogSigner.generate("demo/second").keys.encode())
+    said("roster", "change", roster, by_oscar, "--drop=is-1", f"--log-key={folder}/log.vkey", "--out", following)
+    changes = said("roster", "show", following).partition("Changes since version 1")[2]
+    assert "- custodian is-1: in IS" in changes
+    assert "+ ledger: demo/second" in changes
+    assert "fingerprint of ch-1" not in changes
+    assert "does not follow" in said("roster", "show", following, "--previous", following, status=1)
+
+    said("policy", "sign", "research-open", "--cluster=demo", "--version=1", by_oscar, "--out", folder / "one")
+    said("operator", "cosign", folder / "one", by_per, "--out", folder / "both")
+    assert "oscar, per" in said("operator", "show", folder / "both", "--operators", pinned, "--cluster=demo")
 
 
 def _change_witnesses(roster: Path, operator: Path, folder: Path, capsys: pytest.CaptureFixture[str]) -> None:

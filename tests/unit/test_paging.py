@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from keyquorum_coordinator.api import key_lists
+from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_coordinator.drills import store as drill_store
+from keyquorum_coordinator.storage.database import CeremonyRow, DrillRow, KeyRow
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.operator import quarantine
 from keyquorum_custodian.server import services
 from keyquorum_custodian.server.services import AdminService, CustodianService
+from keyquorum_protos.v1 import coordinator_pb2
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.wire import paging
 from tests.support.custodian import build_committee
+from tests.support.direct import open_database
 
 
 def alarms(*sizes: int) -> list[pb.LedgerAlarm]:
@@ -83,3 +90,33 @@ async def test_a_custodian_repeats_its_epochs_only_after_a_change(tmp_path: Path
     changed = await service.Describe(pb.DescribeRequest(keys_digest=first.keys_digest), None)
     assert [each.state for each in changed.keys] == ["retired"]
     committee.close()
+
+
+async def test_keys_epochs_ceremonies_and_drills_come_in_pages(tmp_path, monkeypatch):
+    monkeypatch.setattr(paging, "PAGE_BYTES", 3500)
+    monkeypatch.setattr(key_lists, "_ROWS", 2)
+    rows, large = [], bytes(1000)
+    for n in range(1, 6):
+        key = {"state": "active", "certificate": large, "ceremony_id": "c", "created_at": 1}
+        rows += [KeyRow(key_id=name, epoch=n, **key) for name in "abcde"]
+        ceremony = {"kind": "rotate", "plan": large, "key_id": "a", "step": "done", "created_at": 1, "updated_at": 1}
+        rows.append(CeremonyRow(ceremony_id=str(n), number=n, epoch=n, **ceremony))
+        drill = dict.fromkeys(("kind", "key_id", "state", "runner", "report_sha256"), "")
+        drill |= dict.fromkeys(("heartbeat_at", "scheduled", "undone", "duration_ms"), 0)
+        rows.append(DrillRow(drill_id=str(n), started_at=n // 2, **drill))
+    with closing(open_database(tmp_path / "db")) as database:
+        database.run_write(lambda session: session.add_all(rows))
+        ceremonies = Ceremonies(database, None)
+        for asked, expected in (
+            (("", "", 0), ("a5 b5 c5", True)),
+            (("", "c", 0), ("d5 e5", False)),
+            (("b", "", 0), ("b5 b4 b3", True)),
+            (("b", "b", 3), ("b2 b1", False)),
+        ):
+            page = await key_lists.keys_page(ceremonies, *asked)
+            assert (" ".join(f"{each.key_id}{each.epoch}" for each in page.keys), page.more) == expected
+        for before, expected in ((0, ([5, 4, 3], 3)), (3, ([2, 1], 0))):
+            page = await key_lists.ceremonies_page(ceremonies, coordinator_pb2.ListCeremoniesRequest(before=before))
+            assert ([each.epoch for each in page.ceremonies], page.next_before) == expected
+        pages = database.run_read(lambda session: [drill_store.latest(session, 3, before) for before in ("", "2")])
+        assert [[each.drill_id for each in page] for page in pages] == [["4", "5", "2"], ["3", "1"]]

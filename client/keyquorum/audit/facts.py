@@ -7,7 +7,7 @@ only counted and listed: custodians release no keys for such leaves.
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -28,19 +28,27 @@ from keyquorum_core.leaves.types import (
     Telemetry,
     parse_leaf,
 )
+from keyquorum_core.ledger.merkle import leaf_hash
+from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.protocol import LEAF_TYPE, Leaf
 
-__all__ = ["LISTED", "UNREADABLE", "Facts", "Row"]
+__all__ = ["DRILLED", "LISTED", "REFUSED", "UNREADABLE", "Facts", "Row"]
 
+DRILLED: Final = "drill:"
+"""The prefix of the type of a leaf about a canary key."""
+REFUSED: Final = f"refused:{LEAF_TYPE}"
+"""The type of an announced release that so many custodians refused that the others are no quorum."""
 UNREADABLE: Final = "unreadable"
 """The type of a leaf that no parser accepts."""
 LISTED: Final = (
     Alarm.TYPE,
     UNREADABLE,
     JobDenied.TYPE,
+    REFUSED,
     LEAF_TYPE,
     Ceremony.TYPE,
     Drill.TYPE,
+    *(DRILLED + each for each in (JobDenied.TYPE, REFUSED, LEAF_TYPE, Ceremony.TYPE)),
     Revocation.TYPE,
     RosterInUse.TYPE,
     Continuation.TYPE,
@@ -53,6 +61,7 @@ CREATE TABLE leaf (
     idx INTEGER PRIMARY KEY, type TEXT, time INTEGER, job_id TEXT, key_id TEXT, epoch INTEGER, word TEXT, seat TEXT,
     digest TEXT, development INTEGER, passed INTEGER, version INTEGER, data BLOB
 );
+CREATE TABLE refusal (job_id TEXT, intent TEXT, seat TEXT, PRIMARY KEY (job_id, intent, seat)) WITHOUT ROWID;
 CREATE INDEX by_type ON leaf (type, idx);
 """
 Columns = tuple[str, int, str, str, int, str, str, str, bool, bool, int]
@@ -94,6 +103,7 @@ class Facts:
         """``folder`` gets the database. It must be private, and the caller deletes it afterwards."""
         self._begin, self._end = begin, end
         self.before = self.after = 0
+        self.canaries: tuple[str, ...] = ()
         self._db = sqlite3.connect(folder / "facts.sqlite", isolation_level=None)
         self._db.executescript(f"PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; {_SCHEMA}")
 
@@ -102,11 +112,13 @@ class Facts:
 
     def add(self, first: int, leaves: tuple[bytes, ...]) -> None:
         """Add consecutive leaves. ``first`` is the index of the first one."""
-        rows, jobs = [], []
+        rows, jobs, refusals = [], [], []
         for index, data in enumerate(leaves, first):
             leaf = _read(data)
             if isinstance(leaf, JobSubmitted):
                 jobs.append((leaf.job_id, leaf.classification, leaf.export_control, ", ".join(leaf.regions)))
+            elif isinstance(leaf, JobDenied):
+                refusals.append((leaf.job_id, leaf.intent_sha256, leaf.seat.removeprefix("custodian/")))
             if leaf is None:
                 rows.append((index, UNREADABLE, 0, "", "", 0, "", "", "", 0, 0, 0, data))
                 continue
@@ -121,7 +133,29 @@ class Facts:
         # Only the first leaf about a job counts, so that later ones can't change the description of earlier releases.
         self._db.executemany("INSERT OR IGNORE INTO job VALUES (?, ?, ?, ?)", jobs)
         self._db.executemany(_INSERT, rows)
+        self._db.executemany("INSERT OR IGNORE INTO refusal VALUES (?, ?, ?)", refusals)
         self._db.execute("COMMIT")
+
+    def separate(self, quorum: Quorum, canaries: Collection[str]) -> None:
+        """Give refused requests and the leaves of drills types of their own. Call it once, after the last leaf.
+
+        Drills are recognised by their key, because custodians check that member of a release's leaf. The coordinator
+        could write any owner or classification."""
+
+        def blocks(seats: str | None) -> bool:
+            return seats is not None and not quorum.is_qualified(set(quorum.ids) - set(seats.split(",")))
+
+        self._db.create_function("blocks", 1, blocks, deterministic=True)
+        self._db.create_function("leaf_hash", 1, lambda data: leaf_hash(data).hex(), deterministic=True)
+        self._db.execute(
+            "UPDATE leaf SET type = ? WHERE type = ? AND job_id IN (SELECT job_id FROM refusal) AND blocks(("
+            "SELECT group_concat(seat) FROM refusal WHERE job_id = leaf.job_id AND intent = leaf_hash(leaf.data)))",
+            (REFUSED, LEAF_TYPE),
+        )
+        self.canaries = tuple(sorted(set(canaries) - {""}))
+        self._db.executemany(
+            "UPDATE leaf SET type = ? || type WHERE key_id = ?", [(DRILLED, key) for key in self.canaries]
+        )
 
     def count(self, kind: str) -> int:
         return int(self.query("SELECT count(*) FROM leaf WHERE type = ?", kind)[0][0])

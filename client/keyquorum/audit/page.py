@@ -92,14 +92,20 @@ def _tiles(found: Summary) -> str:
     tiles = (
         _tile(found.to_workers, "releases to workers"),
         _tile(found.to_owners, "releases to owners"),
-        _tile(found.totals.get("job.submitted", 0), "jobs submitted"),
-        _tile(refusals, "refusals"),
+        _tile(found.submitted, "jobs submitted"),
+        _tile(refusals, f"refusals, {_many(found.refused, 'request')} stopped"),
         _tile(ceremonies, "ceremonies completed"),
         _tile(passed, f"drills passed, {failed:,} failed", "bad" if failed else ""),
         _tile(found.development, "on development hardware", "warn" if found.development else ""),
         _tile(alarms, "alarms", "bad" if alarms else ""),
     )
-    return f'<dl class="tiles">{"".join(tiles)}</dl>'
+    drills = found.in_drills
+    apart = (
+        f'<p class="note">Drills on key {escape(", ".join(found.canaries))} are counted separately: '
+        f"{_many(drills['releases'], 'release')}, {_many(drills['refused'], 'refused request')}, "
+        f"{_many(drills['ceremonies'], 'ceremony', 'ceremonies')}.</p>"
+    )
+    return f'<dl class="tiles">{"".join(tiles)}</dl>{apart if any(drills.values()) else ""}'
 
 
 def _many(count: int, one: str, more: str = "") -> str:
@@ -123,6 +129,12 @@ def _notices(found: Summary, scope: Scope) -> str:
             "warn",
             f"{_many(found.development, 'release')} to development hardware. Its evidence proves nothing, so its "
             "operator may have read the data.",
+        ))  # fmt: skip
+    if found.refused:
+        out.append((
+            "warn",
+            f"Custodians refused {_many(found.refused, 'request')} for a key, according to the coordinator. Only the "
+            "custodians' own records prove that. See “Refused requests”.",
         ))  # fmt: skip
     if found.unlogged_jobs:
         out.append((
@@ -228,7 +240,7 @@ def _what(row: Row) -> str:
     """The most important members of a leaf, depending on its type."""
     key = f"key <code>{escape(row.key_id)}</code> epoch {row.epoch}" if row.key_id else ""
     job = f"job <code>{escape(row.job_id)}</code>" if row.job_id else ""
-    match row.type:
+    match row.type.rpartition(":")[2]:
         case "release.intent":
             hardware = ' <strong class="flag">development</strong>' if row.development else ""
             evidence = f", evidence {_digest(row.digest)}" if row.word == "worker" else ""

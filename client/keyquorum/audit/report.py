@@ -13,7 +13,7 @@ import json
 import os
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -40,7 +40,12 @@ _TITLES: Final = {
     "job.denied": "Refusals",
     "release.intent": "Releases",
     "ceremony": "Ceremonies",
+    "refused:release.intent": "Refused requests",
     "drill": "Drills",
+    "drill:job.denied": "Refusals in drills",
+    "drill:refused:release.intent": "Refused requests in drills",
+    "drill:release.intent": "Releases in drills",
+    "drill:ceremony": "Ceremonies in drills",
     "revocation": "Revocations",
     "roster": "Rosters",
     "continuation": "Earlier logs",
@@ -67,13 +72,15 @@ async def make_report(
     begin: int,
     end: int,
     *,
+    canaries: Collection[str] = (),
     progress: ProgressCallback = silent,
     patience: float = QUORUM_SECONDS,
 ) -> Report:
     """Verify the log, and write ``report.html`` and ``report.json`` to ``folder``.
 
-    The report covers ``begin`` ≤ time < ``end``, in unix seconds, up to the year 9999. Raises the errors of
-    :func:`verify_log` and :func:`prove`, and :class:`UnavailableError` (``STORAGE``).
+    The report covers ``begin`` ≤ time < ``end``, in unix seconds, up to the year 9999. Leaves about the keys in
+    ``canaries`` count as drills. Raises the errors of :func:`verify_log` and :func:`prove`, and
+    :class:`UnavailableError` (``STORAGE``).
     """
     end = min(end, LAST_SECOND)
     make_folder(folder)
@@ -87,8 +94,10 @@ async def make_report(
             int(time.time()),
             (facts.before, facts.after),
         )
+        facts.separate(auditor.roster.quorum_of(), canaries)
         found = summarise(facts)
         listings = [Listing(_TITLES[kind], kind, facts.rows(kind, _SHOWN), facts.count(kind)) for kind in LISTED]
+        listings = [each for each in listings if each.total or ":" not in each.kind]
         shown = {row.index for listing in listings for row in listing.rows}
         total = sum(listing.total for listing in listings)
         proven: dict[int, list[str]] = {}

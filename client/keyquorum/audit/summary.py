@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Final
 
-from keyquorum.audit.facts import UNREADABLE, Facts
+from keyquorum.audit.facts import DRILLED, REFUSED, UNREADABLE, Facts
 from keyquorum_core.leaves.types import NOTHING, Alarm, Ceremony, Drill, JobDenied, JobSubmitted, Result, Telemetry
 from keyquorum_core.release.protocol import LEAF_TYPE
 
@@ -64,6 +65,12 @@ class Summary:
     """Drill, number of passed ones, number of failed ones, the longest duration in milliseconds."""
     alarms: Mapping[str, int]
     telemetry_records: int
+    submitted: int
+    refused: int
+    """Requests for a key that too many custodians refused. They do not count as releases."""
+    canaries: tuple[str, ...]
+    """The keys of drills. Their leaves count only in ``totals`` and ``in_drills``."""
+    in_drills: Mapping[str, int]
 
     def as_dict(self) -> dict[str, object]:
         """The members of the JSON report. Each row of a table becomes an object."""
@@ -90,6 +97,7 @@ class Summary:
                 ],
             },
             "refusals": {
+                "requests": self.refused,
                 "by_reason": dict(self.refusals),
                 "by_seat": named(self.refusal_seats, "reason", "seat", "count"),
             },
@@ -101,6 +109,7 @@ class Summary:
             "outcomes": dict(self.outcomes),
             "ceremonies": named(self.ceremonies, "kind", "done", "given_up"),
             "drills": named(self.drills, "drill", "passed", "failed", "slowest_ms"),
+            "in_drills": {"keys": list(self.canaries), **self.in_drills},
             "alarms": dict(self.alarms),
             "telemetry_records": self.telemetry_records,
         }
@@ -121,8 +130,20 @@ def summarise(facts: Facts) -> Summary:
     )[0]
     by_word = "SELECT word, count(*) FROM leaf WHERE type = ? GROUP BY word ORDER BY count(*) DESC, word"
     evidence = "FROM leaf WHERE type = ? AND digest != ?"
+    counts = Counter(_counts(facts.query("SELECT type, count(*) FROM leaf GROUP BY type")))
+    totals: Counter[str] = Counter()
+    for kind, count in counts.items():
+        totals[kind.rpartition(":")[2]] += count
     return Summary(
-        totals=_counts(facts.query("SELECT type, count(*) FROM leaf GROUP BY type ORDER BY type")),
+        totals=dict(sorted(totals.items())),
+        submitted=counts[JobSubmitted.TYPE],
+        refused=counts[REFUSED],
+        canaries=facts.canaries,
+        in_drills={
+            "releases": counts[DRILLED + LEAF_TYPE],
+            "refused": counts[DRILLED + REFUSED],
+            "ceremonies": counts[DRILLED + Ceremony.TYPE],
+        },
         to_owners=int(to_owners),
         to_workers=int(to_workers),
         development=int(development),

@@ -21,7 +21,7 @@ from keyquorum.cli import (
     audit,
     ceremony,
     cluster,
-    data,
+    data_notices,
     drill,
     identity,
     job,
@@ -71,7 +71,7 @@ def build() -> typer.Typer:
     app.add_typer(roster_change.app)  # the group `roster`; the module roster_change adds commands to it
     app.add_typer(policy.app)
     app.add_typer(prepare.app)
-    app.add_typer(data.app)
+    app.add_typer(data_notices.app)  # the group `data`; the module data_notices adds commands to it
     app.add_typer(operator.app)
     app.add_typer(drill.app)
     app.add_typer(revoke.app)

@@ -50,6 +50,14 @@ def report(
     out: Annotated[
         Path, typer.Option(help="Folder for report.html and report.json. It is created if it is missing.")
     ] = Path("audit-report"),
+    canary: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="KEY",
+            help="A key of drills, to count separately. Repeatable. Default: the keys whose certificates say so, if"
+            " the profile's coordinator answers; otherwise the key named canary.",
+        ),
+    ] = None,
     log: auditor.LogOption = None,
     roster: auditor.RosterOption = None,
     operators: auditor.OperatorsOption = None,
@@ -71,9 +79,13 @@ def report(
     if first >= last:
         raise typer.BadParameter("--from must be before --to")
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
+    canaries = canary or _canaries(profile if roster is None else None)
     with bars() as show:
         made = auditor.read_log(
-            who, log, ca, lambda source: make_report(source, who, out, first, last, progress=show, patience=wait)
+            who,
+            log,
+            ca,
+            lambda source: make_report(source, who, out, first, last, canaries=canaries, progress=show, patience=wait),
         )
     found = made.summary
     if as_json:
@@ -89,10 +101,23 @@ def report(
             ("releases", f"{found.to_workers} to workers, {found.to_owners} to owners"),
             ("on development hardware", found.development),
             ("refusals", sum(found.refusals.values())),
+            ("refused requests", found.refused),
+            ("in drills", ", ".join(f"{count} {what}" for what, count in found.in_drills.items())),
             ("alarms", sum(found.alarms.values())),
             ("written", f"{made.html}, {made.json}"),
         ],
     )
+
+
+def _canaries(profile: Path | None) -> list[str]:
+    from contextlib import suppress
+
+    from keyquorum_core.errors import KeyquorumError
+
+    if profile is not None:
+        with suppress(KeyquorumError), output.client_of(profile, None) as client:
+            return [each.key_id for each in client.status(patient=False).keys if each.canary]
+    return ["canary"]
 
 
 @app.command()

@@ -1,4 +1,4 @@
-"""``keyquorum key rotate | repair | destroy | ceremonies | cancel``: the operators' ceremonies for an existing key."""
+"""``keyquorum key rotate | repair | destroy | send | ceremonies | cancel``: the ceremonies for an existing key."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.key import KeyArgument, app, show_ceremonies, show_record
+from keyquorum.cli.key import KeyArgument, app, dependents_of, show_ceremonies, show_record, warn_of_erasure
+from keyquorum.cli.operator import show_order
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.ui.durations import duration
@@ -16,6 +17,7 @@ from keyquorum_core.errors import Reason, RefusedError
 
 if TYPE_CHECKING:
     from keyquorum.operators.ceremonies import Ended
+    from keyquorum.sync import Client
     from keyquorum_core.ceremony.key_policy import KeyPolicy
 
 __all__ = ["app"]
@@ -23,10 +25,19 @@ __all__ = ["app"]
 _OperatorKeys = Annotated[
     list[Path] | None,
     typer.Option(
-        help="Private key file of another operator who signs, if the roster needs several. Repeat the option for more.",
+        help="Private key file of another operator who signs on this machine. Repeatable. For others, use --out.",
         show_default=False,
     ),
 ]
+_Out = Annotated[
+    Path | None,
+    typer.Option(
+        help="Only sign the order and write it to this new file. Other operators sign it with `operator cosign`; then"
+        " `key send` runs it.",
+        show_default=False,
+    ),
+]
+_Yes = Annotated[bool, typer.Option("--yes", help="Do not ask before an epoch is destroyed.")]
 _Change = Annotated[
     str | None, typer.Option(help="New value, as in `key create`. Default: no change.", show_default=False)
 ]
@@ -51,6 +62,8 @@ def rotate(
         int | None,
         typer.Option(min=0, max=64, help="New value, as in `key create`. Default: no change.", show_default=False),
     ] = None,
+    epoch: Annotated[int, typer.Option(min=0, help="With --out: the new epoch's number. 0 means the next one.")] = 0,
+    out: _Out = None,
     operator_key: _OperatorKeys = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -64,7 +77,9 @@ def rotate(
     The options also change the key's policy. Some changes need as many operators as a new roster: longer leases, rarer
     rotation, shorter retention, and more absent custodians.
     """
-    with output.client_of(profile, passphrase_file) as client, bars() as report:
+    if epoch and out is None:
+        raise typer.BadParameter("--epoch needs --out")
+    with output.client_of(profile, passphrase_file) as client:
         changes = {
             "lease_seconds": lease,
             "reattest_seconds": reattest,
@@ -74,9 +89,30 @@ def rotate(
         given = {name: duration(text) for name, text in changes.items() if text is not None}
         if absent_at_most is not None:
             given["absent_at_most"] = absent_at_most
-        policy = _changed(client.key(key).policy, given) if given else None
-        record = client.key_rotate(key, policy=policy, renew=renew, operator_keys=operator_key or (), progress=report)
-    show_record(record, as_json)
+        before = client.key(key)
+        policy = _changed(before.policy, given) if given else None
+        if out is not None:
+            _write(
+                client, client.order_rotation(key, policy=policy, renew=renew, epoch=epoch), out, operator_key, as_json
+            )
+            return
+        with bars() as report:
+            record = client.key_rotate(
+                key, policy=policy, renew=renew, operator_keys=operator_key or (), progress=report
+            )
+        show_record(record, as_json)
+        warn_of_erasure(client.key(key, before.epoch), dependents_of(client, key) or ())
+
+
+def _write(client: Client, order: bytes, out: Path, operator_keys: list[Path] | None, as_json: bool) -> None:
+    from keyquorum.files.keyfiles import write_new
+
+    if operator_keys:
+        raise typer.BadParameter("--out signs with your own key only; add others with `keyquorum operator cosign`")
+    write_new(out, order, private=False)
+    show_order(order, [client.profile.principal("operator").name], as_json)
+    output.note(f"Nothing has changed yet. The next operator runs: keyquorum operator cosign {out} --operator-key KEY")
+    output.note("with --out SIGNED. When enough have signed: keyquorum key send SIGNED")
 
 
 def _changed(policy: KeyPolicy, given: dict[str, int]) -> KeyPolicy:
@@ -98,6 +134,7 @@ def repair(
             " must approve it.",
         ),
     ] = False,
+    out: _Out = None,
     operator_key: _OperatorKeys = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -107,10 +144,16 @@ def repair(
 
     The custodian gets them from the other custodians that hold them, and checks each against the epoch's certificate.
     """
-    with output.client_of(profile, passphrase_file) as client, bars() as report:
-        ended = client.key_repair(
-            key, custodian, epoch=epoch, replace=replace, operator_keys=operator_key or (), progress=report
-        )
+    with output.client_of(profile, passphrase_file) as client:
+        if out is not None:
+            _write(
+                client, client.order_repair(key, custodian, epoch=epoch, replace=replace), out, operator_key, as_json
+            )
+            return
+        with bars() as report:
+            ended = client.key_repair(
+                key, custodian, epoch=epoch, replace=replace, operator_keys=operator_key or (), progress=report
+            )
     _show_ended(ended, as_json)
 
 
@@ -119,7 +162,8 @@ def destroy(
     key: KeyArgument,
     epoch: Annotated[int, typer.Option(min=1, help="The epoch to destroy.")],
     operator_key: _OperatorKeys = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    out: _Out = None,
+    yes: _Yes = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -129,19 +173,67 @@ def destroy(
     Every custodian erases its seeds, after its operator has approved. Data that was encrypted with this epoch can never
     be decrypted again.
     """
-    if not yes:
-        if not sys.stdin.isatty():
-            raise RefusedError(
-                Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
-            )
+    with output.client_of(profile, passphrase_file) as client:
+        _confirm(client, key, epoch, ask=not yes and out is None)
+        if out is not None:
+            _write(client, client.order_destruction(key, epoch), out, operator_key, as_json)
+            return
+        with bars() as report:
+            ended = client.key_destroy(key, epoch, operator_keys=operator_key or (), progress=report)
+    _show_ended(ended, as_json)
+
+
+def _confirm(client: Client, key: str, epoch: int, *, ask: bool) -> None:
+    """Says what is lost with an epoch, and asks whether to destroy it."""
+    if ask and not sys.stdin.isatty():
+        raise RefusedError(
+            Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
+        )
+    dependents = dependents_of(client, key)
+    needed = [each for each in dependents or () if each.epoch == epoch]
+    for each in needed:
+        output.note(f"WARNING: still under this epoch: {each}")
+    if dependents is None:
+        output.note("The cluster cannot say which files depend on this epoch.")
+    elif not needed:
+        output.note("No files are registered under this epoch. Owners may have others.")
+    if ask:
         typer.confirm(
             f"Data encrypted with {key} epoch {epoch} can never be decrypted again. Destroy the epoch?",
             abort=True,
             err=True,
         )
-    with output.client_of(profile, passphrase_file) as client, bars() as report:
-        ended = client.key_destroy(key, epoch, operator_keys=operator_key or (), progress=report)
-    _show_ended(ended, as_json)
+
+
+@app.command()
+def send(
+    file: Annotated[Path, typer.Argument(help="An order from --out that enough operators have signed.")],
+    yes: _Yes = False,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Run the ceremony of a signed order.
+
+    If you interrupt this command, the ceremony continues. Run it again to follow it.
+    """
+    from keyquorum.operators.ceremonies import Ended
+    from keyquorum.operators.orders import peek_order
+    from keyquorum_protos.wire.files import read_bytes
+
+    order = read_bytes(file, "order")
+    plan = peek_order(order)
+    with output.client_of(profile, passphrase_file) as client:
+        if plan.kind == "destroy":
+            _confirm(client, plan.key_id, plan.epoch, ask=not yes)
+        with bars() as report:
+            outcome = client.order_send(order, progress=report)
+        if isinstance(outcome, Ended):
+            _show_ended(outcome, as_json)
+            return
+        show_record(outcome, as_json)
+        for before in client.key_epochs(plan.key_id)[1:2]:
+            warn_of_erasure(before, dependents_of(client, plan.key_id) or ())
 
 
 @app.command()
@@ -149,6 +241,7 @@ def ceremonies(
     key: Annotated[
         str, typer.Argument(metavar="[KEY]", help="Only show ceremonies of this key.", show_default=False)
     ] = "",
+    limit: Annotated[int, typer.Option(min=0, help="How many of the latest to show. 0 shows all.")] = 1000,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -158,7 +251,7 @@ def ceremonies(
     Shows the step of each ceremony, which custodians' operators it waits for, and what stopped it.
     """
     with output.client_of(profile, passphrase_file) as client:
-        records = client.ceremonies(key)
+        records = client.ceremonies(key, limit=limit)
     if as_json:
         output.emit({"ceremonies": [each.as_dict() for each in records]})
     elif records:

@@ -39,17 +39,44 @@ _Prove = Annotated[
 
 @app.command("list")
 def list_drills(
+    before: Annotated[str, typer.Option(metavar="DRILL", help="List the runs that started before this one.")] = "",
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """List the kinds of drill and the latest runs."""
     with output.client_of(profile, passphrase_file) as client:
-        state = client.drills()
+        state = client.drills(before=before)
     if as_json:
         output.emit(state.as_dict())
     else:
         _show_state(state, int(time.time()))
+        if state.more and state.runs:
+            output.note(f"Earlier runs: keyquorum drill list --before {state.runs[-1].drill_id}")
+
+
+@app.command()
+def prepare(
+    revoke: Annotated[Path, typer.Argument(help="New file for the document that revokes the drill's owner.")],
+    lift: Annotated[Path, typer.Argument(help="New file for the document that lifts this revocation.")],
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Sign the two documents of a revocation drill.
+
+    The other operators sign both with `keyquorum operator cosign`. Then give them to `keyquorum drill run --documents`.
+    Another revocation in the meantime makes them invalid.
+    """
+    from keyquorum.files.keyfiles import write_new
+
+    with output.client_of(profile, passphrase_file) as client:
+        for path, document in zip((revoke, lift), client.drill_documents(), strict=True):
+            write_new(path, document, private=False)
+    if as_json:
+        output.emit({"revoke": str(revoke), "lift": str(lift)})
+    else:
+        output.line(f"Wrote {revoke} and {lift}. The other operators sign both with `keyquorum operator cosign`.")
 
 
 @app.command()
@@ -66,6 +93,10 @@ def run(
             show_default=False,
         ),
     ] = None,
+    documents: Annotated[
+        tuple[Path, Path] | None,
+        typer.Option(metavar="REVOKE LIFT", help="The files of `drill prepare`, signed by enough operators."),
+    ] = None,
     out: _OutFolder = None,
     prove: _Prove = False,
     profile: output.ProfileOption = None,
@@ -77,8 +108,15 @@ def run(
     Shows the events while the drill runs. If you interrupt this command, the drill continues: stop it with `keyquorum
     drill cancel`. A drill only affects canary keys (`keyquorum key create NAME --canary`). Exit status 1 if it failed.
     """
+    from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
+    from keyquorum_protos.wire.files import read_bytes
+
+    signed = None
+    if documents is not None:
+        revoke, lift = (read_bytes(path, "revocations", MAX_BULLETIN_ENVELOPE) for path in documents)
+        signed = revoke, lift
     with output.client_of(profile, passphrase_file) as client, _timeline(quiet=as_json) as moment:
-        finished = client.drill_run(kind, key, operator_keys=operator_key or (), moment=moment)
+        finished = client.drill_run(kind, key, operator_keys=operator_key or (), documents=signed, moment=moment)
     _finish(finished, out, prove, profile, as_json)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -9,15 +10,27 @@ import typer
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
 from keyquorum.cli.ui.durations import duration, in_words
+from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from keyquorum.operators.ceremonies import CeremonyRecord
+    from keyquorum.operators.dependents import Dependent
     from keyquorum.operators.keys import KeyRecord
+    from keyquorum.sync import Client
     from keyquorum_core.ceremony.key_policy import KeyPolicy
 
-__all__ = ["KeyArgument", "app", "show_ceremonies", "show_epoch", "show_record"]
+__all__ = [
+    "KeyArgument",
+    "app",
+    "dependents_of",
+    "policy_rows",
+    "show_ceremonies",
+    "show_epoch",
+    "show_record",
+    "warn_of_erasure",
+]
 
 app = typer.Typer(name="key", help="Create, rotate, repair and destroy keys.", no_args_is_help=True)
 
@@ -115,11 +128,12 @@ def show(
     """
     with output.client_of(profile, passphrase_file) as client:
         epochs = client.key_epochs(key)
+        dependents = dependents_of(client, key) or ()
         operator = client.profile.operator is not None
         ceremonies = [each for each in client.ceremonies(key) if each.step != "done"] if operator else []
     if as_json:
         listed = {"epochs": [each.as_dict() for each in epochs], "ceremonies": [each.as_dict() for each in ceremonies]}
-        output.emit(epochs[0].as_dict() | listed)
+        output.emit(epochs[0].as_dict() | listed | {"dependents": [each.as_dict() for each in dependents]})
         return
     show_epoch(epochs[0])
     output.table(
@@ -140,6 +154,26 @@ def show(
         ],
     )
     show_ceremonies(ceremonies)
+    for each in epochs:
+        warn_of_erasure(each, dependents)
+
+
+def dependents_of(client: Client, key: str) -> tuple[Dependent, ...] | None:
+    """What depends on the key's epochs, or None if the cluster cannot say it."""
+    try:
+        return client.key_dependents(key)
+    except KeyquorumError:
+        return None
+
+
+def warn_of_erasure(record: KeyRecord, dependents: Sequence[Dependent]) -> None:
+    """For a retired epoch, prints when it is erased and what depends on it."""
+    from keyquorum.status.erasures import erasure_warning
+
+    if record.state == "retired" and not record.policy.canary:
+        needed = [each for each in dependents if each.epoch == record.epoch]
+        due = record.retired_at + record.policy.retain_seconds
+        output.note(f"Epoch {record.epoch} {erasure_warning(due, needed, int(time.time()))}.")
 
 
 def show_ceremonies(ceremonies: Sequence[CeremonyRecord]) -> None:
@@ -183,7 +217,7 @@ def show_epoch(record: KeyRecord) -> None:
         ("ceremony", record.ceremony_id),
         ("created", output.when(record.created_at)),
         ("seeds", record.seed_count),
-        *_policy_rows(record.policy),
+        *policy_rows(record.policy),
         ("certified by", ", ".join(record.custodians)),
         ("certificate", f"sha256:{record.certificate_sha256}"),
     ]
@@ -194,7 +228,8 @@ def show_epoch(record: KeyRecord) -> None:
     output.table("", ("", ""), rows)
 
 
-def _policy_rows(policy: KeyPolicy) -> list[tuple[str, str]]:
+def policy_rows(policy: KeyPolicy) -> list[tuple[str, str]]:
+    """A key's policy as rows of a table."""
     rows = [
         (
             "lease",

@@ -14,17 +14,17 @@ if TYPE_CHECKING:
     from keyquorum.operators.bulletins import Trusted
     from keyquorum_core.operators.bulletin import Bulletin
 
-__all__ = ["app", "trusted"]
+__all__ = ["app", "show_order", "trusted"]
 
 app = typer.Typer(
-    name="operator", help="Sign and show bulletins: documents that several operators sign.", no_args_is_help=True
+    name="operator", help="Sign and show bulletins and orders, which several operators sign.", no_args_is_help=True
 )
 
 KeysOption = Annotated[
     list[Path],
     typer.Option("--operator-key", help="Private key file of an operator who signs. Repeat the option for more."),
 ]
-OutOption = Annotated[Path, typer.Option(help="File for the signed bulletin. It must not exist yet.")]
+OutOption = Annotated[Path, typer.Option(help="File for the signed document. It must not exist yet.")]
 
 
 @app.command()
@@ -69,24 +69,29 @@ def sign(
 
 @app.command()
 def cosign(
-    file: Annotated[Path, typer.Argument(help="A bulletin that another operator signed.")],
+    file: Annotated[Path, typer.Argument(help="A document that another operator signed.")],
     operator_key: KeysOption,
     out: OutOption,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Add your signature to a bulletin.
+    """Add your signature to a bulletin, a policy bundle, a list, or the order for a ceremony.
 
-    Read the bulletin first, with `keyquorum operator show`.
+    Read it first, with `keyquorum operator show`. Neither command needs a network.
     """
     from keyquorum.files.keyfiles import unlock, write_new
     from keyquorum.operators.bulletins import cosign as add
+    from keyquorum.operators.orders import cosign_order, is_order
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
     from keyquorum_protos.wire.files import read_bytes
 
     envelope = read_bytes(file, "document", max_bytes=MAX_BULLETIN_ENVELOPE)
     ask = output.passphrase_source(passphrase_file)
     signers = [unlock(path, "operator", None, ask) for path in operator_key]
+    if is_order(envelope):
+        write_new(out, cosign_order(envelope, [each.identity for each in signers]), private=False)
+        show_order(envelope, [each.name for each in signers], as_json)
+        return
     made, merged = add(envelope, [each.identity for each in signers])
     write_new(out, merged, private=False)
     _show(made, [each.name for each in signers], as_json)
@@ -125,7 +130,7 @@ def renew(
 
 @app.command()
 def show(
-    file: Annotated[Path, typer.Argument(help="A signed bulletin.")],
+    file: Annotated[Path, typer.Argument(help="A signed bulletin or order.")],
     operators: Annotated[
         Path | None,
         typer.Option(help="operators.json with the operators you trust. Without it, the signatures are not verified."),
@@ -135,20 +140,68 @@ def show(
     ] = "",
     as_json: output.JsonOption = False,
 ) -> None:
-    """Show a bulletin: its kind, version, signatures and content."""
+    """Show a bulletin or an order, and who has signed it.
+
+    Exit status 1 if a bulletin still needs signatures.
+    """
+    from keyquorum.operators.orders import is_order, signers_of
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, peek_bulletin, verify_bulletin
     from keyquorum_protos.wire.files import read_bytes
 
     envelope = read_bytes(file, "document", max_bytes=MAX_BULLETIN_ENVELOPE)
-    found = peek_bulletin(envelope)
-    if operators is None:
+    by = None if operators is None else trusted(operators, cluster)
+    if by is None:
         output.note("NOT VERIFIED: give --operators and --cluster to verify the signatures.")
+    if is_order(envelope):
+        show_order(envelope, None if by is None else list(signers_of(envelope, by)), as_json)
+        return
+    found = peek_bulletin(envelope)
+    if by is None:
         _show(found, None, as_json, body=True)
         return
-    by = trusted(operators, cluster)
-    found = verify_bulletin(envelope, found.kind, by.operators, by.threshold, cluster=by.cluster)
+    # People also see a bulletin that waits for their signature. Scripts get only the error.
+    found = verify_bulletin(envelope, found.kind, by.operators, by.threshold if as_json else 1, cluster=by.cluster)
     found.check_time(by.now)
     _show(found, list(found.signers), as_json, body=True)
+    verify_bulletin(envelope, found.kind, by.operators, by.threshold, cluster=by.cluster)
+
+
+def show_order(order: bytes, signed: list[str] | None, as_json: bool) -> None:
+    """Prints everything that an order decides. ``signed`` names operators known to have signed it."""
+    import json
+
+    from keyquorum.cli.key import policy_rows
+    from keyquorum.operators.orders import peek_order
+    from keyquorum_core.ceremony.states import PLAN_LIFETIME
+
+    plan = peek_order(order)
+    if as_json:
+        facts = {"sha256": plan.digest, "verified": signed is not None, "signed_by": signed or []}
+        output.emit({"order": json.loads(plan.to_payload()), **facts})
+        return
+    what = {
+        "generate": "generate it from new random values",
+        "rotate": "make it from the current epoch",
+        "repair": f"give {plan.target} its seeds again",
+        "replace": f"give the seeds of {plan.target} to the custodian that replaces it",
+        "destroy": "DESTROY it: data under it can never be decrypted again",
+    }
+    output.table(
+        "",
+        ("", ""),
+        (
+            ("key", f"{plan.key_id} epoch {plan.epoch} in cluster {plan.cluster}"),
+            ("order", what[plan.kind]),
+            ("valid", f"{output.when(plan.created_at)} to {output.when(plan.created_at + PLAN_LIFETIME)}"),
+            ("quorum", plan.quorum.words()),
+            ("suite", plan.suite),
+            *policy_rows(plan.policy),
+            ("certificate", plan.certificate or "-"),
+            ("roster", plan.roster_digest),
+            ("sha256", plan.digest),
+            ("signed by", ", ".join(signed) if signed else "NOT VERIFIED"),
+        ),
+    )
 
 
 def trusted(operators: Path, cluster: str) -> Trusted:

@@ -256,7 +256,10 @@ def sign(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Sign policies as a bundle for custodians or for the coordinator."""
+    """Sign policies as a bundle for custodians or for the coordinator.
+
+    Other operators add their signatures with `keyquorum operator cosign`.
+    """
     from keyquorum.operators.policies import load_source, sign_policy
 
     source = load_source(policies)
@@ -308,6 +311,7 @@ def _write(out: Path, envelope: bytes, as_json: bool) -> None:
         output.emit({"file": str(out), "kind": found.kind, "version": found.version, "digest": found.digest})
     else:
         output.line(f"Wrote {found.name}, digest {found.digest}, to {out}")
+        output.note("If more operators must sign, each runs `keyquorum operator cosign` on their own machine.")
 
 
 # -- controls ----------------------------------------------------------------------------------------------------------

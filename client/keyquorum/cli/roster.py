@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from keyquorum_core.crypto.signing import PublicIdentity
     from keyquorum_core.operators.roster import Roster
 
-__all__ = ["WitnessOption", "WitnessesNeededOption", "app", "further_operators", "show_roster"]
+__all__ = ["WitnessOption", "WitnessesNeededOption", "app", "further_operators", "show_roster", "show_unfinished"]
 
 app = typer.Typer(
     name="roster", help="Create, change and show rosters: signed lists of the custodians.", no_args_is_help=True
@@ -109,7 +109,7 @@ def create(
     write_new(out, made.envelope, private=False)
     if operators_out is not None:
         write_new(operators_out, operators_file(operators, operator_threshold), private=False)
-    show_roster(made.roster, sorted(each.name for each in signers), as_json)
+    show_unfinished(made.envelope, out, None, as_json)
 
 
 @app.command()
@@ -119,22 +119,51 @@ def show(
         Path | None,
         typer.Option(help="operators.json with the operators you trust. Without it, the signatures are not verified."),
     ] = None,
+    previous: Annotated[
+        Path | None,
+        typer.Option(help="The version before it. Default: look for it next to FILE and next to the profile."),
+    ] = None,
+    profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Show a roster: its custodians, quorum rule and signatures."""
+    """Show a roster: its keys, quorum rule and signatures, and what it changes."""
+    from keyquorum.operators.roster_review import find_previous, read_previous
     from keyquorum_core.operators.roster import open_roster, open_signed_roster, parse_operators, peek_roster
     from keyquorum_protos.wire.files import read_bytes
 
     envelope = read_bytes(file, "roster")
+    roster = peek_roster(envelope)
+    before = read_previous(roster, previous) if previous else find_previous(roster, file, profile)
+    if roster.previous and before is None:
+        output.note(f"Give version {roster.version - 1} with --previous to see the changes.")
     if operators is None:
-        roster = peek_roster(envelope)
         output.note("NOT VERIFIED: give --operators to verify the signatures.")
-        show_roster(roster, None, as_json)
+        show_roster(roster, None, as_json, before)
+        _ask_for_signatures(envelope, file, before)
         return
     trusted, threshold = parse_operators(read_bytes(operators, "operators file"))
     roster = open_roster(envelope, trusted, threshold, int(time.time()))
     _, signed = open_signed_roster(envelope, trusted, threshold)
-    show_roster(roster, list(signed), as_json)
+    show_roster(roster, list(signed), as_json, before)
+
+
+def show_unfinished(envelope: bytes, file: Path, before: Roster | None, as_json: bool) -> None:
+    """Prints a roster that was just signed, and who must sign next."""
+    from keyquorum.operators.roster_review import signers_among
+    from keyquorum_core.operators.roster import peek_roster
+
+    roster = peek_roster(envelope)
+    signed = {name for each in (roster, before) if each is not None for name in signers_among(each, envelope)}
+    show_roster(roster, sorted(signed), as_json, before)
+    _ask_for_signatures(envelope, file, before)
+
+
+def _ask_for_signatures(envelope: bytes, file: Path, before: Roster | None) -> None:
+    from keyquorum.operators.roster_review import missing_signatures
+
+    if missing := missing_signatures(envelope, before):
+        output.note(f"This roster is not valid yet: it needs {', and '.join(missing)}.")
+        output.note(f"The next operator runs: keyquorum roster sign {file} --operator-key KEY --out SIGNED")
 
 
 def further_operators(known: dict[str, PublicIdentity], files: Iterable[Path]) -> dict[str, PublicIdentity]:
@@ -155,14 +184,21 @@ def further_operators(known: dict[str, PublicIdentity], files: Iterable[Path]) -
     return operators
 
 
-def show_roster(roster: Roster, signed: list[str] | None, as_json: bool) -> None:
-    """Prints a roster. ``signed`` names the operators whose signatures were verified; None: none were."""
+def show_roster(roster: Roster, signed: list[str] | None, as_json: bool, before: Roster | None = None) -> None:
+    """Prints a roster, and its changes since ``before``. ``signed`` names the operators whose signatures were verified;
+    None: none were."""
     from keyquorum.cli.quorum import show_limits
+    from keyquorum.operators.roster_review import certificate_facts, changes
     from keyquorum_core.deciding import decisions
 
     quorum = roster.quorum_of()
     decided = decisions(quorum)
+    coordinators = [certificate_facts(pem) for pem in roster.coordinator_tls]
+    changed = None if before is None else changes(before, roster)
     facts = {
+        "coordinators": [each._asdict() for each in coordinators],
+        "operator_fingerprints": {each.name: each.identity.fingerprint for each in roster.operators},
+        "changes": changed,
         "cluster": roster.cluster,
         "committee": roster.committee,
         "version": roster.version,
@@ -208,11 +244,15 @@ def show_roster(roster: Roster, signed: list[str] | None, as_json: bool) -> None
             ("ledger history decided by", _deciders(roster)),
         ),
     )
-    output.table(
-        "Custodians",
-        ("custodian", "jurisdiction", "address", "fingerprint"),
-        [(each.id, each.jurisdiction, each.address, each.identity.fingerprint[:32]) for each in roster.custodians],
-    )
+    # Lines instead of a table, which would break the fingerprints in a narrow terminal.
+    for custodian in roster.custodians:
+        output.line(f"  custodian {custodian.id} in {custodian.jurisdiction} at {custodian.address}")
+        output.line(f"    {custodian.identity.fingerprint}")
+    for operator in roster.operators:
+        output.line(f"  operator {operator.name}\n    {operator.identity.fingerprint}")
+    for name, digest, end in coordinators:
+        output.line(f"  coordinator certificate {name}, until {output.when(end)}\n    {digest}")
+    output.line("")
     if roster.independent:
         output.table(
             f"Witnesses of the ledger ({roster.witnesses_needed} must cosign)",
@@ -220,6 +260,8 @@ def show_roster(roster: Roster, signed: list[str] | None, as_json: bool) -> None
             [(each.name, ", ".join(_KINDS[key.type] for key in each.keys), each.url) for each in roster.independent],
         )
     show_limits(decided)
+    if changed is not None:
+        output.line("\n".join([f"Changes since version {roster.version - 1}", *(changed or ["none"])]))
 
 
 _KINDS = {0x04: "Ed25519", 0x06: "ML-DSA-44"}

@@ -8,7 +8,14 @@ from typing import Annotated
 
 import typer
 
-from keyquorum.cli.roster import WitnessesNeededOption, WitnessOption, app, further_operators, show_roster
+from keyquorum.cli.roster import (
+    WitnessesNeededOption,
+    WitnessOption,
+    app,
+    further_operators,
+    show_roster,
+    show_unfinished,
+)
 from keyquorum.cli.ui import output
 
 __all__ = ["app"]
@@ -44,6 +51,10 @@ def change(
         list[Path] | None,
         typer.Option(help="TLS certificate of a coordinator (PEM). Replaces all current ones. Default: no change."),
     ] = None,
+    log_key: Annotated[
+        Path | None, typer.Option(help="The log.vkey of a ledger that continues the current one. Default: no change.")
+    ] = None,
+    log_url: Annotated[str | None, typer.Option(help="URL where the ledger can be read. Default: no change.")] = None,
     witness: WitnessOption = None,
     drop_witness: Annotated[list[str] | None, typer.Option(help="Name of a witness to remove.")] = None,
     witnesses_needed: WitnessesNeededOption = None,
@@ -101,13 +112,15 @@ def change(
         operators=further_operators(staying, operator_pub or ()),
         operator_threshold=operator_threshold,
         coordinator_tls=coordinators or None,
+        log_key=None if log_key is None else read_bytes(log_key, "ledger's keys").decode("utf-8", "replace").strip(),
+        log_url=log_url,
         witnesses=[parse_witness(each) for each in witness or ()],
         drop_witnesses=drop_witness or (),
         witnesses_needed=witnesses_needed,
         signers=[each.identity for each in signers],
     )
     write_new(out, made.envelope, private=False)
-    show_roster(made.roster, sorted(each.name for each in signers), as_json)
+    show_unfinished(made.envelope, out, known, as_json)
 
 
 @app.command()
@@ -123,6 +136,7 @@ def sign(
     Read the roster first, with `keyquorum roster show`.
     """
     from keyquorum.files.keyfiles import unlock, write_new
+    from keyquorum.operators.roster_review import find_previous
     from keyquorum.operators.rosters import cosign_roster
     from keyquorum_protos.wire.files import read_bytes
 
@@ -130,7 +144,7 @@ def sign(
     signers = [unlock(path, "operator", None, ask) for path in operator_key]
     made = cosign_roster(read_bytes(file, "roster"), [each.identity for each in signers])
     write_new(out, made.envelope, private=False)
-    show_roster(made.roster, sorted(each.name for each in signers), as_json)
+    show_unfinished(made.envelope, out, find_previous(made.roster, file), as_json)
 
 
 @app.command()
@@ -203,4 +217,4 @@ def follow(
     custodians = approved_by(envelopes[-1], before)
     if custodians:
         output.note(f"Custodians {', '.join(custodians)} signed in place of the previous operators.")
-    show_roster(newest, list(signed_by(envelopes[-1], before)), as_json)
+    show_roster(newest, list(signed_by(envelopes[-1], before)), as_json, before)

@@ -3,5 +3,7 @@
 - ``methods``: the client's methods for data
 - ``keys``: a data key, and the files that it encrypts and decrypts
 - ``sessions``: requests the key that a file needs
+- ``keeping``: the client's methods that keep data available
+- ``notices``: tells the custodians which files depend on an epoch
 - ``key_requests``: signed requests to the custodians
 """

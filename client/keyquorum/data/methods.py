@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from keyquorum._operator_methods import ClusterClient
-from keyquorum.data import key_requests, sessions
+from keyquorum.data import key_requests, notices, sessions
+from keyquorum.data.keeping import KeepingClient
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
 from keyquorum.opened import opens
 from keyquorum.progress import ProgressCallback, silent
@@ -15,7 +15,7 @@ from keyquorum_core.derivation import DerivedKey
 __all__ = ["DataClient"]
 
 
-class DataClient(ClusterClient):
+class DataClient(KeepingClient):
     """The client without the methods for jobs."""
 
     async def derive_key(
@@ -112,8 +112,11 @@ class DataClient(ClusterClient):
             key, classification=classification, export_control=export_control, name=name, progress=progress
         )
         with opened:
-            return await sessions.in_thread(
-                lambda report: opened.encrypt(source, sink, progress=report), progress or silent
+            return await notices.tracked(
+                self,
+                lambda: sessions.in_thread(
+                    lambda report: opened.encrypt(source, sink, progress=report), progress or silent
+                ),
             )
 
     async def decrypt(
@@ -134,7 +137,8 @@ class DataClient(ClusterClient):
         Do this before the old epoch is destroyed. If the file is under that epoch already, nothing changes. Raises the
         errors of :meth:`data_key` and :meth:`DataKey.rewrap`.
         """
-        return await sessions.rewrap(self, Path(path), to_epoch, progress or silent)
+        file = Path(path)
+        return await notices.tracked(self, lambda: sessions.rewrap(self, file, to_epoch, progress or silent), file)
 
     async def confirm(self, path: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> DataFile:
         """Move a data file from an unconfirmed key to the confirmed key of the same epoch.
@@ -143,4 +147,5 @@ class DataClient(ClusterClient):
         still cannot be confirmed; the error names the missing custodians. Raises :class:`RefusedError` (``KEY_STATE``)
         if the custodians no longer release the unconfirmed key; then encrypt the data again from the original.
         """
-        return await sessions.confirm(self, Path(path), progress or silent)
+        file = Path(path)
+        return await notices.tracked(self, lambda: sessions.confirm(self, file, progress or silent), file)

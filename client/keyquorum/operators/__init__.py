@@ -2,7 +2,10 @@
 
 - ``keys``: lists keys, and verifies their certificates
 - ``ceremonies``: orders ceremonies, and follows them
+- ``orders``: reads and signs orders that need several operators
+- ``dependents``: lists the data that depends on an epoch
 - ``rosters``: makes rosters, changes them and signs them
+- ``roster_review``: what a roster changes, and whose signatures it lacks
 - ``bulletins``: makes and signs the other documents that operators sign together
 - ``policies``: reads policies, and signs them
 - ``revocations``: revokes, and lifts revocations

@@ -29,6 +29,9 @@ KINDS: Final[Mapping[str, tuple[str, str]]] = {
     "reference-values": ("keyquorum_core.attestation.reference", "REFERENCE_VALUES"),
     "inventory": ("keyquorum_core.attestation.inventory", "INVENTORY"),
     "revocations": ("keyquorum_core.revocations", "REVOCATIONS"),
+    "policy": ("keyquorum.operators.policies", "BUNDLE"),
+    "export-list": ("keyquorum_core.policy.bundle", "EXPORT"),
+    "sanctions-list": ("keyquorum_core.policy.bundle", "SANCTIONS"),
 }
 """The kinds of documents. Each has the module and the name of its :class:`~keyquorum_core.operators.bulletin.Kind`,
 which is imported when it is needed."""

@@ -8,7 +8,7 @@ epoch.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -20,7 +20,15 @@ from keyquorum.profile import Profile
 from keyquorum.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, new_ceremony_id, renumbered
+from keyquorum_core.ceremony.plan import (
+    NO_EPOCH,
+    PLAN_TYPE,
+    CeremonyPlan,
+    check_plan,
+    new_ceremony_id,
+    open_plan,
+    renumbered,
+)
 from keyquorum_core.ceremony.rebuild import REBUILD_RECEIPT_TYPE, RebuildReceipt, check_rebuilt
 from keyquorum_core.ceremony.states import MAKING, Kind
 from keyquorum_core.crypto.hpke import suite_available
@@ -33,6 +41,8 @@ from keyquorum_protos.wire.errors import from_status
 __all__ = ["Ceremonies", "CeremonyRecord", "Ended", "ceremony_record"]
 
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' operators may need days to approve
+_PAGE = 50
+_MAX_PAGES = 20_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,20 +142,13 @@ class Ceremonies:
             raise RefusedError(
                 Reason.UNSUPPORTED, "this installation does not support the sealing suite", actual=suite[:64]
             )
-        plan = self._plan(Kind.GENERATE, key_id, 1, suite, policy, now)
-        return await self._made(plan, progress)
+        return await self.make(self._plan(Kind.GENERATE, key_id, 1, suite, policy, now), progress)
 
-    async def rotate(
-        self,
-        key_id: str,
-        *,
-        now: int,
-        progress: ProgressCallback,
-        policy: KeyPolicy | None = None,
-        renew: bool = False,
-    ) -> KeyRecord:
-        """Create the key's next epoch from the current one. With ``renew``, the custodians generate it independently,
-        with the roster's committee and quorum rule."""
+    async def plan_rotation(
+        self, key_id: str, *, now: int, policy: KeyPolicy | None = None, renew: bool = False, epoch: int = 0
+    ) -> CeremonyPlan:
+        """The plan to create the key's next epoch from the current one. With ``renew``, the custodians generate it
+        independently, with the roster's committee and quorum rule."""
         before = await get_key(self._connection, self._profile, key_id)
         kind = Kind.GENERATE if renew else Kind.ROTATE
         if not renew and before.quorum != self._profile.quorum:
@@ -156,38 +159,27 @@ class Ceremonies:
                 actual=self._profile.quorum.words(),
                 next_step=f"Run `keyquorum key rotate {key_id} --renew`. Every custodian's operator must approve it.",
             )
-        weaker = before.policy.weakened_by(policy) if policy is not None else ()
-        if weaker:
-            self._check_signers(f"weaken a key's policy ({', '.join(weaker)})")
-        plan = self._plan(
+        return self._plan(
             kind,
             key_id,
-            before.epoch + 1,
+            epoch or before.epoch + 1,
             before.suite,
             policy or before.policy,
             now,
             certificate=before.certificate_sha256,
         )
-        return await self._made(plan, progress)
 
-    async def rebuild(
-        self,
-        key_id: str,
-        custodian: str,
-        *,
-        now: int,
-        progress: ProgressCallback,
-        epoch: int = 0,
-        replace: bool = False,
-    ) -> Ended:
-        """Rebuild the seeds of ``custodian`` for an epoch from the other custodians. ``epoch`` 0 is the newest.
+    async def plan_repair(
+        self, key_id: str, custodian: str, *, now: int, epoch: int = 0, replace: bool = False
+    ) -> CeremonyPlan:
+        """The plan to rebuild the seeds of ``custodian`` from the other custodians. ``epoch`` 0 is the newest.
 
         Set ``replace`` if this custodian replaces the one in the epoch's certificate. Then every custodian's operator
         must approve.
         """
         self._profile.roster.custodian(custodian)
         of = await get_key(self._connection, self._profile, key_id, epoch or None)
-        plan = self._plan(
+        return self._plan(
             Kind.REPLACE if replace else Kind.REPAIR,
             key_id,
             of.epoch,
@@ -198,22 +190,43 @@ class Ceremonies:
             target=custodian,
             of=of,
         )
-        event = await self._run(plan, progress)
+
+    async def plan_destruction(self, key_id: str, epoch: int, *, now: int) -> CeremonyPlan:
+        """The plan to erase an epoch at every custodian, permanently."""
+        of = await get_key(self._connection, self._profile, key_id, epoch or None)
+        return self._plan(
+            Kind.DESTROY, key_id, of.epoch, of.suite, of.policy, now, certificate=of.certificate_sha256, of=of
+        )
+
+    def sign(self, plan: CeremonyPlan) -> bytes:
+        """The order: the plan with the signatures of the operators who are present."""
+        return sign_many([each.identity for each in self._operators], PLAN_TYPE, plan.to_payload())
+
+    async def send(self, order: bytes, progress: ProgressCallback) -> KeyRecord | Ended:
+        """Run an order that operators have signed one after the other."""
+        roster = self._profile.roster
+        plan = open_plan(order, roster.operator_identities(), 1).plan
+        check_plan(plan, cluster=roster.cluster, roster_digest=roster.digest, quorum=plan.quorum)
+        run = self.make if plan.kind in MAKING else self.destroy if plan.kind is Kind.DESTROY else self.rebuild
+        return await run(plan, progress, order)
+
+    async def rebuild(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> Ended:
+        """Run a repair, and verify its receipt. ``order`` is the signed plan, if others have signed it."""
+        key_id, custodian = plan.key_id, plan.target
+        event = await self._run(plan, progress, order)
         receipts = await self._receipts(plan)
         identity = self._profile.roster.custodian(custodian).identity
         payload = open_envelope(receipts.get(custodian, b""), REBUILD_RECEIPT_TYPE, identity, "receipt")
         receipt = RebuildReceipt.parse(payload)
         check_rebuilt(plan, receipt)
-        key = await get_key(self._connection, self._profile, key_id, of.epoch)
-        return Ended(plan.ceremony_id, plan.kind, key_id, of.epoch, key, (custodian,), receipt.wrong, event.note[:500])
-
-    async def destroy(self, key_id: str, epoch: int, *, now: int, progress: ProgressCallback) -> Ended:
-        """Erase an epoch at every custodian, permanently, after every custodian's operator has approved."""
-        of = await get_key(self._connection, self._profile, key_id, epoch or None)
-        plan = self._plan(
-            Kind.DESTROY, key_id, of.epoch, of.suite, of.policy, now, certificate=of.certificate_sha256, of=of
+        key = await get_key(self._connection, self._profile, key_id, plan.epoch)
+        return Ended(
+            plan.ceremony_id, plan.kind, key_id, plan.epoch, key, (custodian,), receipt.wrong, event.note[:500]
         )
-        event = await self._run(plan, progress)
+
+    async def destroy(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> Ended:
+        """Run a destruction, and verify the receipts of all custodians."""
+        event = await self._run(plan, progress, order)
         custodians = {each.id: each.identity for each in self._profile.roster.custodians}
         receipts: dict[str, DestructionReceipt] = {}
         for name, envelope in (await self._receipts(plan)).items():
@@ -221,15 +234,32 @@ class Ceremonies:
             payload = open_envelope(envelope, DESTRUCTION_RECEIPT_TYPE, identity, f"the receipt of {name}")
             receipts[name] = DestructionReceipt.parse(payload)
         check_receipts(plan, custodians, receipts)
-        return Ended(plan.ceremony_id, plan.kind, key_id, of.epoch, None, tuple(sorted(receipts)), {}, event.note[:500])
+        return Ended(
+            plan.ceremony_id, plan.kind, plan.key_id, plan.epoch, None, tuple(sorted(receipts)), {}, event.note[:500]
+        )
 
     # -- state --------------------------------------------------------------------------------------------------------
 
-    async def records(self, key_id: str = "") -> tuple[CeremonyRecord, ...]:
-        """The ceremonies of one key, or all of them, the latest first. The plans' signatures are not verified."""
-        request = pb.ListCeremoniesRequest(key_id=key_id)
-        message = await self._connection.unary(self._connection.keys.ListCeremonies, request)
-        return tuple(ceremony_record(each) for each in message.ceremonies)
+    async def records(self, key_id: str, limit: int) -> tuple[CeremonyRecord, ...]:
+        """The latest ceremonies of one key, or of all keys. The plans' signatures are not verified."""
+        found = []
+        async with aclosing(self._listed(key_id)) as messages:
+            async for each in messages:
+                found.append(ceremony_record(each))
+                if len(found) == limit:
+                    break
+        return tuple(found)
+
+    async def _listed(self, key_id: str) -> AsyncGenerator[pb.Ceremony]:
+        request = pb.ListCeremoniesRequest(key_id=key_id, limit=_PAGE)
+        for _ in range(_MAX_PAGES):
+            page = await self._connection.unary(self._connection.keys.ListCeremonies, request)
+            for each in page.ceremonies:
+                yield each
+            if not page.next_before:
+                return
+            request.before = page.next_before
+        raise RefusedError(Reason.TOO_LARGE, "the coordinator's list of ceremonies does not end")
 
     async def cancel(self, ceremony_id: str, why: str = "") -> CeremonyRecord:
         """Cancel a ceremony. This is refused after the step from which it must be completed."""
@@ -266,24 +296,36 @@ class Ceremonies:
             target=target,
         )
 
-    def _check_signers(self, what: str) -> None:
-        needed = self._profile.roster.operator_threshold
-        if len(self._operators) < needed:
+    async def _check_signers(self, plan: CeremonyPlan, order: bytes) -> None:
+        """Say early what the custodians would say: that this order needs more signatures."""
+        roster = self._profile.roster
+        signers = open_plan(order, roster.operator_identities(), 1).signers
+        if len(signers) >= roster.operator_threshold:
+            return
+        what = str(plan.kind) if plan.kind in (Kind.DESTROY, Kind.REPLACE) else ""
+        if plan.kind in MAKING and plan.certificate not in ("", NO_EPOCH):
+            weaker = (await get_key(self._connection, self._profile, plan.key_id)).policy.weakened_by(plan.policy)
+            what = f"weaken a key's policy ({', '.join(weaker)})" if weaker else ""
+        if what:
             raise RefusedError(
                 Reason.SIGNATURE_MISSING,
                 f"more operators must sign to {what}",
-                expected=f"{needed} operators of the roster",
-                actual=", ".join(each.name for each in self._operators),
-                next_step="Add the other operators' key files with --operator-key.",
+                expected=f"{roster.operator_threshold} operators of the roster",
+                actual=", ".join(signers),
+                next_step="Write the order to a file with --out FILE. The others sign it with `keyquorum operator"
+                " cosign`, each on their own machine. Then run `keyquorum key send FILE`.",
             )
 
-    async def _made(self, plan: CeremonyPlan, progress: ProgressCallback) -> KeyRecord:
+    async def make(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> KeyRecord:
         """Run the ceremony for a new epoch, and verify the epoch's certificate."""
         try:
-            event = await self._run(plan, progress)
+            event = await self._run(plan, progress, order)
         except KeyquorumError as error:  # a cancelled ceremony may have used the epoch's number already
             again = renumbered(plan, error)
             if again is None:
+                raise
+            if order:  # the other operators have signed this number
+                error.next_step = f"Make a new order with `keyquorum key rotate --epoch {again.epoch} --out FILE`."
                 raise
             plan = again
             event = await self._run(plan, progress)
@@ -296,12 +338,10 @@ class Ceremonies:
         message.stale.extend(made.absent)
         return record_of(message, made)
 
-    async def _run(self, plan: CeremonyPlan, progress: ProgressCallback) -> pb.CeremonyEvent:
+    async def _run(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> pb.CeremonyEvent:
         """Order the ceremony and follow it to its end. If the connection breaks, the same plan is sent again."""
-        if plan.kind in (Kind.DESTROY, Kind.REPLACE):
-            self._check_signers(str(plan.kind))
-        envelope = sign_many([each.identity for each in self._operators], PLAN_TYPE, plan.to_payload())
-        request = pb.RunCeremonyRequest(plan=envelope)
+        request = pb.RunCeremonyRequest(plan=order or self.sign(plan))
+        await self._check_signers(plan, request.plan)
         connection = self._connection
         backoff = connection.backoff(until=float("inf"))
         while True:
@@ -326,9 +366,12 @@ class Ceremonies:
         raise RefusedError(Reason.CEREMONY, "the ceremony ended, but the coordinator sent no outcome")
 
     async def _receipts(self, plan: CeremonyPlan) -> dict[str, bytes]:
-        request = pb.ListCeremoniesRequest(key_id=plan.key_id)
-        message = await self._connection.unary(self._connection.keys.ListCeremonies, request)
-        found = next((each for each in message.ceremonies if each.ceremony_id == plan.ceremony_id), None)
+        found = None
+        async with aclosing(self._listed(plan.key_id)) as messages:
+            async for each in messages:
+                if each.ceremony_id == plan.ceremony_id:
+                    found = each
+                    break
         if found is None:
             raise RefusedError(Reason.CEREMONY, "the coordinator sent no receipts", expected=plan.ceremony_id)
         return {each.custodian: each.receipt for each in found.receipts}

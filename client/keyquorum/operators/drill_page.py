@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum.audit.page import STYLE, table, time_of
-from keyquorum_core.drill_report import ABOUT, FULL, DrillReport, Outcome, Part
+from keyquorum_core.drill_report import ABOUT, FULL, KINDS, DrillReport, Outcome, Part
 
 __all__ = ["render"]
 
@@ -53,7 +53,14 @@ def _verdict(report: DrillReport) -> str:
         Outcome.INTERRUPTED: "The drill was interrupted. The failures that it had injected were undone.",
         Outcome.SKIPPED: "The drill was skipped.",
     }
-    return f'<p class="notice {_KINDS[report.outcome]}">{escape(words[report.outcome])}</p>'
+    skipped = [f"{part.kind} was skipped: {part.cause}." for part in report.parts if part.outcome is Outcome.SKIPPED]
+    ran = {part.kind for part in report.parts}
+    skipped += [f"{kind} did not start." for kind in KINDS if report.kind == FULL and kind not in ran]
+    if skipped:
+        words[Outcome.PASSED] = "The drill passed, but not every part was rehearsed."
+    return f'<p class="notice {_KINDS[report.outcome]}">{escape(words[report.outcome])}</p>' + "".join(
+        f'<p class="notice warn">The part {escape(text)}</p>' for text in skipped
+    )
 
 
 def _tiles(report: DrillReport) -> str:

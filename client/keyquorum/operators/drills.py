@@ -79,6 +79,8 @@ class DrillState:
     kinds: tuple[DrillKind, ...]
     runs: tuple[DrillRun, ...]
     running: str
+    more: bool = False
+    """Whether there are earlier runs."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
@@ -86,6 +88,7 @@ class DrillState:
             "kinds": [{name: getattr(each, name) for name in DrillKind.__slots__} for each in self.kinds],
             "runs": [{name: getattr(each, name) for name in DrillRun.__slots__} for each in self.runs],
             "running": self.running,
+            "more": self.more,
         }
 
 
@@ -106,9 +109,9 @@ class Drills:
         self._profile = profile
         self._operators = tuple(operators)
 
-    async def state(self) -> DrillState:
+    async def state(self, before: str = "") -> DrillState:
         """The kinds of drills, when each last passed, the schedule, and the latest runs."""
-        found = await self._connection.unary(self._connection.drills.List, pb.ListDrillsRequest())
+        found = await self._connection.unary(self._connection.drills.List, pb.ListDrillsRequest(before=before))
         return DrillState(
             tuple(
                 DrillKind(
@@ -134,9 +137,12 @@ class Drills:
                 for each in found.runs[:_MAX_RUNS]
             ),
             _word(found.running),
+            found.more,
         )
 
-    async def run(self, kind: str, key_id: str, *, now: int, moment: MomentCallback) -> Finished:
+    async def run(
+        self, kind: str, key_id: str, *, now: int, moment: MomentCallback, documents: tuple[bytes, bytes] | None = None
+    ) -> Finished:
         """Run a drill and follow it until its report. If the connection breaks, the client reconnects to the same
         drill.
 
@@ -152,7 +158,7 @@ class Drills:
         self._profile.drill_identity()  # raises before the drill starts if the profile has none
         request = pb.RunDrillRequest(drill_id=secrets.token_hex(16), kind=kind, key_id=key_id)
         if kind in ("revocation", FULL):
-            request.revoke, request.lift = await self._revocations(kind, now)
+            request.revoke, request.lift = documents or await self._revocations(kind, now)
         backoff = self._connection.backoff(until=float("inf"))
         while True:
             try:
@@ -202,11 +208,7 @@ class Drills:
         return Finished(report, envelope)
 
     async def _revocations(self, kind: str, now: int) -> tuple[bytes, bytes]:
-        """Sign two revocation documents for the drill: the next version revokes the drill's owner, the one after lifts
-        that.
-
-        If there are too few operators to sign, a full drill runs without them.
-        """
+        """The documents for a drill. If there are too few operators to sign, a full drill runs without them."""
         roster = self._profile.roster
         if len(self._operators) < roster.operator_threshold:
             if kind == FULL:
@@ -216,8 +218,12 @@ class Drills:
                 "a revocation drill needs the signatures of more operators",
                 expected=f"{roster.operator_threshold} operators of the roster",
                 actual=", ".join(each.name for each in self._operators) or "none",
-                next_step="Add the other operators' key files with --operator-key.",
+                next_step="Run `keyquorum drill prepare`, so that each operator can sign on their own machine.",
             )
+        return await self.documents(now)
+
+    async def documents(self, now: int) -> tuple[bytes, bytes]:
+        """Sign two revocation documents: the next version revokes the drill's owner, the one after lifts that."""
         held = await fetch(self._connection, self._profile)
         fingerprint = self._profile.drill_identity().fingerprint
         entry = Revocation("owner", fingerprint, _REASON, now)

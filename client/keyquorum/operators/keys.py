@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from keyquorum.connection import Connection
@@ -180,16 +181,40 @@ async def list_epochs(
     connection: Connection, profile: Profile, key_id: str, *, patient: bool = True
 ) -> tuple[KeyRecord, ...]:
     """All epochs of a key, the newest first. Raises an error if any certificate is invalid."""
-    message = await connection.unary(connection.keys.ListEpochs, pb.GetKeyRequest(key_id=key_id), patient=patient)
-    for each in message.keys:
-        _check_id(each, key_id)
-    return tuple(record(each, profile) for each in message.keys)
+
+    async def page(last: KeyRecord | None) -> pb.ListKeysResponse:
+        request = pb.GetKeyRequest(key_id=key_id, before_epoch=last.epoch if last else 0)
+        message = await connection.unary(connection.keys.ListEpochs, request, patient=patient)
+        for each in message.keys:
+            _check_id(each, key_id)
+        return message
+
+    return await _all_pages(page, profile)
 
 
 async def list_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
     """The newest epoch of every key. Raises an error if any certificate is invalid."""
-    message = await connection.unary(connection.keys.List, pb.ListKeysRequest())
-    return tuple(record(each, profile) for each in message.keys)
+    return await _all_pages(
+        lambda last: connection.unary(connection.keys.List, pb.ListKeysRequest(after=last.key_id if last else "")),
+        profile,
+    )
+
+
+async def _all_pages(
+    page: Callable[[KeyRecord | None], Awaitable[pb.ListKeysResponse]], profile: Profile
+) -> tuple[KeyRecord, ...]:
+    """Each page must bring a new certificate, so a coordinator cannot make the list endless."""
+    found: dict[str, KeyRecord] = {}
+    while True:
+        count = len(found)
+        message = await page(next(reversed(found.values()), None))
+        for each in message.keys:
+            opened = record(each, profile)
+            found[opened.certificate_sha256] = opened
+        if not message.more:
+            return tuple(found.values())
+        if len(found) == count:
+            raise RefusedError(Reason.STATE, "the coordinator repeats a page of the list of keys")
 
 
 def _check_id(message: pb.Key, key_id: str) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 from keyquorum.files.documents import load_document
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
-from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, Bulletin, Kind, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 from keyquorum_core.policy.controls import Controls, read_controls
 from keyquorum_core.policy.controls_cedar import compile_controls
@@ -28,6 +28,7 @@ from keyquorum_core.policy.scenarios import Scenario, read_scenarios
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = [
+    "BUNDLE",
     "SETS",
     "Source",
     "compile_set",
@@ -40,6 +41,8 @@ __all__ = [
 ]
 
 SETS = ("export-controlled", "research-open", "residency-eu")
+BUNDLE = Kind(POLICY_KIND, lambda bulletin: PolicyBundle.read(bulletin.body))
+"""A policy bundle for any custodian or the coordinator."""
 _HERE = "keyquorum.policy_sets"
 
 

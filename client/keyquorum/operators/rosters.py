@@ -140,6 +140,8 @@ def change_roster(
     operators: Mapping[str, PublicIdentity] | None = None,
     operator_threshold: int | None = None,
     coordinator_tls: Sequence[str] | None = None,
+    log_key: str | None = None,
+    log_url: str | None = None,
     witnesses: Sequence[IndependentWitness] = (),
     drop_witnesses: Sequence[str] = (),
     witnesses_needed: int | None = None,
@@ -183,6 +185,8 @@ def change_roster(
         operators=tuple(Operator(name, identity) for name, identity in everyone.items()),
         operator_threshold=current.operator_threshold if operator_threshold is None else operator_threshold,
         coordinator_tls=tuple(coordinator_tls) if coordinator_tls is not None else current.coordinator_tls,
+        log_key=current.log_key if log_key is None else LogKeys.parse(log_key),
+        log_url=current.log_url if log_url is None else log_url,
         independent=tuple(independent.values()),
         witnesses_needed=_needed(tuple(independent.values()), witnesses_needed),
     )

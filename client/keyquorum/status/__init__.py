@@ -4,5 +4,6 @@
 - ``health``: the parts of a status
 - ``verified``: remembers verified certificates for the next status
 - ``workers``: the state of workers
+- ``erasures``: when retired epochs are erased, and what depends on them
 - ``findings``: problems that need attention
 """

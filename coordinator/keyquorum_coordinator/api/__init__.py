@@ -1,6 +1,8 @@
 """The coordinator's gRPC services for clients and workers.
 
 - ``services``: translates protobuf messages to domain values and back
+- ``data``: the services about owners' data
+- ``key_lists``: pages of keys, epochs and ceremonies
 - ``messages``: writes domain values as protobuf messages
 - ``worker_messages``: writes the state of workers as protobuf messages
 - ``call_limits``: limits how many calls run at the same time

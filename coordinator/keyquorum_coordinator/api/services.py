@@ -13,6 +13,7 @@ from typing import Any
 from keyquorum_coordinator import __version__
 from keyquorum_coordinator.api.access import Desk
 from keyquorum_coordinator.api.cluster_status import Standing
+from keyquorum_coordinator.api.key_lists import ceremonies_page, keys_page
 from keyquorum_coordinator.api.messages import (
     artifact_message,
     ceremony_event,
@@ -51,6 +52,8 @@ _S = "/keyquorum.v1."
 ROLES = {
     f"{_S}Cluster/Describe": ANY_ROLE,
     f"{_S}Cluster/Status": frozenset({"owner", "operator", "coordinator"}),
+    f"{_S}DataNotices/Record": frozenset({"owner"}),
+    f"{_S}DataNotices/List": frozenset({"owner", "operator"}),
     f"{_S}Keys/List": frozenset({"owner", "operator"}),
     f"{_S}Keys/Get": frozenset({"owner", "operator"}),
     f"{_S}Keys/ListEpochs": frozenset({"owner", "operator"}),
@@ -115,23 +118,21 @@ class KeysService(rpc.KeysServicer):
                 yield ceremony_event(progress)
 
     async def ListCeremonies(self, request: pb.ListCeremoniesRequest, context: Context) -> pb.ListCeremoniesResponse:
-        records = await self._desk.ceremonies.records(request.key_id)
-        return pb.ListCeremoniesResponse(ceremonies=[ceremony_message(each) for each in records])
+        return await ceremonies_page(self._desk.ceremonies, request)
 
     async def CancelCeremony(self, request: pb.CancelCeremonyRequest, context: Context) -> pb.Ceremony:
         return ceremony_message(await self._desk.ceremonies.cancel(request.ceremony_id, request.why))
 
     async def List(self, request: pb.ListKeysRequest, context: Context) -> pb.ListKeysResponse:
-        newest = await self._desk.ceremonies.keys(certificates=True, newest=True)
-        return pb.ListKeysResponse(keys=[key_message(each) for each in newest])
+        return await keys_page(self._desk.ceremonies, "", request.after, 0)
 
     async def Get(self, request: pb.GetKeyRequest, context: Context) -> pb.Key:
         return key_message(await self._desk.ceremonies.key(request.key_id, request.epoch))
 
     async def ListEpochs(self, request: pb.GetKeyRequest, context: Context) -> pb.ListKeysResponse:
         await self._desk.ceremonies.key(request.key_id)
-        epochs = await self._desk.ceremonies.keys(request.key_id, certificates=True)
-        return pb.ListKeysResponse(keys=[key_message(each) for each in epochs])
+        after = request.key_id if request.before_epoch else ""
+        return await keys_page(self._desk.ceremonies, request.key_id, after, request.before_epoch)
 
     async def Derive(self, request: pb.DeriveRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
         async with aclosing(self._desk.derive(peer_of(context), request.request)) as answers:

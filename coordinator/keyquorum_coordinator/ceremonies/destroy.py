@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import Driver, Progress, parse
 from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.storage.data_tables import NoticeRow
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
 from keyquorum_core.ceremony.destroy import (
     CONSENT_TYPE,
@@ -85,6 +86,7 @@ class Destroying(Driver):
             where = (KeyRow.key_id == plan.key_id, KeyRow.epoch == plan.epoch)
             session.execute(update(KeyRow).where(*where).values(state="destroyed", ended_at=now))
             session.execute(delete(StaleRow).where(StaleRow.key_id == plan.key_id, StaleRow.epoch == plan.epoch))
+            session.execute(delete(NoticeRow).filter_by(key_id=plan.key_id, epoch=plan.epoch))
 
         await self.end(work)
         total = len(receipts)

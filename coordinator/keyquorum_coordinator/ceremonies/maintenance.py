@@ -21,13 +21,14 @@ from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch, Spare
 from keyquorum_coordinator.ceremonies.rejoin import Vouching
 from keyquorum_coordinator.ceremonies.scheduled_plans import Certified, policy_plan, read_certificate
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data.notices import Notices
 from keyquorum_coordinator.jobs.states import FINAL
 from keyquorum_coordinator.keys.certificates import fetch_certificate, older_rosters
 from keyquorum_coordinator.storage.database import Database, JobRow, KeyRow, StaleRow
 from keyquorum_core.ceremony.certified import open_certificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
@@ -62,6 +63,9 @@ class Tending:
         self._every = every
         self._clock = clock
         self._spared = spared
+        self.notices = Notices(database, fanout)
+        self._kept: set[tuple[str, int]] = set()
+        """Epochs that stay for their owners' sake, and were logged as such."""
         self._vouching = Vouching(fanout)
         self._wake = asyncio.Event()
         self._certificates: dict[str, Certified] = {}
@@ -73,6 +77,7 @@ class Tending:
 
     def wake(self) -> None:
         """Start the next round now."""
+        self.notices.changed()
         self._wake.set()
 
     async def forever(self) -> None:
@@ -93,6 +98,10 @@ class Tending:
         for name in self._vouching.waiting():
             await self._attempt(("restored", name), partial(self._vouch, name))
         await self._learn()
+        connected = [link for link in self._fanout.links.values() if link.connected]
+        await asyncio.gather(
+            *(self._attempt(("notices", link.id), partial(self.notices.relay, link)) for link in connected)
+        )
         epochs = await self._notice(await self._ceremonies.keys())
         newest = {each.key_id: each.epoch for each in reversed(epochs)}
         drilled = await self._spared()
@@ -117,15 +126,35 @@ class Tending:
             await self._order(epoch, Kind.ROTATE, epoch.epoch + 1)
 
     async def _retire(self, epoch: KeyEpoch) -> None:
-        """Destroy a retired epoch when the policy's retention time is over and no job uses it any more."""
+        """Destroy a retired epoch when the policy's retention time is over and no job or owner needs it any more."""
         policy = (await self._certified(epoch)).plan.policy
         if self._now() < epoch.retired_at + policy.retain_seconds:
             return
         running = select(JobRow.job_id).where(
             JobRow.key_id == epoch.key_id, JobRow.epoch == epoch.epoch, JobRow.state.not_in(FINAL)
         )
-        if await self._database.read(lambda session: session.scalars(running.limit(1)).first()) is None:
+        if await self._database.read(lambda session: session.scalars(running.limit(1)).first()) is not None:
+            return
+        if policy.canary or not await self._needed(epoch):
             await self._order(epoch, Kind.DESTROY, epoch.epoch)
+
+    async def _needed(self, epoch: KeyEpoch) -> bool:
+        """Whether owners depend on the epoch. Custodians would refuse to destroy it then."""
+        where = epoch.key_id, epoch.epoch
+        try:
+            dependents = await self.notices.dependents()
+        except UnavailableError:  # for example from custodians of a release without notices
+            return False
+        needed = [
+            each
+            for each in dependents
+            if (each.key_id, each.epoch) == where and (each.files or each.keep_until > self._now())
+        ]
+        if needed and where not in self._kept:
+            self._kept.add(where)
+            files = sum(each.files for each in needed)
+            _log.warning("key.not_erased", key=epoch.key_id, epoch=epoch.epoch, owners=len(needed), files=files)
+        return bool(needed)
 
     async def _repair(self, epoch: KeyEpoch, name: str) -> None:
         """Repair a stale custodian. If it signed the certificate, it only missed the end: activate the epoch there.

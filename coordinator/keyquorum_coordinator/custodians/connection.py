@@ -174,34 +174,30 @@ class Link:
         return self.circuit.state(time.monotonic())
 
     @property
-    def stub(self) -> CustodianAsyncStub:
+    def channel(self) -> grpc.aio.Channel:
         if self._channel is None:
             raise UnavailableError(Reason.UNAVAILABLE, f"{self.id} is not connected")
-        return CustodianStub(self._channel)
+        return self._channel
+
+    @property
+    def stub(self) -> CustodianAsyncStub:
+        return CustodianStub(self.channel)
 
     @property
     def ceremonies(self) -> CeremoniesAsyncStub:
-        if self._channel is None:
-            raise UnavailableError(Reason.UNAVAILABLE, f"{self.id} is not connected")
-        return CeremoniesStub(self._channel)
+        return CeremoniesStub(self.channel)
 
     @property
     def canary(self) -> CanaryFaultsAsyncStub:
-        if self._channel is None:
-            raise UnavailableError(Reason.UNAVAILABLE, f"{self.id} is not connected")
-        return CanaryFaultsStub(self._channel)
+        return CanaryFaultsStub(self.channel)
 
     @property
     def restoration(self) -> RestorationAsyncStub:
-        if self._channel is None:
-            raise UnavailableError(Reason.UNAVAILABLE, f"{self.id} is not connected")
-        return RestorationStub(self._channel)
+        return RestorationStub(self.channel)
 
     @property
     def ledger_copies(self) -> LedgerCopiesAsyncStub:
-        if self._channel is None:
-            raise UnavailableError(Reason.UNAVAILABLE, f"{self.id} is not connected")
-        return LedgerCopiesStub(self._channel)
+        return LedgerCopiesStub(self.channel)
 
     # -- releases -----------------------------------------------------------------------------------------------------
 

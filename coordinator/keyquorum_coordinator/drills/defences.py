@@ -269,6 +269,7 @@ class _Forger:
                     given.append(arrival.custodian)
                 else:
                     refused[arrival.custodian] = from_status(arrival.answer.refusal)
+        await tools.prober.record_refusals(self._manifest, leaf, refused)
         return refused, sorted(given)
 
 

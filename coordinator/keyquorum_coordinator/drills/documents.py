@@ -41,5 +41,5 @@ def missing() -> RefusedError:
         Reason.SIGNATURE_MISSING,
         "a revocation drill needs two documents that operators have signed",
         expected="documents that revoke the drill's owner and lift the revocation",
-        next_step="Run `keyquorum drill run revocation`. Add --operator-key if the roster requires several operators",
+        next_step="Run `keyquorum drill run revocation`. If several operators must sign, begin with `drill prepare`",
     )

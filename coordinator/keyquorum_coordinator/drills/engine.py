@@ -192,9 +192,9 @@ class Drills:
         """A drill's signed report, a DSSE envelope. Raises ``NOT_FOUND``, ``STATE``."""
         return await self._with.database.read(lambda session: store.report(session, drill_id))
 
-    async def runs(self) -> list[store.Summary]:
-        """The latest drills, newest first."""
-        return await self._with.database.read(store.latest)
+    async def runs(self, count: int = 50, before: str = "") -> list[store.Summary]:
+        """The latest drills, or those before the drill with the id ``before``, newest first."""
+        return await self._with.database.read(lambda session: store.latest(session, count, before))
 
     async def kinds(self) -> Mapping[str, store.KindRecord]:
         """The results of each kind that has run."""

@@ -15,17 +15,20 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, admit_key_request
+from keyquorum_coordinator.jobs.leaves import denial_of_release
 from keyquorum_coordinator.jobs.releases import Releases
 from keyquorum_coordinator.ledger.outbox import Outbox
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, UnavailableError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.leaves.types import custodian_seat
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import Answers, JobBinding
 from keyquorum_core.release.key_request import KeyRequest, key_subject, sign_key_request
-from keyquorum_core.release.protocol import Answer
+from keyquorum_core.release.protocol import Answer, Leaf
 from keyquorum_protos.wire.errors import from_status
 
 __all__ = ["LIFETIME", "SKEW", "Derived", "Probe", "Prober"]
@@ -136,10 +139,12 @@ class Prober:
         arrived: dict[str, int] = {}
         failed: dict[str, KeyquorumError] = {}
         quorum_ms: int | None = None
+        intent = b""
         try:
             async with aclosing(self._releases.of_key(admitted)) as stream:
                 async for shown, arrival in stream:
                     elapsed = round((time.monotonic() - started) * 1000)
+                    intent = shown.leaf
                     answers.take_leaf(shown.leaf, shown.proof)
                     if arrival.answer.WhichOneof("outcome") != "share":
                         failed[arrival.custodian] = from_status(arrival.answer.refusal)
@@ -156,11 +161,22 @@ class Prober:
         except KeyquorumError:
             if not failed and not arrived:
                 raise
+        await self.record_refusals(admitted.request, intent, failed)
         failed |= answers.rejected
         found = answers.combination(confirmed=False)
         key = None if found is None else Derived(found.key.root, found.key.key_check)
         blamed = found.blamed if found is not None else answers.blamed
         return Probe(epoch, key, quorum_ms if key is not None else None, tuple(blamed), arrived, failed)
+
+    async def record_refusals(
+        self, document: Manifest | KeyRequest, intent: bytes, errors: Mapping[str, KeyquorumError]
+    ) -> None:
+        """Enter custodians' refusals in the ledger. Without them, the leaf ``intent`` would count as a release."""
+        for name, error in errors.items():
+            if not isinstance(error, UnavailableError):
+                leaf, seat, now = Leaf.parse(intent), custodian_seat(name), int(self._clock())
+                denial = denial_of_release(document, leaf.manifest_sha256, leaf.job_id, intent, seat, error, now)
+                await self._outbox.write(denial, denial.intent_sha256, seat)
 
     def _request(self, key_id: str, epoch: int) -> KeyRequest:
         now = int(self._clock())

@@ -17,6 +17,8 @@ __all__ = ["ROLES", "DrillsService", "kind_messages"]
 
 ROLES = {"/keyquorum.v1.Drills/": frozenset({"operator"})}
 
+_PAGE = 50
+
 Context = Any
 
 
@@ -25,7 +27,9 @@ class DrillsService(rpc.DrillsServicer):
         self._drills = drills
 
     async def List(self, request: pb.ListDrillsRequest, context: Context) -> pb.ListDrillsResponse:
+        runs = await self._drills.runs(_PAGE + 1, request.before)
         return pb.ListDrillsResponse(
+            more=len(runs) > _PAGE,
             kinds=await kind_messages(self._drills),
             running=self._drills.running,
             runs=[
@@ -38,7 +42,7 @@ class DrillsService(rpc.DrillsServicer):
                     state=each.state,
                     report_sha256=each.report_sha256,
                 )
-                for each in await self._drills.runs()
+                for each in runs[:_PAGE]
             ],
         )
 

@@ -219,8 +219,12 @@ def report(session: Session, drill_id: str) -> bytes:
     return bytes(row.report)
 
 
-def latest(session: Session, count: int = 50) -> list[Summary]:
+def latest(session: Session, count: int, before: str) -> list[Summary]:
     query = select(DrillRow).order_by(DrillRow.started_at.desc(), DrillRow.drill_id).limit(count)
+    if before:
+        start = session.scalar(select(DrillRow.started_at).where(DrillRow.drill_id == before)) or 0
+        same = (DrillRow.started_at == start) & (DrillRow.drill_id > before)
+        query = query.where((DrillRow.started_at < start) | same)
     return [
         Summary(row.drill_id, row.kind, row.key_id, row.started_at, row.duration_ms, row.state, row.report_sha256)
         for row in session.scalars(query)

@@ -2,6 +2,7 @@
 
 - ``database``: tables, and transactions for the event loop
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
+- ``data_tables``: tables about owners' data
 - ``objects``: files of ciphertext
 - ``rosters``: the roster before the present one
 - ``errors``: errors as stored JSON

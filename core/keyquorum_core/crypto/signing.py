@@ -441,6 +441,7 @@ def _verify_pairs(
             f"{what} has too few signers",
             expected=f"{threshold} of {', '.join(sorted(signers))}",
             actual=", ".join(sorted(signed)),
+            next_step=f"Another signature is needed, from {' or '.join(sorted(set(signers) - set(signed)))}.",
         )
     return tuple(sorted(signed))
 

@@ -358,8 +358,10 @@ def custodian_seat(custodian_id: str) -> str:
 
 def parse_leaf(data: bytes) -> LedgerLeaf | protocol.Leaf:
     """Reads a leaf of any type. Raises :class:`MalformedError`: ``UNSUPPORTED`` for an unknown type or version."""
-    parsed = loads(data, "leaf", max_bytes=MAX_LEAF, max_depth=2)
-    found = Fields(parsed, "leaf").text("type", max_length=40)
+    # The type's own parser checks everything, so this only has to find the right one for a valid leaf.
+    found = data[:MAX_LEAF].partition(b'"type":"')[2].partition(b'"')[0].decode("latin-1")
+    if found not in LEAF_TYPES:
+        found = Fields(loads(data, "leaf", max_bytes=MAX_LEAF, max_depth=2), "leaf").text("type", max_length=40)
     if found == protocol.LEAF_TYPE:
         return protocol.Leaf.parse(data)
     if found not in _TYPES:

@@ -385,7 +385,12 @@ def open_signed_roster(
     those who signed. Ignores its dates. Raises the errors of :func:`keyquorum_core.crypto.signing.open_multi` and
     :meth:`Roster.parse`."""
     found, payload_type = _read(envelope, "roster")
-    names = found.open_multi(signers, threshold, "roster")
+    try:
+        names = found.open_multi(signers, threshold, "roster")
+    except RefusedError as error:
+        if error.reason is Reason.SIGNATURE_MISSING:
+            error.next_step = f"{error.next_step} Operators add theirs with `keyquorum roster sign`.".lstrip()
+        raise
     return _parse(found.payload, payload_type), names
 
 

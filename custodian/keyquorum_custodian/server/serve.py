@@ -27,6 +27,7 @@ from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Beside
 from keyquorum_custodian.server.certificate_watch import watch_certificates
+from keyquorum_custodian.server.data_notices import DataNoticesService
 from keyquorum_custodian.server.drills import CanaryService
 from keyquorum_custodian.server.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.server.listener import (
@@ -35,6 +36,7 @@ from keyquorum_custodian.server.listener import (
     CANARY,
     CEREMONIES,
     CUSTODIAN,
+    DATA_NOTICES,
     LEDGER_COPIES,
     OPERATOR_RECOVERY,
     RENEWALS,
@@ -51,6 +53,7 @@ from keyquorum_custodian.server.services import AdminService, CeremoniesService,
 from keyquorum_custodian.tls_files import certificates
 from keyquorum_protos.v1 import (
     custodian_pb2_grpc,
+    data_notices_pb2_grpc,
     drills_pb2_grpc,
     ledger_copies_pb2_grpc,
     operator_recovery_pb2_grpc,
@@ -100,6 +103,7 @@ class CustodianServer:
             drills_pb2_grpc.add_CanaryFaultsServicer_to_server(CanaryService(node), server)
             restoration_pb2_grpc.add_RestorationServicer_to_server(RestorationService(node), server)
             ledger_copies_pb2_grpc.add_LedgerCopiesServicer_to_server(self._copies, server)
+            data_notices_pb2_grpc.add_DataNoticeKeeperServicer_to_server(DataNoticesService(node), server)
 
         def add_operators_services(server: grpc.aio.Server) -> None:
             custodian_pb2_grpc.add_CustodianAdminServicer_to_server(
@@ -112,7 +116,7 @@ class CustodianServer:
         self.address = await self._listen(
             node.config.listen,
             coordinators,
-            dict.fromkeys((CUSTODIAN, CEREMONIES, CANARY, RESTORATION, LEDGER_COPIES), "coordinator"),
+            dict.fromkeys((CUSTODIAN, CEREMONIES, CANARY, RESTORATION, LEDGER_COPIES, DATA_NOTICES), "coordinator"),
             add_services,
         )
         operator = partial(certificates, node.config, ADMIN_CERTIFICATE, "the operator's certificate")

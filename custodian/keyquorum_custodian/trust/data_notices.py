@@ -134,9 +134,8 @@ class DataNotices:
                 notice.number,
             )
         elif notice.number >= self._cleared(notice):
-            if notice.change == REGISTER:
-                self._check_quota(notice)
             self._set(notice, notice.files, int(notice.change == REGISTER))
+            self._check_quota(notice)  # a refusal undoes the transaction
 
     def _set(self, notice: DataNotice, subjects: Sequence[str], value: int) -> None:
         self._keystore.change(
@@ -160,14 +159,14 @@ class DataNotices:
         return number(rows[0][0]) if rows else 0
 
     def _check_quota(self, notice: DataNotice) -> None:
-        query = "SELECT count(*) FROM data_notices WHERE key_id = ? AND owner = ?"
+        query = "SELECT count(*) FROM data_notices WHERE key_id = ? AND owner = ? AND length(subject) = 64"
         known = number(self._keystore.select(query, notice.key_id, notice.owner)[0][0])
-        if known + len(notice.files) > _MAX_FILES:
+        if known > _MAX_FILES:
             raise RefusedError(
                 Reason.QUOTA,
                 f"owner {notice.owner} has registered too many files under key {notice.key_id}",
                 expected=f"at most {_MAX_FILES}",
-                actual=known + len(notice.files),
+                actual=known,
                 next_step="The epoch stays while any file is registered. To keep it for the others, ask for a date with"
                 " `keyquorum data postpone`.",
             )

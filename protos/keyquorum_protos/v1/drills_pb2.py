@@ -26,7 +26,7 @@ from google.rpc import status_pb2 as google_dot_rpc_dot_status__pb2
 from keyquorum_protos.v1 import custodian_pb2 as keyquorum__protos_dot_v1_dot_custodian__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n keyquorum_protos/v1/drills.proto\x12\x0ckeyquorum.v1\x1a\x17google/rpc/status.proto\x1a#keyquorum_protos/v1/custodian.proto\"y\n\x12InjectFaultRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0e\n\x06key_id\x18\x02 \x01(\t\x12\r\n\x05\x66\x61ult\x18\x03 \x01(\t\x12\x10\n\x08\x64\x65lay_ms\x18\x04 \x01(\r\x12\x0f\n\x07seconds\x18\x05 \x01(\r\x12\x0f\n\x07log_key\x18\x06 \x01(\t\"[\n\nFaultState\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x66\x61ult\x18\x02 \x01(\t\x12\x10\n\x08\x64rill_id\x18\x03 \x01(\t\x12\r\n\x05until\x18\x04 \x01(\x04\x12\r\n\x05seeds\x18\x05 \x01(\r\"4\n\x10LiftFaultRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0e\n\x06key_id\x18\x02 \x01(\t\"i\n\x15ShowCheckpointRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0e\n\x06key_id\x18\x02 \x01(\t\x12.\n\x06update\x18\x03 \x01(\x0b\x32\x1e.keyquorum.v1.CheckpointUpdate\"Y\n\x16ShowCheckpointResponse\x12\r\n\x05known\x18\x01 \x01(\x0c\x12\r\n\x05shown\x18\x02 \x01(\x0c\x12!\n\x05\x65rror\x18\x03 \x01(\x0b\x32\x12.google.rpc.Status\"\x13\n\x11ListDrillsRequest\"w\n\x12ListDrillsResponse\x12&\n\x05kinds\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.DrillKind\x12\x0f\n\x07running\x18\x02 \x01(\t\x12(\n\x04runs\x18\x03 \x03(\x0b\x32\x1a.keyquorum.v1.DrillSummary\"x\n\tDrillKind\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\r\n\x05\x61\x62out\x18\x02 \x01(\t\x12\x13\n\x0blast_passed\x18\x03 \x01(\x04\x12\x10\n\x08last_run\x18\x04 \x01(\x04\x12\x15\n\revery_seconds\x18\x05 \x01(\x04\x12\x10\n\x08next_run\x18\x06 \x01(\x04\"\x8d\x01\n\x0c\x44rillSummary\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0e\n\x06key_id\x18\x03 \x01(\t\x12\x12\n\nstarted_at\x18\x04 \x01(\x04\x12\x13\n\x0b\x64uration_ms\x18\x05 \x01(\x04\x12\r\n\x05state\x18\x06 \x01(\t\x12\x15\n\rreport_sha256\x18\x07 \x01(\t\"_\n\x0fRunDrillRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0e\n\x06key_id\x18\x03 \x01(\t\x12\x0e\n\x06revoke\x18\x04 \x01(\x0c\x12\x0c\n\x04lift\x18\x05 \x01(\x0c\"\x97\x01\n\nDrillEvent\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\r\n\x05\x61t_ms\x18\x03 \x01(\x04\x12\x0c\n\x04step\x18\x04 \x01(\t\x12\x11\n\tcustodian\x18\x05 \x01(\t\x12\x0c\n\x04text\x18\x06 \x01(\t\x12\x0c\n\x04\x64one\x18\x07 \x01(\r\x12\r\n\x05total\x18\x08 \x01(\r\x12\x0e\n\x06report\x18\t \x01(\x0c\"&\n\x12\x43\x61ncelDrillRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\"&\n\x13\x43\x61ncelDrillResponse\x12\x0f\n\x07running\x18\x01 \x01(\x08\")\n\x15GetDrillReportRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\"\x1d\n\x0b\x44rillReport\x12\x0e\n\x06report\x18\x01 \x01(\x0c\x32\xe9\x01\n\x0c\x43\x61naryFaults\x12\x44\n\x06Inject\x12 .keyquorum.v1.InjectFaultRequest\x1a\x18.keyquorum.v1.FaultState\x12@\n\x04Lift\x12\x1e.keyquorum.v1.LiftFaultRequest\x1a\x18.keyquorum.v1.FaultState\x12Q\n\x04Show\x12#.keyquorum.v1.ShowCheckpointRequest\x1a$.keyquorum.v1.ShowCheckpointResponse2\xb1\x02\n\x06\x44rills\x12I\n\x04List\x12\x1f.keyquorum.v1.ListDrillsRequest\x1a .keyquorum.v1.ListDrillsResponse\x12@\n\x03Run\x12\x1d.keyquorum.v1.RunDrillRequest\x1a\x18.keyquorum.v1.DrillEvent0\x01\x12M\n\x06\x43\x61ncel\x12 .keyquorum.v1.CancelDrillRequest\x1a!.keyquorum.v1.CancelDrillResponse\x12K\n\tGetReport\x12#.keyquorum.v1.GetDrillReportRequest\x1a\x19.keyquorum.v1.DrillReportb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n keyquorum_protos/v1/drills.proto\x12\x0ckeyquorum.v1\x1a\x17google/rpc/status.proto\x1a#keyquorum_protos/v1/custodian.proto\"y\n\x12InjectFaultRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0e\n\x06key_id\x18\x02 \x01(\t\x12\r\n\x05\x66\x61ult\x18\x03 \x01(\t\x12\x10\n\x08\x64\x65lay_ms\x18\x04 \x01(\r\x12\x0f\n\x07seconds\x18\x05 \x01(\r\x12\x0f\n\x07log_key\x18\x06 \x01(\t\"[\n\nFaultState\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x66\x61ult\x18\x02 \x01(\t\x12\x10\n\x08\x64rill_id\x18\x03 \x01(\t\x12\r\n\x05until\x18\x04 \x01(\x04\x12\r\n\x05seeds\x18\x05 \x01(\r\"4\n\x10LiftFaultRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0e\n\x06key_id\x18\x02 \x01(\t\"i\n\x15ShowCheckpointRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0e\n\x06key_id\x18\x02 \x01(\t\x12.\n\x06update\x18\x03 \x01(\x0b\x32\x1e.keyquorum.v1.CheckpointUpdate\"Y\n\x16ShowCheckpointResponse\x12\r\n\x05known\x18\x01 \x01(\x0c\x12\r\n\x05shown\x18\x02 \x01(\x0c\x12!\n\x05\x65rror\x18\x03 \x01(\x0b\x32\x12.google.rpc.Status\"#\n\x11ListDrillsRequest\x12\x0e\n\x06\x62\x65\x66ore\x18\x01 \x01(\t\"\x85\x01\n\x12ListDrillsResponse\x12&\n\x05kinds\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.DrillKind\x12\x0f\n\x07running\x18\x02 \x01(\t\x12(\n\x04runs\x18\x03 \x03(\x0b\x32\x1a.keyquorum.v1.DrillSummary\x12\x0c\n\x04more\x18\x04 \x01(\x08\"x\n\tDrillKind\x12\x0c\n\x04kind\x18\x01 \x01(\t\x12\r\n\x05\x61\x62out\x18\x02 \x01(\t\x12\x13\n\x0blast_passed\x18\x03 \x01(\x04\x12\x10\n\x08last_run\x18\x04 \x01(\x04\x12\x15\n\revery_seconds\x18\x05 \x01(\x04\x12\x10\n\x08next_run\x18\x06 \x01(\x04\"\x8d\x01\n\x0c\x44rillSummary\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0e\n\x06key_id\x18\x03 \x01(\t\x12\x12\n\nstarted_at\x18\x04 \x01(\x04\x12\x13\n\x0b\x64uration_ms\x18\x05 \x01(\x04\x12\r\n\x05state\x18\x06 \x01(\t\x12\x15\n\rreport_sha256\x18\x07 \x01(\t\"_\n\x0fRunDrillRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\x0e\n\x06key_id\x18\x03 \x01(\t\x12\x0e\n\x06revoke\x18\x04 \x01(\x0c\x12\x0c\n\x04lift\x18\x05 \x01(\x0c\"\x97\x01\n\nDrillEvent\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\x12\x0c\n\x04kind\x18\x02 \x01(\t\x12\r\n\x05\x61t_ms\x18\x03 \x01(\x04\x12\x0c\n\x04step\x18\x04 \x01(\t\x12\x11\n\tcustodian\x18\x05 \x01(\t\x12\x0c\n\x04text\x18\x06 \x01(\t\x12\x0c\n\x04\x64one\x18\x07 \x01(\r\x12\r\n\x05total\x18\x08 \x01(\r\x12\x0e\n\x06report\x18\t \x01(\x0c\"&\n\x12\x43\x61ncelDrillRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\"&\n\x13\x43\x61ncelDrillResponse\x12\x0f\n\x07running\x18\x01 \x01(\x08\")\n\x15GetDrillReportRequest\x12\x10\n\x08\x64rill_id\x18\x01 \x01(\t\"\x1d\n\x0b\x44rillReport\x12\x0e\n\x06report\x18\x01 \x01(\x0c\x32\xe9\x01\n\x0c\x43\x61naryFaults\x12\x44\n\x06Inject\x12 .keyquorum.v1.InjectFaultRequest\x1a\x18.keyquorum.v1.FaultState\x12@\n\x04Lift\x12\x1e.keyquorum.v1.LiftFaultRequest\x1a\x18.keyquorum.v1.FaultState\x12Q\n\x04Show\x12#.keyquorum.v1.ShowCheckpointRequest\x1a$.keyquorum.v1.ShowCheckpointResponse2\xb1\x02\n\x06\x44rills\x12I\n\x04List\x12\x1f.keyquorum.v1.ListDrillsRequest\x1a .keyquorum.v1.ListDrillsResponse\x12@\n\x03Run\x12\x1d.keyquorum.v1.RunDrillRequest\x1a\x18.keyquorum.v1.DrillEvent0\x01\x12M\n\x06\x43\x61ncel\x12 .keyquorum.v1.CancelDrillRequest\x1a!.keyquorum.v1.CancelDrillResponse\x12K\n\tGetReport\x12#.keyquorum.v1.GetDrillReportRequest\x1a\x19.keyquorum.v1.DrillReportb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -44,27 +44,27 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SHOWCHECKPOINTRESPONSE']._serialized_start=489
   _globals['_SHOWCHECKPOINTRESPONSE']._serialized_end=578
   _globals['_LISTDRILLSREQUEST']._serialized_start=580
-  _globals['_LISTDRILLSREQUEST']._serialized_end=599
-  _globals['_LISTDRILLSRESPONSE']._serialized_start=601
-  _globals['_LISTDRILLSRESPONSE']._serialized_end=720
-  _globals['_DRILLKIND']._serialized_start=722
-  _globals['_DRILLKIND']._serialized_end=842
-  _globals['_DRILLSUMMARY']._serialized_start=845
-  _globals['_DRILLSUMMARY']._serialized_end=986
-  _globals['_RUNDRILLREQUEST']._serialized_start=988
-  _globals['_RUNDRILLREQUEST']._serialized_end=1083
-  _globals['_DRILLEVENT']._serialized_start=1086
-  _globals['_DRILLEVENT']._serialized_end=1237
-  _globals['_CANCELDRILLREQUEST']._serialized_start=1239
-  _globals['_CANCELDRILLREQUEST']._serialized_end=1277
-  _globals['_CANCELDRILLRESPONSE']._serialized_start=1279
-  _globals['_CANCELDRILLRESPONSE']._serialized_end=1317
-  _globals['_GETDRILLREPORTREQUEST']._serialized_start=1319
-  _globals['_GETDRILLREPORTREQUEST']._serialized_end=1360
-  _globals['_DRILLREPORT']._serialized_start=1362
-  _globals['_DRILLREPORT']._serialized_end=1391
-  _globals['_CANARYFAULTS']._serialized_start=1394
-  _globals['_CANARYFAULTS']._serialized_end=1627
-  _globals['_DRILLS']._serialized_start=1630
-  _globals['_DRILLS']._serialized_end=1935
+  _globals['_LISTDRILLSREQUEST']._serialized_end=615
+  _globals['_LISTDRILLSRESPONSE']._serialized_start=618
+  _globals['_LISTDRILLSRESPONSE']._serialized_end=751
+  _globals['_DRILLKIND']._serialized_start=753
+  _globals['_DRILLKIND']._serialized_end=873
+  _globals['_DRILLSUMMARY']._serialized_start=876
+  _globals['_DRILLSUMMARY']._serialized_end=1017
+  _globals['_RUNDRILLREQUEST']._serialized_start=1019
+  _globals['_RUNDRILLREQUEST']._serialized_end=1114
+  _globals['_DRILLEVENT']._serialized_start=1117
+  _globals['_DRILLEVENT']._serialized_end=1268
+  _globals['_CANCELDRILLREQUEST']._serialized_start=1270
+  _globals['_CANCELDRILLREQUEST']._serialized_end=1308
+  _globals['_CANCELDRILLRESPONSE']._serialized_start=1310
+  _globals['_CANCELDRILLRESPONSE']._serialized_end=1348
+  _globals['_GETDRILLREPORTREQUEST']._serialized_start=1350
+  _globals['_GETDRILLREPORTREQUEST']._serialized_end=1391
+  _globals['_DRILLREPORT']._serialized_start=1393
+  _globals['_DRILLREPORT']._serialized_end=1422
+  _globals['_CANARYFAULTS']._serialized_start=1425
+  _globals['_CANARYFAULTS']._serialized_end=1658
+  _globals['_DRILLS']._serialized_start=1661
+  _globals['_DRILLS']._serialized_end=1966
 # @@protoc_insertion_point(module_scope)

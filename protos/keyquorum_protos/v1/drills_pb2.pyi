@@ -182,12 +182,17 @@ Global___ShowCheckpointResponse: _TypeAlias = ShowCheckpointResponse  # noqa: Y0
 class ListDrillsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    BEFORE_FIELD_NUMBER: _builtins.int
+    before: _builtins.str
+    """The id of a drill. Only runs that started before it are listed."""
     def __init__(
         self,
+        *,
+        before: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["before", b"before"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -200,8 +205,11 @@ class ListDrillsResponse(_message.Message):
     KINDS_FIELD_NUMBER: _builtins.int
     RUNNING_FIELD_NUMBER: _builtins.int
     RUNS_FIELD_NUMBER: _builtins.int
+    MORE_FIELD_NUMBER: _builtins.int
     running: _builtins.str
     """The id of the running drill. Empty if there is none."""
+    more: _builtins.bool
+    """Whether there are earlier runs."""
     @_builtins.property
     def kinds(self) -> _containers.RepeatedCompositeFieldContainer[Global___DrillKind]: ...
     @_builtins.property
@@ -214,10 +222,11 @@ class ListDrillsResponse(_message.Message):
         kinds: _abc.Iterable[Global___DrillKind] | None = ...,
         running: _builtins.str = ...,
         runs: _abc.Iterable[Global___DrillSummary] | None = ...,
+        more: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["kinds", b"kinds", "running", b"running", "runs", b"runs"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kinds", b"kinds", "more", b"more", "running", b"running", "runs", b"runs"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,0 +1,84 @@
+"""Tells the custodians which files depend on an epoch, and verifies their receipts (docs/spec/data-notice.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from pathlib import Path
+
+from keyquorum._operator_methods import ClusterClient
+from keyquorum.data.keys import DataFile, read_header
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.job.data_notice import DEREGISTER, MAX_FILES, REGISTER, DataNotice, open_receipts, sign_notice
+from keyquorum_protos.v1 import data_notices_pb2 as pb
+from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
+
+__all__ = ["notify", "track", "tracked"]
+
+_LOG = logging.getLogger("keyquorum")
+
+
+async def notify(
+    client: ClusterClient, key_id: str, epoch: int, change: str, files: Iterable[str] = (), until: int = 0
+) -> None:
+    """Sign and send notices about any number of files.
+
+    Raises the custodians' refusal, or :class:`UnavailableError` (``NO_QUORUM``) unless a quorum has signed receipts:
+    only a quorum is sure to have an honest member."""
+    profile, connection = client.profile, client._connection("owner")
+    owner = await client._keys("owner")
+    custodians = {each.id: each.identity for each in profile.roster.custodians}
+    ids = sorted(set(files))
+    for first in range(0, len(ids) or 1, MAX_FILES):
+        some = tuple(ids[first : first + MAX_FILES])
+        notice = DataNotice(
+            profile.cluster, key_id, epoch, owner.name, int(client._clock() * 1000), change, some, until
+        )
+        request = pb.RecordNoticeRequest(notice=await asyncio.to_thread(sign_notice, notice, owner.identity))
+        answer = await connection.unary(DataNoticesStub(connection.channel).Record, request)
+        receipts = {each.custodian: each.receipt for each in answer.receipts}
+        stored = await asyncio.to_thread(open_receipts, notice, receipts, custodians)
+        if not profile.quorum.is_qualified(stored):
+            problems = {each.custodian: each.problem[:200] for each in answer.receipts}
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"too few custodians have confirmed the notice about key {key_id} epoch {epoch}",
+                expected=profile.quorum.words(),
+                actual=", ".join(stored) or "none",
+                next_step="Try again when more custodians answer.",
+                details={name: problems.get(name) or "no valid receipt" for name in custodians if name not in stored},
+            )
+
+
+async def track(
+    client: ClusterClient, key_id: str, file_id: str, epochs: Collection[int], before: Collection[int] = ()
+) -> None:
+    """Report that a file now depends on ``epochs`` instead of ``before``.
+
+    The file is written already, so a failure is only logged as a warning."""
+    try:
+        for epoch in {*epochs} - {*before}:
+            await notify(client, key_id, epoch, REGISTER, [file_id])
+        for epoch in {*before} - {*epochs}:
+            await notify(client, key_id, epoch, DEREGISTER, [file_id])
+    except KeyquorumError as error:
+        _LOG.warning(
+            "The custodians may not know which epoch of key %s file %s needs (%s). See `keyquorum data register`.",
+            key_id,
+            file_id,
+            error.reason,
+        )
+
+
+async def tracked(
+    client: ClusterClient, write: Callable[[], Awaitable[DataFile]], changed: Path | None = None
+) -> DataFile:
+    """Write a data file, and report its epochs. ``changed`` is the file that it replaces."""
+    before = (await asyncio.to_thread(read_header, changed)).header.keys if changed else ()
+    made = await write()
+    header = made.header
+    await track(
+        client, header.key_id, header.file_id, [each.epoch for each in header.keys], [each.epoch for each in before]
+    )
+    return made

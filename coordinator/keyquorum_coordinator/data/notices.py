@@ -1,0 +1,171 @@
+"""Passes owners' data notices to the custodians, and asks them what depends on an epoch (docs/spec/data-notice.md).
+
+The custodians verify notices and act on them. The coordinator only keeps copies for those that were absent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Awaitable, Callable, Collection
+from functools import partial
+from typing import Final, TypeVar
+
+import grpc.aio
+from sqlalchemy import func, select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.background import Shared
+from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.storage.data_tables import NoticeCursorRow, NoticeRow
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.data_notice import DataNotice, read_notice
+from keyquorum_protos.v1 import data_notices_pb2 as pb
+from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticeKeeperStub
+from keyquorum_protos.wire.errors import from_rpc_error
+
+__all__ = ["Notices"]
+
+T = TypeVar("T")
+
+_TIMEOUT: Final = 10.0
+_GRACE: Final = 0.5  # seconds to wait for the other custodians after a quorum has answered
+_FRESH: Final = 5.0  # seconds for which the list about all retired epochs is used again
+_BATCH: Final = 200  # notices for one custodian in one round
+_MAX_COPIES: Final = 200_000  # of one owner and epoch; further notices reach only the custodians that answer
+_MAX_DEPENDENTS: Final = 10_000  # from one custodian
+_LATER: Final = (Reason.SEALED, Reason.RESTORED, Reason.UNKNOWN_KEY, Reason.NOT_YET_VALID, Reason.INTERNAL)
+
+
+class Notices:
+    """The data notices of all owners."""
+
+    def __init__(self, database: Database, fanout: Fanout) -> None:
+        self._database = database
+        self._fanout = fanout
+        self._ask_retired = Shared(partial(self._dependents, ""))
+        self._retired: tuple[float, list[pb.Dependent]] = (0.0, [])
+
+    async def record(self, owner: str, envelope: bytes) -> list[pb.NoticeReceipt]:
+        """Send a notice of ``owner`` to every custodian. Raises a custodian's error if none has stored it."""
+        _, notice = read_notice(envelope)
+        if notice.owner != owner:
+            raise RefusedError(Reason.ROLE, "the data notice is of another owner", expected=owner, actual=notice.owner)
+        receipts, errors = await self._ask_all(lambda link: _keep(link, envelope))
+        self.changed()
+        await self._database.write(partial(_store, notice, envelope, [self._fingerprint(name) for name in receipts]))
+        return [pb.NoticeReceipt(custodian=name, receipt=receipt) for name, receipt in receipts.items()] + [
+            pb.NoticeReceipt(custodian=name, problem=f"{error.reason}: {error.message}")
+            for name, error in errors.items()
+        ]
+
+    def changed(self) -> None:
+        """Forget what the custodians have reported: there are new notices, or an epoch was retired."""
+        self._retired = (0.0, [])
+
+    async def dependents(self, key_id: str = "") -> list[pb.Dependent]:
+        """What depends on the epochs of one key, or on all retired epochs: the most that any custodian reports.
+
+        Raises a custodian's error if none answers."""
+        if key_id:
+            return await self._dependents(key_id)
+        if time.monotonic() >= self._retired[0]:
+            self._retired = time.monotonic() + _FRESH, await self._ask_retired.get()
+        return self._retired[1]
+
+    async def relay(self, link: Link) -> None:
+        """Send a custodian the next notices that it has missed. Raises its error if it may take them later."""
+        fingerprint = self._fingerprint(link.id)
+        done = 0
+        try:
+            for number, envelope in await self._database.read(partial(_missed, fingerprint)):
+                try:
+                    await _typed(link, _keep(link, envelope))
+                except KeyquorumError as error:
+                    if isinstance(error, UnavailableError) or error.reason in _LATER:
+                        raise
+                done = number
+        finally:
+            if done:
+                self.changed()
+                cursor = NoticeCursorRow(fingerprint=fingerprint, number=done)
+                await self._database.write(lambda session: session.merge(cursor))
+
+    def _fingerprint(self, custodian: str) -> str:
+        return self._fanout.roster.custodian(custodian).identity.fingerprint
+
+    async def _dependents(self, key_id: str) -> list[pb.Dependent]:
+        request = pb.ListDependentsRequest(key_id=key_id)
+        answers, _ = await self._ask_all(
+            lambda link: DataNoticeKeeperStub(link.channel).List(request, timeout=_TIMEOUT)
+        )
+        found: dict[tuple[str, int, str], pb.Dependent] = {}
+        for answer in answers.values():
+            for each in answer.dependents[:_MAX_DEPENDENTS]:
+                key, owner = each.key_id[:64], each.owner[:256]
+                most = found.setdefault(
+                    (key, each.epoch, owner), pb.Dependent(key_id=key, epoch=each.epoch, owner=owner)
+                )
+                most.files, most.keep_until = max(most.files, each.files), max(most.keep_until, each.keep_until)
+        return [found[where] for where in sorted(found)]
+
+    async def _ask_all(self, call: Callable[[Link], Awaitable[T]]) -> tuple[dict[str, T], dict[str, KeyquorumError]]:
+        """The custodians' answers, at least one, and the errors of the others."""
+        links = self._fanout.links
+        answers: dict[str, T] = {}
+        errors: dict[str, KeyquorumError] = {
+            name: UnavailableError(Reason.TIMEOUT, f"{name} has not answered yet") for name in links
+        }
+
+        async def ask(link: Link) -> None:
+            try:
+                answers[link.id] = await _typed(link, call(link))
+                del errors[link.id]
+            except KeyquorumError as error:
+                errors[link.id] = error
+
+        waiting = {asyncio.create_task(ask(link)) for link in links.values()}
+        try:
+            while waiting and not self._fanout.quorum.is_qualified(answers):
+                _, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+            if waiting:
+                await asyncio.wait(waiting, timeout=_GRACE)
+        finally:
+            for task in waiting:
+                task.cancel()
+        if not answers:
+            raise min(errors.values(), key=lambda error: isinstance(error, UnavailableError))
+        return answers, errors
+
+
+async def _keep(link: Link, envelope: bytes) -> bytes:
+    answer = await DataNoticeKeeperStub(link.channel).Keep(pb.KeepNoticeRequest(notice=envelope), timeout=_TIMEOUT)
+    return answer.receipt[: 16 << 10]
+
+
+async def _typed(link: Link, call: Awaitable[T]) -> T:
+    try:
+        return await call
+    except grpc.aio.AioRpcError as error:
+        raise from_rpc_error(error, link.id) from None
+
+
+def _store(notice: DataNotice, envelope: bytes, reached: Collection[str], session: Session) -> None:
+    where = {"key_id": notice.key_id, "epoch": notice.epoch, "owner": notice.owner}
+    if (session.scalar(select(func.count()).select_from(NoticeRow).filter_by(**where)) or 0) >= _MAX_COPIES:
+        return
+    cursors = {row.fingerprint: row.number for row in session.scalars(select(NoticeCursorRow))}
+    last = session.scalar(select(func.max(NoticeRow.number))) or 0
+    number = max([last, *cursors.values()]) + 1  # cursors outlive the notices of destroyed epochs
+    session.add(NoticeRow(number=number, envelope=envelope, **where))
+    for fingerprint in reached:
+        if cursors.get(fingerprint, 0) >= last:
+            session.merge(NoticeCursorRow(fingerprint=fingerprint, number=number))
+
+
+def _missed(fingerprint: str, session: Session) -> list[tuple[int, bytes]]:
+    cursor = session.get(NoticeCursorRow, fingerprint)
+    later = select(NoticeRow).where(NoticeRow.number > (cursor.number if cursor else 0))
+    return [(row.number, row.envelope) for row in session.scalars(later.order_by(NoticeRow.number).limit(_BATCH))]
