@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import hashlib
 import re
-import tomllib
 from collections.abc import Mapping
 from dataclasses import dataclass
 from decimal import Decimal, InvalidOperation
@@ -20,6 +19,7 @@ from typing import Final, TypeAlias
 
 from keyquorum_core.encoding.names import KEY_ID, check
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.written import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.wire.files import read_bytes
 
@@ -199,11 +199,7 @@ def parse_pipeline(data: bytes) -> Pipeline:
         raise MalformedError(
             Reason.TOO_LARGE, "the pipeline is too large", expected=f"at most {MAX_PIPELINE} bytes", actual=len(data)
         )
-    try:
-        document = tomllib.loads(data.decode(), parse_float=Decimal)
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError, RecursionError, InvalidOperation, ValueError) as error:
-        raise _bad("not TOML", "TOML in UTF-8", str(error)[:120]) from None
-    fields = Fields(document, "pipeline")
+    fields = parse_toml(data, "pipeline", Decimal)
     name = fields.text("name", max_length=64)
     check(KEY_ID, name, "pipeline name")
     dataset = fields.text("dataset", max_length=64) if "dataset" in fields else ""

@@ -10,6 +10,9 @@ import base64
 import binascii
 import json
 import re
+from collections.abc import Iterable
+from difflib import get_close_matches
+from itertools import islice
 from typing import Any, NoReturn
 
 from keyquorum_core.encoding import jcs
@@ -88,10 +91,17 @@ def _has_controls(text: str) -> bool:
     return _CONTROL.search(text) is not None
 
 
+def _similar(name: str, names: Iterable[str]) -> str | None:
+    """The one of the first ``names`` that differs from ``name`` only by a typing mistake."""
+    short = {each[:64].lower(): each[:64] for each in islice(names, 64)}
+    return next((short[each] for each in get_close_matches(name[:64].lower(), short, 1, 0.8)), None)
+
+
 class Fields:
     """Reads the members of a JSON object one by one, and checks their types and bounds.
 
-    Each method removes the member that it reads. Call :meth:`done` at the end: it refuses the members that are left.
+    Each method removes the member that it reads. Call :meth:`done` at the end: it refuses the members that are left,
+    and lists those that the caller asked for.
     All methods raise :class:`MalformedError`, which names the document and the member.
     """
 
@@ -102,8 +112,10 @@ class Fields:
             )
         self._members: dict[str, object] = dict(value)
         self._what = what
+        self._valid: set[str] = set()
 
     def __contains__(self, name: str) -> bool:
+        self._valid.add(name)
         return name in self._members
 
     def _fail(self, name: str, expected: str, actual: object) -> NoReturn:
@@ -111,12 +123,14 @@ class Fields:
         raise MalformedError(Reason.MALFORMED, f"{self._what}: bad member {name!r}", expected=expected, actual=shown)
 
     def _take(self, name: str, expected: str) -> object:
+        self._valid.add(name)
         if name not in self._members:
+            similar = _similar(name, self._members)
             raise MalformedError(
                 Reason.MALFORMED,
                 f"{self._what}: member {name!r} is missing",
                 expected=expected,
-                actual="nothing",
+                actual="nothing" if similar is None else f"only the similar {similar!a}",
             )
         return self._members.pop(name)
 
@@ -211,11 +225,14 @@ class Fields:
     def done(self) -> None:
         """Raise :class:`MalformedError` if there are members that were not read."""
         if self._members:
+            valid = sorted(self._valid)
+            similar = _similar(min(self._members), valid)
             raise MalformedError(
                 Reason.MALFORMED,
                 f"{self._what} has unknown members",
-                expected="no further members",
+                expected=f"only {', '.join(valid)[:1000]}" if valid else "no members",
                 actual=", ".join(sorted(self._members))[:200],
+                next_step="" if similar is None else f"Did you mean {similar!a}?",
             )
 
     def object(self, name: str) -> Fields:

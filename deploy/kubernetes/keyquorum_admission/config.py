@@ -7,12 +7,12 @@ docs/kubernetes.md shows a complete file.
 from __future__ import annotations
 
 import re
-import tomllib
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NoReturn
 
 from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.written import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 
 __all__ = ["DIGEST", "PINNED", "ListenConfig", "Settings", "WorkerConfig", "load_config", "parse_config", "read_file"]
@@ -102,11 +102,7 @@ def load_config(path: Path) -> tuple[ListenConfig, Settings]:
 
 def parse_config(data: bytes, base: Path) -> tuple[ListenConfig, Settings]:
     """Parses admission.toml. Raises :class:`MalformedError`, which names the wrong member."""
-    try:
-        parsed = tomllib.loads(data.decode("utf-8"))
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError, RecursionError) as error:
-        raise MalformedError(Reason.MALFORMED, "the configuration is not TOML", actual=str(error)[:200]) from None
-    fields = Fields(parsed, "admission.toml")
+    fields = parse_toml(data, "admission.toml")
     host, port = _address(fields.text("listen", max_length=300))
     listen = ListenConfig(
         host=host,

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import stat
-import tomllib
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
-from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.encoding.written import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 
 __all__ = ["local_folder", "parse_toml", "read_bytes", "read_private"]
@@ -71,12 +70,3 @@ def read_private(path: Path, what: str, max_bytes: int, harm: str) -> bytes:
             next_step=f"Run `chmod 600 {path}`. Anyone who has read it can {harm}.",
         )
     return data
-
-
-def parse_toml(data: bytes, what: str) -> Fields:
-    """The members of a TOML document. Raises :class:`MalformedError`. ``what`` names the document in errors."""
-    try:
-        parsed = tomllib.loads(data.decode("utf-8"))
-    except (UnicodeDecodeError, tomllib.TOMLDecodeError) as error:
-        raise MalformedError(Reason.MALFORMED, f"{what} is not valid TOML", actual=str(error)[:200]) from None
-    return Fields(parsed, what)
