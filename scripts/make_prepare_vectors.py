@@ -16,7 +16,14 @@ from vector_files import keep
 
 PATH = Path(__file__).resolve().parents[1] / "docs" / "spec" / "vectors" / "prepare.json"
 KEY = bytes(range(32))
-CASES = (("person", "Ada"), ("person", ""), ("patient", "Ada"), ("person", "Zoë 4711"), ("n", "-7"))
+NORMAL_FORMS = (
+    ("Mu\u0308ller ", "M\xfcller"),
+    ("\ufeff\xa0a  B\t\0", "a  B"),
+    ("a\r\nb\rc\n", "a\nb\nc"),
+    ("\u1112\u1161\u11ab", "\ud55c"),
+    ("\u212b\ufb01\uff11", "\xc5\ufb01\uff11"),
+    (" ", ""),
+)
 
 
 def token(key: bytes, domain: str, value: str) -> str:
@@ -46,7 +53,8 @@ def render() -> str:
         {"key": KEY.hex(), "name": name, "column": column, "dimensions": size, "signs": signs(KEY, name, column, size)}
         for name, column, size in (("p", "a", 4), ("p", "b", 4), ("q", "a", 4), ("wide", "a", 300))
     ]
-    return json.dumps({"tokens": tokens, "projections": projections}, indent=1, ensure_ascii=True) + "\n"
+    forms = [{"text": text, "normal": normal} for text, normal in NORMAL_FORMS]
+    return json.dumps({"tokens": tokens, "projections": projections, "normal_form": forms}, indent=1) + "\n"
 
 
 if __name__ == "__main__":

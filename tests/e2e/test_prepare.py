@@ -121,3 +121,13 @@ def test_a_budget_is_spent_once_and_no_further(running: Running, tmp_path: Path)
     assert (status, refused["reason"], refused["details"]["field"]) == (1, "QUOTA", "epsilon")
     assert not (tmp_path / "more.parquet").exists()
     assert len(command(running, "budget", "clinic")[1]["spendings"]) == 1
+
+
+def test_the_command_joins_files_that_were_saved_differently(running, tmp_path):
+    (tmp_path / "p.toml").write_text(PIPELINE, "utf-8-sig")
+    (tmp_path / "a.csv").write_text("Patient;Age;Name\nMüller ;17;Ada\n;;\n", "utf-16")
+    (tmp_path / "b.jsonl").write_text(json.dumps({"patient": "Mu\u0308ller", "age": 70, "name": "Ada"}))
+    status, said = command(running, "run", *(tmp_path / each for each in ("p.toml", "a.csv", "b.jsonl", "o.arrow")))
+    assert (status, said["input_files"]) == (0, 2)
+    rows = read(tmp_path / "o.arrow")
+    assert (len(set(rows["patient"])), rows["age"]) == (1, ["< 18", ">= 65"])

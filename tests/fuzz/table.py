@@ -6,8 +6,9 @@ from collections.abc import Mapping
 
 from tests.fuzz.documents import DOCUMENTS
 from tests.fuzz.evidence import EVIDENCE
+from tests.fuzz.inputs import INPUTS
 from tests.fuzz.target import Target
 
 __all__ = ["TARGETS"]
 
-TARGETS: Mapping[str, Target] = {each.name: each for each in (*EVIDENCE, *DOCUMENTS)}
+TARGETS: Mapping[str, Target] = {each.name: each for each in (*EVIDENCE, *DOCUMENTS, *INPUTS)}

@@ -2,18 +2,16 @@
 
 from __future__ import annotations
 
-import threading
-from io import FileIO
 from pathlib import Path
-from typing import Any
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.ipc as ipc
 import pyarrow.parquet as pq
 import pytest
 
-from keyquorum.prepare import tables, unpacking
+from keyquorum.prepare.reading import delimited, grid, unpacking
+from keyquorum.prepare.reading.sources import Input
+from keyquorum.prepare.reading.table import Request
 from keyquorum_core.errors import MalformedError, Reason
 from tests.support.preparing import prepared, read, write
 
@@ -48,9 +46,7 @@ def test_a_small_file_that_unpacks_to_gigabytes_is_refused_before_it_is_unpacked
 def test_long_values_are_unpacked_in_small_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, suffix: str) -> None:
     monkeypatch.setattr(unpacking, "AT_ONCE", 100_000)
     source = repeated(tmp_path / f"in{suffix}", 500, 1000)
-    with source.open("rb") as file:
-        table = tables.open_table(file, tables.format_of(source), lambda names: names, {})
-        sizes = [batch.num_rows for batch in table.batches()]
+    sizes = [batch.num_rows for batch in Input([source], Request(frozenset())).batches()]
     assert sum(sizes) == 500
     assert max(sizes) <= 100
     found = read(prepared(KEEP, source, tmp_path / "out.parquet").output)
@@ -59,8 +55,8 @@ def test_long_values_are_unpacked_in_small_parts(tmp_path: Path, monkeypatch: py
 
 @pytest.mark.parametrize("text", ["a,b\n1," + "y" * 200 + "\n", "a" * 200 + ",b\n1,2\n", 'a,b\n1,"' + "y\n" * 99])
 def test_a_csv_row_that_is_too_long_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str) -> None:
-    for name in ("_CSV_BLOCK", "_CSV_ROW", "_CSV_HEADER"):
-        monkeypatch.setattr(tables, name, 64)
+    for module, name in ((grid, "BLOCK"), (grid, "MAX_ROW"), (delimited, "_START")):
+        monkeypatch.setattr(module, name, 64)
     (tmp_path / "in.csv").write_text(text)
     with pytest.raises(MalformedError) as caught:
         prepared(KEEP, tmp_path / "in.csv", tmp_path / "out.csv")
@@ -77,45 +73,35 @@ def test_csv_rows_are_whole_wherever_a_block_ends(
     rows = [f"{number},{cell}" for number, cell in enumerate(cells)]
     (tmp_path / "in.csv").write_bytes(line_break.join(["a,b", *rows, ""]).encode())
     pipeline = 'name = "x"\n[types]\na = "int64"\n[columns.a]\ndo = "keep"\n[columns.b]\ndo = "keep"\n'
-    monkeypatch.setattr(tables, "_CSV_ROW", 256)
+    monkeypatch.setattr(grid, "MAX_ROW", 256)
+    monkeypatch.setattr(delimited, "_START", 8)
     for size in (16, 50, 333, 4096):
-        monkeypatch.setattr(tables, "_CSV_BLOCK", size)
+        monkeypatch.setattr(grid, "BLOCK", size)
         made = prepared(pipeline, tmp_path / "in.csv", tmp_path / f"{size}.parquet")
         assert read(made.output) == {"a": list(range(len(values))), "b": [each or None for each in values]}
 
 
 def test_an_error_names_the_row_of_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tables, "_CSV_BLOCK", 32)
+    monkeypatch.setattr(grid, "BLOCK", 32)
+    monkeypatch.setattr(delimited, "_START", 8)
     (tmp_path / "in.csv").write_text("a\n" + "1\n" * 100 + "x\n" + "1\n" * 100)
-    with pytest.raises(MalformedError, match="Row #102"):
+    with pytest.raises(MalformedError, match="row 102,"):
         prepared(
             'name = "x"\n[types]\na = "int64"\n[columns.a]\ndo = "keep"\n', tmp_path / "in.csv", tmp_path / "o.csv"
         )
 
 
-class Watched(FileIO):
-    """A file that knows which threads read it."""
-
-    readers: set[int]
-
-    def read(self, size: int | None = -1, /) -> Any:
-        self.readers.add(threading.get_ident())
-        return super().read(size)
-
-    def readinto(self, buffer: Any, /) -> Any:
-        self.readers.add(threading.get_ident())
-        return super().readinto(buffer)
-
-
 @pytest.mark.parametrize("suffix", [".parquet", ".arrow", ".csv"])
-def test_no_thread_of_pyarrow_reads_the_file(tmp_path: Path, suffix: str) -> None:
-    """Such a thread outlives an error. If Python ends while the thread reads, the process aborts."""
-    numbers = np.arange(300_000)
-    source = write(
-        tmp_path / f"in{suffix}", {"a": numbers, "b": numbers * 2, "c": [f"text {each}" for each in numbers]}
-    )
-    with Watched(source) as file:
-        file.readers = set()
-        table = tables.open_table(file, tables.format_of(source), lambda names: names, {})
-        assert sum(batch.num_rows for batch in table.batches()) == len(numbers)
-        assert file.readers == {threading.get_ident()}
+def test_the_readers_of_pyarrow_get_no_python_object(tmp_path, monkeypatch, suffix):
+    """Their threads outlive an error. If one uses or frees such an object while Python ends, the process aborts."""
+    source = write(tmp_path / f"in{suffix}", {"a": [1], "b": ["x"]})
+    given = []
+
+    def watched(real):
+        return lambda first, *rest, **more: given.append(first) or real(first, *rest, **more)
+
+    for module, name in ((pq, "ParquetFile"), (ipc, "open_stream"), (pa, "BufferReader")):
+        monkeypatch.setattr(module, name, watched(getattr(module, name)))
+    prepared(KEEP, source, tmp_path / "out.csv")
+    assert given
+    assert all(isinstance(each, pa.OSFile) or each.is_mutable for each in given)

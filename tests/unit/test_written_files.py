@@ -74,5 +74,5 @@ def test_an_unknown_member_is_refused_with_the_valid_ones():
     with pytest.raises(MalformedError, match="Did you mean 'keep_last'") as caught:
         parse_pipeline(b'name = "t"\ncolumns.a = {do = "mask", keeplast = 2}')
     assert (caught.value.expected, caught.value.actual) == ("only character, do, keep_first, keep_last", "keeplast")
-    with pytest.raises(MalformedError, match="'name' is missing.*'Name'"):
+    with pytest.raises(MalformedError, match=r"'name' is missing.*'Name'"):
         parse_pipeline(b'Name = "t"')

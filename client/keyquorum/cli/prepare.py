@@ -21,7 +21,10 @@ OutputArgument = Annotated[Path, typer.Argument(metavar="OUT", help="The file to
 @app.command()
 def run(
     pipeline: PipelineArgument,
-    source: Annotated[Path, typer.Argument(metavar="INPUT", help="The data: .parquet, .arrow or .csv.")],
+    source: Annotated[
+        list[Path],
+        typer.Argument(metavar="INPUT...", help="Files or folders: Parquet, Arrow, CSV, Excel or JSON Lines."),
+    ],
     out: OutputArgument,
     mapping: Annotated[
         Path | None,
@@ -61,7 +64,7 @@ def _shown(value: object) -> object:
 @app.command()
 def check(
     pipeline: PipelineArgument,
-    source: Annotated[Path | None, typer.Argument(metavar="[INPUT]", help="Data to check it against.")] = None,
+    source: Annotated[list[Path] | None, typer.Argument(metavar="[INPUT]...", help="Data to check it against.")] = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """Check a pipeline and show which columns it writes.
@@ -70,7 +73,7 @@ def check(
     """
     from keyquorum.prepare import check as look
 
-    found, columns = look(pipeline, source)
+    found, columns = look(pipeline, source or None)
     facts: dict[str, object] = {
         "name": found.name,
         "pipeline_sha256": found.sha256,

@@ -17,6 +17,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from keyquorum.prepare.input_settings import InputSettings
 from keyquorum_core.encoding.names import KEY_ID, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.written import parse_toml
@@ -155,6 +156,7 @@ class Pipeline:
     projections: tuple[Projection, ...]
     aggregates: tuple[Aggregate, ...]
     keys: KeySettings | None
+    input: InputSettings
 
     @property
     def epsilon_micro(self) -> int:
@@ -205,13 +207,16 @@ def parse_pipeline(data: bytes) -> Pipeline:
     dataset = fields.text("dataset", max_length=64) if "dataset" in fields else ""
     if dataset:
         check(KEY_ID, dataset, "data set id")
-    columns = {each: _column(fields_of, each) for each, fields_of in _tables(fields, "columns")}
+    settings = InputSettings.read(fields.object("input")) if "input" in fields else InputSettings()
+    columns = {each: _column(fields_of, each, settings) for each, fields_of in _tables(fields, "columns")}
     types = _types(fields)
     projections = tuple(_projection(each) for each in _items(fields, "project"))
-    aggregates = tuple(_aggregate(each) for each in _items(fields, "aggregate"))
+    aggregates = tuple(_aggregate(each, settings) for each in _items(fields, "aggregate"))
     keys = _keys(fields.object("keys")) if "keys" in fields else None
     fields.done()
-    pipeline = Pipeline(name, hashlib.sha256(data).hexdigest(), dataset, columns, types, projections, aggregates, keys)
+    pipeline = Pipeline(
+        name, hashlib.sha256(data).hexdigest(), dataset, columns, types, projections, aggregates, keys, settings
+    )
     _check_whole(pipeline)
     return pipeline
 
@@ -283,7 +288,7 @@ def _types(fields: Fields) -> dict[str, str]:
     return out
 
 
-def _column(fields: Fields, name: str) -> Column:
+def _column(fields: Fields, name: str, settings: InputSettings) -> Column:
     what = fields.text("do", max_length=32)
     out: Column
     if what == "keep":
@@ -294,7 +299,7 @@ def _column(fields: Fields, name: str) -> Column:
         domain = fields.text("domain", max_length=64) if "domain" in fields else name
         out = Tokenize(domain)
     elif what == "generalise":
-        out = _generalise(fields, name)
+        out = _generalise(fields, name, settings)
     elif what == "mask":
         out = _mask(fields, name)
     else:
@@ -303,7 +308,7 @@ def _column(fields: Fields, name: str) -> Column:
     return out
 
 
-def _generalise(fields: Fields, name: str) -> Generalise:
+def _generalise(fields: Fields, name: str, settings: InputSettings) -> Generalise:
     given = [each for each in ("bins", "date", "prefix", "categories") if each in fields]
     where = f"columns.{name[:40]!a}"
     if len(given) != 1:
@@ -322,7 +327,11 @@ def _generalise(fields: Fields, name: str) -> Generalise:
     if given == ["prefix"]:
         return Generalise(prefix=fields.integer("prefix", 1, 1024))
     table = fields.object("categories")
-    values = {each: table.text(each, allow_empty=True) for each in table.names()}
+    values: dict[str, str] = {}
+    for each in table.names():
+        category = table.text(each, allow_empty=True)
+        if values.setdefault(settings.form(each), category) != category:
+            raise _bad(f"{where}: two spellings of a value have different categories", "one category", ascii(each[:40]))
     if not 1 <= len(values) <= 65536:
         raise _bad(f"{where}: bad categories", "1…65536 of them", len(values))
     return Generalise(categories=values, other=fields.text("other", allow_empty=True) if "other" in fields else None)
@@ -363,7 +372,7 @@ def _projection(fields: Fields) -> Projection:
     return Projection(name, tuple(_check_name(each) for each in columns), dimensions, missing)
 
 
-def _aggregate(fields: Fields) -> Aggregate:
+def _aggregate(fields: Fields, settings: InputSettings) -> Aggregate:
     name = fields.text("name", max_length=64)
     where = f"aggregate {name!a}"
     what = fields.text("what", max_length=32)
@@ -374,7 +383,7 @@ def _aggregate(fields: Fields) -> Aggregate:
     group_by, groups = "", tuple[str, ...]()
     if "group_by" in fields:
         group_by = _check_name(fields.text("group_by", max_length=128))
-        groups = fields.texts("groups", max_items=4096, min_items=1)
+        groups = tuple(map(settings.form, fields.texts("groups", max_items=4096, min_items=1)))
         if len(set(groups)) != len(groups):
             raise _bad(f"{where}: duplicate group", "different groups")
     bounds, step, edges = None, Decimal(1), tuple[float, ...]()

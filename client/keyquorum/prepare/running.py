@@ -8,12 +8,11 @@ and only then is noise drawn.
 from __future__ import annotations
 
 import hashlib
-import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
-from io import BufferedRandom, BufferedReader
+from io import BufferedRandom
 from pathlib import Path
 from threading import Event
 from typing import TYPE_CHECKING, Any
@@ -21,21 +20,24 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from keyquorum.files.outputs import outputs
-from keyquorum.prepare import tables
 from keyquorum.prepare.budget import Budget, PrivacyLedger, Spending
 from keyquorum.prepare.extra import require
 from keyquorum.prepare.mapping import MappingHeader, MappingWriter
-from keyquorum.prepare.pipeline import Column, Drop, Generalise, Mask, Pipeline, Tokenize
-from keyquorum.prepare.transforms import Tokenizer, check_type, generaliser, mask, projector
+from keyquorum.prepare.pipeline import Column, Drop, Generalise, Keep, Mask, Pipeline, Tokenize
+from keyquorum.prepare.reading.sources import Input
+from keyquorum.prepare.reading.table import Request
+from keyquorum.prepare.reading.values import normalised
+from keyquorum.prepare.transforms import Tokenizer, check_type, generaliser, mask, plain, projector
+from keyquorum.prepare.writing import format_of, writing
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.provenance import ProvenanceStatement, sign_provenance
 
 if TYPE_CHECKING:
     from keyquorum.prepare.aggregates import Statistic
 
-__all__ = ["PrepareKeys", "Prepared", "check_input", "columns_out", "run", "statement_path"]
+__all__ = ["PrepareKeys", "Prepared", "columns_out", "open_input", "run", "statement_path"]
 
 
 @dataclass(frozen=True, repr=False)
@@ -67,7 +69,9 @@ class Prepared:
             "output": str(self.output),
             "statement": str(self.statement_file),
             "pipeline_sha256": made.pipeline_sha256,
-            "input_sha256": made.inputs[0],
+            "input_sha256": _one_digest(made.inputs),
+            "input_files": len(made.inputs),
+            "tool": made.tool,
             "output_sha256": made.output_sha256,
             "columns_in": list(made.columns_in),
             "columns_out": list(made.columns_out),
@@ -93,79 +97,23 @@ def columns_out(pipeline: Pipeline) -> tuple[str, ...]:
     return (*kept, *(name for each in pipeline.projections for name in each.names()))
 
 
-class _Input:
-    """The open input. ``names`` are all its columns."""
-
-    def __init__(self, pipeline: Pipeline, path: Path, file: BufferedReader) -> None:
-        self.names: tuple[str, ...] = ()
-        self._pipeline = pipeline
-        self._path = path
-        self._file = file
-        self._before = self._stamp()
-        self.table = tables.open_table(file, tables.format_of(path), self._columns, pipeline.types)
-        self._check_types()
-
-    def _stamp(self) -> tuple[int, int, int]:
-        found = os.fstat(self._file.fileno())
-        return found.st_size, found.st_mtime_ns, found.st_ctime_ns
-
-    def _columns(self, names: list[str]) -> list[str]:
-        if len(set(names)) != len(names):
-            raise MalformedError(
-                Reason.MALFORMED, "two columns of the input have the same name", expected="different names"
-            )
-        self.names = tuple(names)
-        declared = self._pipeline.declared()
-        missing, unknown = sorted(declared - set(names)), sorted(set(names) - declared)
-        if missing or unknown:
-            raise RefusedError(
-                Reason.MALFORMED,
-                "the input does not have the columns that the pipeline declares",
-                expected=f"columns {', '.join(map(ascii, missing))[:160]}"
-                if missing
-                else "a declaration of each column",
-                actual=f"not declared: {', '.join(map(ascii, unknown))[:160]}" if unknown else "an input without them",
-                next_step='Declare every column of the input. Use do = "drop" for columns that must not be released.',
-                details={"missing": ", ".join(missing)[:400], "undeclared": ", ".join(unknown)[:400]},
-            )
-        return list(self._pipeline.read())
-
-    def _check_types(self) -> None:
-        schema = self.table.schema
-        for name, what in self._pipeline.columns.items():
-            if not isinstance(what, Drop):
-                check_type(name, what, schema.field(name).type)
-        for projection in self._pipeline.projections:
-            for name in projection.columns:
-                check_type(name, Generalise(bins=(0.0,)), schema.field(name).type)
-
-    def unchanged(self) -> None:
-        """Raises :class:`StateError` if the file has changed since it was opened."""
-        if self._stamp() != self._before:
-            raise StateError(
-                Reason.DIGEST,
-                f"{self._path.name} changed while it was read",
-                next_step="Run the pipeline again when no program writes to the file",
-            )
+def _one_digest(inputs: Sequence[str]) -> str:
+    """The digest of the only file, or else of the files' sorted digests."""
+    return inputs[0] if len(inputs) == 1 else hashlib.sha256(bytes.fromhex("".join(inputs))).hexdigest()
 
 
-def _open(path: Path) -> BufferedReader:
-    try:
-        return path.open("rb")
-    except OSError as error:
-        raise UnavailableError(Reason.NOT_FOUND, f"{path} cannot be read", actual=error.strerror) from None
-
-
-def check_input(pipeline: Pipeline, path: Path) -> tuple[str, ...]:
-    """Whether the pipeline fits the file's columns and types, without reading its rows; returns the columns in it.
-
-    Raises what :func:`run` would raise.
-    """
-    with _open(path) as file:
-        found = _Input(pipeline, path, file)
-        for each in _statistics(pipeline):
-            each.check(found.table.schema)
-        return found.names
+def open_input(pipeline: Pipeline, sources: Sequence[Path]) -> Input:
+    """Checks that the pipeline fits the columns and types of all files. Raises what :func:`run` would raise."""
+    given = Input(sources, Request(pipeline.declared(), pipeline.read(), pipeline.types, pipeline.input))
+    for name, what in pipeline.columns.items():
+        if not isinstance(what, Drop):
+            check_type(name, what, given.schema.field(name).type)
+    for projection in pipeline.projections:
+        for name in projection.columns:
+            check_type(name, Generalise(bins=(0.0,)), given.schema.field(name).type)
+    for each in _statistics(pipeline):
+        each.check(given.schema)
+    return given
 
 
 def _statistics(pipeline: Pipeline) -> list[Statistic]:
@@ -179,7 +127,7 @@ def _statistics(pipeline: Pipeline) -> list[Statistic]:
 
 def run(
     pipeline: Pipeline,
-    source: Path,
+    source: Path | Sequence[Path],
     output: Path,
     *,
     owner: LoadedKeys,
@@ -210,38 +158,35 @@ def run(
             expected="a column to tokenize",
             actual="none",
         )
-    kind = tables.format_of(output)
+    kind = format_of(output)
     with ExitStack() as stack:
+        given = open_input(pipeline, [source] if isinstance(source, Path) else source)
         made = stack.enter_context(outputs())
         sealed = made.create(mapping) if mapping is not None else None
         statement_file = made.create(statement_path(output))
         out = made.create(output)
-        file = stack.enter_context(_open(source))
-        given = _Input(pipeline, source, file)
         refused = Event()
-        digest = stack.enter_context(ThreadPoolExecutor(1)).submit(_digest, file, refused)
+        digests = stack.enter_context(ThreadPoolExecutor(1)).submit(given.digests, refused)
         stack.callback(refused.set)
         spent: Budget | None = None
         if pipeline.aggregates:
             rows_in, rows_out, spent = _aggregate(
-                pipeline, given, out, kind, lambda: digest.result(), ledger, now, progress
+                pipeline, given, out, kind, lambda: given.confirm(digests.result()), ledger, now, progress
             )
         else:
             rows_in = rows_out = _rows(pipeline, given, out, kind, keys, sealed, progress)
-        input_sha256 = digest.result()
-        given.unchanged()
         out.flush()
         out.seek(0)
         statement = ProvenanceStatement(
             pipeline_sha256=pipeline.sha256,
-            inputs=(input_sha256,),
+            inputs=given.confirm(digests.result()),
             output_sha256=hashlib.file_digest(out, "sha256").hexdigest(),
-            columns_in=given.names,
+            columns_in=tuple(pipeline.declared()),
             columns_out=columns_out(pipeline),
             rows_in=rows_in,
             rows_out=rows_out,
             epsilon_micro=pipeline.epsilon_micro,
-            tool=tool,
+            tool=f"{tool} normal-form/{pipeline.input.normal_form}",
             issued_at=now,
         )
         statement_file.write(sign_provenance(statement, owner.identity))
@@ -249,25 +194,24 @@ def run(
     return Prepared(statement, output, statement_path(output), spent)
 
 
-def _digest(file: BufferedReader, refused: Event) -> str:
-    """Returns the SHA-256 of the open file, even if its name now leads to another one.
-
-    It does not move the file's position, because the table is read at the same time. It stops early once the table is
-    ``refused``, so that the caller need not wait for a large file.
-    """
-    digest, offset = hashlib.sha256(), 0
-    while not refused.is_set() and (piece := os.pread(file.fileno(), 1 << 20, offset)):
-        digest.update(piece)
-        offset += len(piece)
-    return digest.hexdigest()
-
-
-def _counted(given: _Input, progress: ProgressCallback, row_bytes: int = 0) -> Iterator[Any]:
+def _batches(pipeline: Pipeline, given: Input, progress: ProgressCallback, row_bytes: int = 0) -> Iterator[Any]:
+    """Reads the input and reports progress. Text that a transform or an aggregate uses is in the normal form."""
+    texts = [
+        (place, name)
+        for place, name in enumerate(given.schema.names)
+        if pipeline.input.normalises
+        and not isinstance(pipeline.columns.get(name), Keep)
+        and plain(pa.array([], given.schema.field(place).type)).type == pa.string()
+    ]
     done = 0
-    for batch in given.table.batches(row_bytes):
-        yield batch
-        done += batch.num_rows
-        progress(Progress(Stage.PREPARE, done, given.table.rows))
+    with closing(given.batches(row_bytes)) as batches:
+        for found in batches:
+            batch = found
+            for place, name in texts:
+                batch = batch.set_column(place, name, normalised(plain(batch.column(place))))
+            yield batch
+            done += batch.num_rows
+            progress(Progress(Stage.PREPARE, done, given.rows))
 
 
 def _transform(name: str, what: Column, keys: PrepareKeys | None, writer: MappingWriter | None) -> Callable[[Any], Any]:
@@ -282,7 +226,7 @@ def _transform(name: str, what: Column, keys: PrepareKeys | None, writer: Mappin
 
 def _rows(
     pipeline: Pipeline,
-    given: _Input,
+    given: Input,
     out: BufferedRandom,
     kind: str,
     keys: PrepareKeys | None,
@@ -307,9 +251,8 @@ def _rows(
 
     try:
         # An empty batch gives the schema of the output, also for a table without rows.
-        empty = pa.record_batch([pa.array([], each.type) for each in given.table.schema], schema=given.table.schema)
-        with tables.writing(out, kind, transformed(empty).schema) as sink:
-            for batch in _counted(given, progress, 8 * len(names)):
+        with writing(out, kind, transformed(given.empty()).schema) as sink:
+            for batch in _batches(pipeline, given, progress, 8 * len(names)):
                 sink.write_batch(transformed(batch))
                 rows += batch.num_rows
         if writer is not None:
@@ -322,10 +265,10 @@ def _rows(
 
 def _aggregate(
     pipeline: Pipeline,
-    given: _Input,
+    given: Input,
     out: BufferedRandom,
     kind: str,
-    digest: Callable[[], str],
+    confirmed: Callable[[], Sequence[str]],
     ledger: PrivacyLedger | None,
     now: int,
     progress: ProgressCallback,
@@ -333,18 +276,16 @@ def _aggregate(
     statistics = _statistics(pipeline)
     from keyquorum.prepare.aggregates import RESULT_SCHEMA, release
 
-    for each in statistics:
-        each.check(given.table.schema)
     rows = 0
-    for batch in _counted(given, progress):
+    for batch in _batches(pipeline, given, progress):
         for each in statistics:
             each.add(batch)
         rows += batch.num_rows
-    given.unchanged()
+    digest = _one_digest(confirmed())
     if ledger is None:
         raise StateError(Reason.STATE, "aggregates need a privacy budget", expected="a privacy ledger")
-    spent = ledger.spend(pipeline.dataset, Spending(pipeline.epsilon_micro, pipeline.sha256, digest(), now))
+    spent = ledger.spend(pipeline.dataset, Spending(pipeline.epsilon_micro, pipeline.sha256, digest, now))
     released = release(statistics)
-    with tables.writing(out, kind, RESULT_SCHEMA) as sink:
+    with writing(out, kind, RESULT_SCHEMA) as sink:
         sink.write_batch(pa.RecordBatch.from_pylist(list(released.rows), schema=RESULT_SCHEMA))
     return rows, len(released.rows), spent

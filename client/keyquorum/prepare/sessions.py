@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -31,27 +32,31 @@ _Path = str | os.PathLike[str]
 TOOL = f"keyquorum {__version__}"
 
 
-def check(pipeline: _Path, source: _Path | None = None) -> tuple[Pipeline, tuple[str, ...]]:
+def _paths(source: _Path | Iterable[_Path]) -> list[Path]:
+    return [Path(source)] if isinstance(source, str | os.PathLike) else [Path(each) for each in source]
+
+
+def check(pipeline: _Path, source: _Path | Iterable[_Path] | None = None) -> tuple[Pipeline, tuple[str, ...]]:
     """Checks a pipeline, and returns it with the names of the columns that it writes.
 
     With ``source``, also checks that the pipeline fits the file. Reads no rows. Raises :class:`MalformedError` and
     :class:`RefusedError` if :func:`prepare` would refuse the pipeline or the file.
     """
     require("pyarrow", "numpy")
-    from keyquorum.prepare.running import check_input, columns_out
+    from keyquorum.prepare.running import columns_out, open_input
 
     loaded = load_pipeline(Path(pipeline))
     if loaded.aggregates:
         require("opendp")
     if source is not None:
-        check_input(loaded, Path(source))
+        open_input(loaded, _paths(source))
     return loaded, columns_out(loaded)
 
 
 def prepare(
     profile: _Path | Profile,
     pipeline: _Path,
-    source: _Path,
+    source: _Path | Iterable[_Path],
     output: _Path,
     *,
     mapping: _Path | None = None,
@@ -60,9 +65,11 @@ def prepare(
 ) -> Prepared:
     """Runs the pipeline on ``source``. Writes ``output``, ``OUTPUT.provenance.json`` and, if it is given, ``mapping``.
 
+    ``source`` is a file, a folder, or several of them. Their rows are read in that order.
     Raises the errors of :func:`keyquorum.prepare.running.run` and of :meth:`Client.derive_key`.
     """
-    loaded, _ = check(pipeline, source)
+    sources = _paths(source)
+    loaded, _ = check(pipeline, sources)
     from keyquorum.prepare.running import run
 
     own = profile if isinstance(profile, Profile) else load_profile(profile)
@@ -72,7 +79,7 @@ def prepare(
         keys = _keys(own, passphrase, loaded.name, loaded.keys, progress)
     return run(
         loaded,
-        Path(source),
+        sources,
         Path(output),
         owner=owner,
         now=int(time.time()),

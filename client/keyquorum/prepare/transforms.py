@@ -35,7 +35,7 @@ def _refuse_type(name: str, expected: str, kind: Any) -> RefusedError:
         f"column {name!a} has the wrong type",
         expected=expected,
         actual=str(kind)[:80],
-        next_step="For CSV files, declare the column's type in [types].",
+        next_step="For CSV, Excel and JSON Lines, declare the column's type in [types].",
     )
 
 

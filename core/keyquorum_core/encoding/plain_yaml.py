@@ -117,6 +117,7 @@ def load_all(
         raise MalformedError(
             Reason.MALFORMED,
             f"{what} is not YAML" + (f" in line {mark.line + 1}, column {mark.column + 1}" if mark else ""),
+            expected="plain YAML or JSON",
             actual=str(getattr(error, "problem", None) or error)[:200],
             next_step=lookalike_advice(text[mark.index : mark.index + 1]) if mark else "",
         ) from None

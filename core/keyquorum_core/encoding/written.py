@@ -67,5 +67,9 @@ def parse_toml(data: bytes, what: str, parse_float: Callable[[str], object] = fl
             if not advice and "\\" in line:
                 advice = "Put a path with backslashes in single quotes."
         raise MalformedError(
-            Reason.MALFORMED, f"{what} is not valid TOML", actual=str(error)[:200], next_step=advice
+            Reason.MALFORMED,
+            f"{what} is not valid TOML",
+            expected="TOML 1.0",
+            actual=str(error)[:200],
+            next_step=advice,
         ) from None
