@@ -24,6 +24,7 @@ from benchmarks import (
     attestation,
     audit,
     ceremonies,
+    client,
     gate,
     growth,
     jobs,
@@ -36,6 +37,8 @@ from benchmarks import (
 
 PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "release": release.measure,
+    "key": client.measure_keys,
+    "transfer": client.measure_transfers,
     "gate": gate.measure,
     "attestation": lambda scratch: attestation.measure(),
     "artifact": lambda scratch: artifact_rate.measure(),

@@ -16,7 +16,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
-import re
 import shutil
 import sqlite3
 import time
@@ -27,7 +26,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 import keyquorum
-from benchmarks.distance import Distance
+from benchmarks.distance import Distance, move_away
 from benchmarks.floor import percentile
 from benchmarks.release import JURISDICTIONS, lift_quota, open_parties
 from keyquorum.aio import AsyncClient, connect
@@ -39,7 +38,6 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import Layout, create
 from keyquorum_protos.wire import tls
-from keyquorum_protos.wire.ports import choose_port
 
 KEY = "bench"
 FIVE = tuple((f"c-{i + 1}", JURISDICTIONS[i]) for i in range(5))
@@ -78,16 +76,6 @@ def _keep(found: list[float], started: float) -> None:
 
 
 # -- rotation ----------------------------------------------------------------------------------------------------------
-
-
-def _move_away(layout: Layout, name: str) -> tuple[int, int]:
-    """Makes a custodian listen at another port than in the roster. Returns both ports."""
-    path = layout.custodian(name) / "custodian.toml"
-    config, port = path.read_text(), choose_port()
-    address = re.search(r'^listen = "127\.0\.0\.1:(\d+)"$', config, re.MULTILINE)
-    assert address is not None
-    path.write_text(config.replace(address[0], f'listen = "127.0.0.1:{port}"'))
-    return int(address[1]), port
 
 
 async def _round_trip(layout: Layout, custodian: RosterCustodian) -> float:
@@ -217,7 +205,7 @@ def _small(scratch: Path, *, rotations: int, turns: int, releases: int) -> dict[
         lift_quota(layout.custodian(name) / "custodian.toml")
     cluster = Cluster(layout)
     try:
-        with Distance(*_move_away(layout, FAR)) as distance:
+        with Distance(*move_away(layout, FAR)) as distance:
             cluster.start([*cluster.custodians.values(), cluster.coordinator])
 
             async def run() -> tuple[dict[str, object], dict[str, object]]:

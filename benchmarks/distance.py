@@ -8,14 +8,30 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import subprocess
 import sys
 from types import TracebackType
-from typing import IO, Self
+from typing import IO, TYPE_CHECKING, Self
 
-__all__ = ["Distance"]
+from keyquorum_protos.wire.ports import choose_port
+
+if TYPE_CHECKING:
+    from keyquorum_local.layout import Layout
+
+__all__ = ["Distance", "move_away"]
 
 _CHUNK = 1 << 18
+
+
+def move_away(layout: Layout, name: str) -> tuple[int, int]:
+    """Makes a custodian listen at another port than in the roster. Returns both ports."""
+    path = layout.custodian(name) / "custodian.toml"
+    config, port = path.read_text(), choose_port()
+    address = re.search(r'^listen = "127\.0\.0\.1:(\d+)"$', config, re.MULTILINE)
+    assert address is not None
+    path.write_text(config.replace(address[0], f'listen = "127.0.0.1:{port}"'))
+    return int(address[1]), port
 
 
 class Distance:

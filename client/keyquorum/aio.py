@@ -221,6 +221,18 @@ class AsyncClient(DataClient):
         message = await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=job_id, why=why))
         return job_from_wire(message, owner.identity.public, job_id)
 
+    async def delete(self, job_id: JobId) -> bool:
+        """Delete a finished job: its ciphertext and history at the coordinator, and its cached key on this machine.
+
+        The ledger keeps its leaves. Returns false if there was no such job. Raises :class:`StateError` (``STATE``) if
+        the job has not ended.
+        """
+        job_id = job_id_of(job_id)
+        connection = self._connection("owner")
+        answer = await connection.unary(connection.jobs.Delete, pb.GetJobRequest(job_id=job_id), timeout=120.0)
+        await asyncio.to_thread(self._cache.forget, job_id)
+        return answer.deleted
+
     async def watch(self, job_id: JobId, *, after: int = 0) -> AsyncGenerator[JobEvent, None]:
         """Yield the job's events until the job ends: first the past events, then each new one.
 

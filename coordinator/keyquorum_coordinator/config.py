@@ -98,6 +98,7 @@ class CoordinatorConfig:
     release_deadline: int = 10
     max_releases: int = 256
     max_open_jobs_per_owner: int = 256
+    job_retention_days: int = 0
     max_artifact_mib: int = 65536
     shutdown_grace: int = 10
     drills: DrillSettings = field(default_factory=DrillSettings)
@@ -182,6 +183,7 @@ _LIMITS = (
     ("release_deadline", 1, 120),
     ("max_releases", 1, 65536),
     ("max_open_jobs_per_owner", 1, 10**6),
+    ("job_retention_days", 0, 36500),
     ("max_artifact_mib", 1, 1 << 24),
     ("shutdown_grace", 0, 600),
     ("ledger_batch_ms", 0, 10_000),

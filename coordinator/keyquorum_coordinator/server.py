@@ -57,6 +57,7 @@ from keyquorum_coordinator.jobs.denials import Denials
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.quarantine import WorkerQuarantine
 from keyquorum_coordinator.jobs.releases import Releases
+from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.storage_health import ARTIFACTS, DATABASE, StorageHealth
 from keyquorum_coordinator.jobs.store import JobStore
@@ -94,7 +95,7 @@ _SERVICES = tuple(
 )
 _MAX_RECEIVE = 4 << 20  # a manifest, evidence document or piece of an artifact has at most 1 MiB, plus its frame
 _MAX_CALLS = 1024  # of each role
-_MAX_WAITING = 20_000  # workers that wait for a job
+_MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one
 _SWEEP_SECONDS = 1.0
 _MEASURE_SECONDS = 5.0
 _STOP_LOCK = "serve.lock"
@@ -263,6 +264,9 @@ class CoordinatorServer:
             jobs=self.jobs,
             artifacts=self.artifacts,
             releases=self.releases,
+            retention=Retention(
+                self.jobs, self.artifacts, self.outbox, self.sequencer, days=config.job_retention_days, clock=clock
+            ),
             ceremonies=self.ceremonies,
             certified=self.certified,
             epochs=KnownEpochs(self.database, self.fanout.links),
@@ -300,7 +304,9 @@ class CoordinatorServer:
             admit=self.callers.admit,
         )
         limits = CallLimits(
-            _MAX_CALLS, {"/keyquorum.v1.Workers/Claim": _MAX_WAITING}, require=self._require_newest_ledger
+            _MAX_CALLS,
+            {"/keyquorum.v1.Workers/Claim": _MAX_WAITING, "/keyquorum.v1.Jobs/Watch": _MAX_WAITING},
+            require=self._require_newest_ledger,
         )
         server = grpc.aio.server(interceptors=[guard, limits], options=_server_options())
         rpc.add_ClusterServicer_to_server(ClusterService(self.desk, self.standing, self.confirmation), server)
@@ -350,6 +356,7 @@ class CoordinatorServer:
             asyncio.create_task(self.certificates.run()),
             asyncio.create_task(self.storage.run()),
             asyncio.create_task(self._sweep()),
+            asyncio.create_task(self.desk.retention.run()),
             asyncio.create_task(self._measure()),
             asyncio.create_task(self.withdrawals.relay()),
             asyncio.create_task(self._resume()),

@@ -390,6 +390,9 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         self._move(job, "cancelled", request.why)
         return self.job_message(job)
 
+    async def Delete(self, request: pb.GetJobRequest, context: Any) -> pb.DeleteJobResponse:
+        return pb.DeleteJobResponse(deleted=self.jobs.pop(request.job_id, None) is not None)
+
     async def GetOutcome(self, request: pb.GetOutcomeRequest, context: Any) -> pb.Outcome:
         out = self.outcome(self._job(request.job_id))
         self.seen.append(out.SerializeToString())
@@ -414,7 +417,8 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
                 kind = chunk.start.kind
                 job = self._job(chunk.start.job_id)
                 data = job.artifacts.setdefault(kind, bytearray())
-                assert chunk.start.offset == len(data)
+                assert chunk.start.offset in (0, len(data))
+                del data[chunk.start.offset :]
             elif part == "data":
                 self.seen.append(chunk.data)
                 data += chunk.data

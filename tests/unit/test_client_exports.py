@@ -53,6 +53,7 @@ NAMES = [
 ]
 METHODS = [
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",
+    "delete",
     "derive_key", "drill_cancel", "drill_report", "drill_run", "drills", "encrypt", "job", "jobs", "key", "key_create",
     "key_destroy", "key_epochs", "key_repair", "key_rotate", "keys", "result", "revocations", "revoke", "rewrap",
     "status", "submit", "telemetry", "wait", "watch",

@@ -200,6 +200,15 @@ def cancel(
 
 
 @app.command()
+def delete(job: JobArgument, profile: output.ProfileOption = None, as_json: output.JsonOption = False) -> None:
+    """Delete a finished job with its files, result and log. The ledger keeps its leaves."""
+    with output.client_of(profile, None) as client:
+        deleted = client.delete(job)
+    text = f"{job} deleted" if deleted else f"there is no job {job}"
+    output.emit({"job_id": job, "deleted": deleted}) if as_json else output.line(text)
+
+
+@app.command()
 def result(
     job: JobArgument,
     out: OutOption = None,

@@ -13,6 +13,7 @@ from pathlib import Path
 from keyquorum.files.atomic import replace_file
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.derivation import DerivedKey, key_check
+from keyquorum_core.encoding.names import JOB_ID
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.answers import JobBinding
@@ -43,11 +44,22 @@ class RootCache:
         except OSError as error:
             raise UnavailableError(
                 Reason.STORAGE,
-                "the job's key can't be stored",
+                "the job's key can't be stored on this machine",
                 expected=f"a writable folder {self._folder}",
                 actual=error.strerror,
+                next_step="Check that folder, or change state_dir in the profile.",
             ) from None
         replace_file(self._path(job), sealed, mode=0o600)
+
+    def forget(self, job_id: str) -> None:
+        """Delete the job's key, if it is cached. Raises :class:`UnavailableError` (``STORAGE``)."""
+        try:
+            if JOB_ID.fullmatch(job_id):
+                (self._folder / f"{job_id}.sealed").unlink(missing_ok=True)
+        except OSError as error:
+            raise UnavailableError(
+                Reason.STORAGE, f"the job's key can't be deleted from {self._folder}", actual=error.strerror
+            ) from None
 
     def load(self, job: JobBinding, owner: RecipientKey, expected_check: bytes) -> DerivedKey | None:
         """The job's key, or ``None`` if it is not cached or does not match ``expected_check``."""

@@ -31,6 +31,7 @@ from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.quarantine import Verdicts, WorkerQuarantine
 from keyquorum_coordinator.jobs.records import Job, JobEvent
 from keyquorum_coordinator.jobs.releases import ReleaseRecord, Releases, Shown
+from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.states import FINAL
 from keyquorum_coordinator.jobs.store import JobStore
@@ -67,6 +68,7 @@ class Desk:
         jobs: JobStore,
         artifacts: ArtifactStore,
         releases: Releases,
+        retention: Retention,
         ceremonies: Ceremonies,
         certified: CertifiedEpochs,
         epochs: Epochs,
@@ -84,6 +86,7 @@ class Desk:
         self.jobs = jobs
         self.artifacts = artifacts
         self.releases = releases
+        self.retention = retention
         self.ceremonies = ceremonies
         self.certified = certified
         self._epochs = epochs
@@ -106,6 +109,7 @@ class Desk:
         """Admit a job. Its ledger leaf is written before the owner gets the answer; a refusal is recorded there too."""
         try:
             new = await self._admit(peer, manifest, admit)
+            await self.retention.refuse_deleted(new.job_id)
             stands = partial(self.withdrawals.require_asker, owner=new.owner_fingerprint, leaf=new.leaf)
             job = await self.jobs.submit(new, stands)
         except RefusedError as error:
@@ -123,9 +127,8 @@ class Desk:
         except RefusedError as error:
             await self.denials.of_submission(request, peer.name, error)
             raise
-        await self.outbox.write(admitted.leaf, admitted.job_id)
-        await self.outbox.settle(request_id(JobSubmitted.TYPE, admitted.job_id))
-        async with aclosing(self.releases.of_key(admitted)) as answers:
+        decision = partial(self.outbox.append, request_id(JobSubmitted.TYPE, admitted.job_id), admitted.leaf.to_bytes())
+        async with aclosing(self.releases.of_key(admitted, decision)) as answers:
             async for shown, arrival in answers:
                 self.denials.hear(admitted, shown.leaf, arrival)
                 yield shown, arrival

@@ -1,6 +1,6 @@
 """Limits how many calls run at the same time, so that one kind of caller cannot lock out the others.
 
-Each role has its own limit. Workers that wait for a job are counted separately, because they cost almost nothing.
+Each role has its own limit. Callers that wait for a job are counted separately, because they cost almost nothing.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.errors import RETRY_AFTER, Reason, UnavailableError
 from keyquorum_protos.wire.guard import peer_of
 
 __all__ = ["CallLimits"]
@@ -72,7 +72,7 @@ class CallLimits(grpc.aio.ServerInterceptor):
                 "the coordinator has too many calls of this kind at the same time",
                 expected=f"at most {most}",
                 next_step="Try again in a few seconds",
-                details={"kind": kind},
+                details={"kind": kind, RETRY_AFTER: "2"},
             )
         self._running[kind] += 1
         try:

@@ -191,6 +191,9 @@ class JobsService(rpc.JobsServicer):
         job = await self._desk.owned(peer_of(context), request.job_id)
         return job_message(await self._desk.jobs.cancel(job.job_id, request.why))
 
+    async def Delete(self, request: pb.GetJobRequest, context: Context) -> pb.DeleteJobResponse:
+        return pb.DeleteJobResponse(deleted=await self._desk.retention.delete(peer_of(context).name, request.job_id))
+
     async def GetOutcome(self, request: pb.GetOutcomeRequest, context: Context) -> pb.Outcome:
         return outcome_message(*await self._desk.outcome(peer_of(context), request.job_id))
 

@@ -22,7 +22,7 @@ from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.priority import Precedence
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster, RosterCustodian
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -262,6 +262,7 @@ class Fanout:
             raise RefusedError(
                 Reason.QUOTA,
                 "too many releases at the same time",
+                details={RETRY_AFTER: "1"},
                 expected=f"at most {self._max_releases}",
                 actual=len(self._running),
                 next_step="Try again in a moment",

@@ -12,6 +12,8 @@
 - ``releases``: passes custodians' answers to owners and workers
 - ``leaves``: what the ledger records about jobs
 - ``artifacts``: encrypted uploads and results
+- ``openings``: uncommitted jobs, and the limit of unfinished jobs
+- ``retention``: deletes finished jobs, and expires abandoned submits
 - ``uploads``: an upload in progress
 - ``storage_health``: whether database and artifact store work
 - ``telemetry``: encrypted reports of workers

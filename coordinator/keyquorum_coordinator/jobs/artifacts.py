@@ -18,6 +18,10 @@ from collections import OrderedDict
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from typing import Any, Final, TypeVar
 
+from sqlalchemy import ColumnElement, delete, update
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.jobs.openings import touch
 from keyquorum_coordinator.jobs.uploads import (
     CHUNK,
     ArtifactState,
@@ -28,14 +32,15 @@ from keyquorum_coordinator.jobs.uploads import (
     parts_of,
     state_of,
 )
-from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, Database
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
+from keyquorum_core.errors import RETRY_AFTER, MalformedError, Reason, StateError, UnavailableError
 
-__all__ = ["CHUNK", "KINDS", "PART", "ArtifactState", "ArtifactStore", "Upload", "WriteRight"]
+__all__ = ["CHECKPOINTS", "CHUNK", "KINDS", "PART", "ArtifactState", "ArtifactStore", "Upload", "WriteRight"]
 
 PART: Final = 8 << 20
-KINDS: Final = ("bundle", "result", "log", "ckpt-a", "ckpt-b")
+CHECKPOINTS: Final = ("ckpt-a", "ckpt-b")
+KINDS: Final = ("bundle", "result", "log", *CHECKPOINTS)
 _MAX_UPLOADS: Final = 32
 _MAX_KNOWN: Final = 256
 _MAX_TROUBLES: Final = 4096
@@ -86,12 +91,15 @@ class ArtifactStore:
         """
         _check_kind(kind)
         with self.noting(job_id):
+            if kind == "bundle" and (offset or self.waits_for(job_id)):
+                await self.database.write(lambda session: touch(session, job_id, self.now()))
             if len(self._uploads) >= _MAX_UPLOADS and (job_id, kind) not in self._uploads:
                 raise UnavailableError(
                     Reason.QUOTA,
                     "too many uploads at the same time",
                     expected=f"at most {_MAX_UPLOADS}",
                     next_step="Try again later",
+                    details={RETRY_AFTER: "1"},
                 )
             older = self._uploads.get((job_id, kind))
             upload = self._uploads[job_id, kind] = Upload(self, job_id, kind, right, older)
@@ -137,6 +145,21 @@ class ArtifactStore:
                 self._on_bytes("download", size)
                 yield data
 
+    async def remove(self, job_id: str, kind: str = "") -> None:
+        """Delete one artifact of a job that has ended, or all of them."""
+
+        def of(table: type[ArtifactRow | ArtifactPartRow]) -> ColumnElement[bool]:
+            return (table.job_id == job_id) & table.kind.in_([kind] if kind else KINDS)
+
+        def forget(session: Session) -> None:
+            for table in (ArtifactPartRow, ArtifactRow):
+                session.execute(delete(table).where(of(table)))
+
+        withdraw = update(ArtifactRow).where(of(ArtifactRow)).values(complete=False)
+        await self.database.write(lambda session: session.execute(withdraw))
+        await self.in_time(self.sweep(job_id, kind, frozenset()))
+        await self.database.write(forget)
+
     # -- for Upload ---------------------------------------------------------------------------------------------------
 
     async def get(self, path: str, offset: int, size: int) -> bytes | None:
@@ -175,7 +198,7 @@ class ArtifactStore:
             self.problem = f"no answer for {_ANSWER_SECONDS:g} s"
             raise UnavailableError(
                 Reason.STORAGE,
-                "the artifact store does not answer; data that was committed before is intact",
+                "the coordinator's artifact store does not answer; data that was committed before is intact",
                 expected=f"an answer within {_ANSWER_SECONDS:g} s",
                 next_step="Check the store, then continue from the committed offset",
             )

@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -126,11 +126,15 @@ class Releases:
             await asyncio.wait([opened])
         release.conclude()
 
-    async def of_key(self, admitted: AdmittedRequest) -> AsyncGenerator[tuple[Shown, Arrival]]:
-        """As :meth:`to_owner`, for a key request."""
+    async def of_key(
+        self, admitted: AdmittedRequest, *before: Callable[[], Awaitable[None]]
+    ) -> AsyncGenerator[tuple[Shown, Arrival]]:
+        """As :meth:`to_owner`, for a key request. ``before`` append leaves that precede the release's leaf, and share
+        its durable write."""
         recipient = hashlib.sha256(admitted.request.owner_hpke).hexdigest()
         leaf = self._leaf(admitted, admitted.payload_sha256, "owner", recipient, Leaf.NO_EVIDENCE)
-        entry, shown = await self._enter(leaf)
+        earlier = asyncio.gather(*(append() for append in before))
+        _, (entry, shown) = await asyncio.gather(earlier, self._enter(leaf))
         quorum = await self._rule(admitted.request.key_id, admitted.request.epoch)
         release = await self._witnesses.release(entry, pb.ReleaseRequest(manifest=admitted.envelope, leaf=leaf), quorum)
         try:

@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 from sqlalchemy import func, select, tuple_
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs import moves
+from keyquorum_coordinator.jobs import moves, openings
 from keyquorum_coordinator.jobs.records import Job, JobEvent, event_of, job_of
 from keyquorum_coordinator.jobs.states import (
     FINAL,
@@ -155,8 +155,8 @@ class JobStore:
     async def submit(self, new: NewJob, may: Callable[[Session], None] = lambda session: None) -> Job:
         """Store a job. If the job exists, it is returned unchanged.
 
-        ``may`` is called in the transaction, and raises for a job that is not allowed. Raises :class:`RefusedError`
-        (``QUOTA``)."""
+        ``may`` is called in the transaction, and raises for a job that is not allowed. Raises
+        :class:`UnavailableError` (``QUOTA``)."""
         now = self._now()
 
         def work(session: Session) -> Job:
@@ -164,17 +164,7 @@ class JobStore:
             if row is not None:
                 return job_of(row)
             may(session)
-            still_open = session.scalar(
-                select(func.count()).where(JobRow.owner == new.owner, JobRow.state.in_(UNFINISHED))
-            )
-            if still_open is not None and still_open >= self._max_open:
-                raise RefusedError(
-                    Reason.QUOTA,
-                    f"owner {new.owner} has too many unfinished jobs",
-                    expected=f"at most {self._max_open}",
-                    actual=still_open,
-                    next_step="Wait for jobs to end, or cancel some",
-                )
+            openings.require_room(session, new.owner, self._max_open, now)
             row = JobRow(
                 job_id=new.job_id,
                 owner=new.owner,

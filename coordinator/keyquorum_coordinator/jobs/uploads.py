@@ -142,6 +142,7 @@ class Upload:
                 f"the {self.kind} of job {self.job_id} is too large",
                 expected=f"at most {self._right.max_bytes} bytes",
                 actual=f"at least {total} bytes",
+                next_step="The limits are output_mib in job.toml for results, and max_artifact_mib in coordinator.toml",
             )
         self._buffer.append(data)
         self._buffered += len(data)

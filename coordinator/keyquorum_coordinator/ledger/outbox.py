@@ -102,7 +102,7 @@ class Outbox:
         query = select(OutboxRow.leaf).where(OutboxRow.request_id == name)
         leaf = await self._database.read(lambda session: session.scalar(query))
         if leaf is not None:
-            await self._append(name, leaf)
+            await self.append(name, leaf)
             await self._forget([name])
 
     async def run(self) -> None:
@@ -123,12 +123,13 @@ class Outbox:
         """Move the oldest leaves. Returns whether there may be more."""
         query = select(OutboxRow.request_id, OutboxRow.leaf).order_by(OutboxRow.number).limit(_AT_ONCE)
         rows = await self._database.read(lambda session: session.execute(query).all())
-        await asyncio.gather(*(self._append(bytes(name), bytes(leaf)) for name, leaf in rows))
+        await asyncio.gather(*(self.append(bytes(name), bytes(leaf)) for name, leaf in rows))
         if rows:
             await self._forget([name for name, _ in rows])
         return len(rows) == _AT_ONCE
 
-    async def _append(self, name: bytes, leaf: bytes) -> None:
+    async def append(self, name: bytes, leaf: bytes) -> None:
+        """Put a leaf into the ledger now. A leaf that reports no change in the database needs no outbox."""
         try:
             await self._sequencer.append(leaf, name)
         except StateError as error:

@@ -142,7 +142,7 @@ async def stored(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     except (BaseError, OSError) as error:
         raise UnavailableError(
             Reason.STORAGE,
-            "the artifact store failed; data that was committed before is intact",
+            "the coordinator's artifact store failed; data that was committed before is intact",
             actual=str(error).partition("\n")[0][:200],
             next_step="Check the store's free space and credentials, then continue from the committed offset",
         ) from None

@@ -655,6 +655,11 @@ class JobsStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.CancelJobRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.Job.FromString,
                 _registered_method=True)
+        self.Delete = channel.unary_unary(
+                '/keyquorum.v1.Jobs/Delete',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetJobRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DeleteJobResponse.FromString,
+                _registered_method=True)
         self.GetOutcome = channel.unary_unary(
                 '/keyquorum.v1.Jobs/GetOutcome',
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetOutcomeRequest.SerializeToString,
@@ -723,6 +728,13 @@ class JobsServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Delete(self, request, context):
+        """Deletes a job that has ended, with its artifacts and history. Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def GetOutcome(self, request, context):
         """What the owner needs to verify the result: the release to the worker, and the worker's signed statement.
         """
@@ -781,6 +793,11 @@ def add_JobsServicer_to_server(servicer, server):
                     servicer.Cancel,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.CancelJobRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.Job.SerializeToString,
+            ),
+            'Delete': grpc.unary_unary_rpc_method_handler(
+                    servicer.Delete,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetJobRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DeleteJobResponse.SerializeToString,
             ),
             'GetOutcome': grpc.unary_unary_rpc_method_handler(
                     servicer.GetOutcome,
@@ -988,6 +1005,33 @@ class Jobs:
             '/keyquorum.v1.Jobs/Cancel',
             keyquorum__protos_dot_v1_dot_coordinator__pb2.CancelJobRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.Job.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Delete(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Jobs/Delete',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.GetJobRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.DeleteJobResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -256,6 +256,8 @@ class JobsStub:
     Watch: _grpc.UnaryStreamMultiCallable[_coordinator_pb2.WatchRequest, _coordinator_pb2.JobEvent]
     """The events of the job after a sequence number, beginning with past events, until the job reaches a final state."""
     Cancel: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.CancelJobRequest, _coordinator_pb2.Job]
+    Delete: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetJobRequest, _coordinator_pb2.DeleteJobResponse]
+    """Deletes a job that has ended, with its artifacts and history. Idempotent."""
     GetOutcome: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]
     """What the owner needs to verify the result: the release to the worker, and the worker's signed statement."""
     GetRelease: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]
@@ -281,6 +283,8 @@ class JobsAsyncStub(JobsStub):
     Watch: _aio.UnaryStreamMultiCallable[_coordinator_pb2.WatchRequest, _coordinator_pb2.JobEvent]  # type: ignore[assignment]
     """The events of the job after a sequence number, beginning with past events, until the job reaches a final state."""
     Cancel: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.CancelJobRequest, _coordinator_pb2.Job]  # type: ignore[assignment]
+    Delete: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetJobRequest, _coordinator_pb2.DeleteJobResponse]  # type: ignore[assignment]
+    """Deletes a job that has ended, with its artifacts and history. Idempotent."""
     GetOutcome: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]  # type: ignore[assignment]
     """What the owner needs to verify the result: the release to the worker, and the worker's signed statement."""
     GetRelease: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]  # type: ignore[assignment]
@@ -345,6 +349,14 @@ class JobsServicer(metaclass=_abc_1.ABCMeta):
         request: _coordinator_pb2.CancelJobRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.Job, _abc.Awaitable[_coordinator_pb2.Job]]: ...
+
+    @_abc_1.abstractmethod
+    def Delete(
+        self,
+        request: _coordinator_pb2.GetJobRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.DeleteJobResponse, _abc.Awaitable[_coordinator_pb2.DeleteJobResponse]]:
+        """Deletes a job that has ended, with its artifacts and history. Idempotent."""
 
     @_abc_1.abstractmethod
     def GetOutcome(

@@ -1,0 +1,132 @@
+"""Deletes finished jobs, at their owner's request or after the retention time, and expires abandoned submits.
+
+Objects are deleted before the rows that lead to them, so the next attempt completes an interrupted deletion. The
+ledger keeps its leaves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable
+from typing import Final
+
+import structlog
+from sqlalchemy import Table, delete, select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.jobs import moves
+from keyquorum_coordinator.jobs.artifacts import CHECKPOINTS, ArtifactStore
+from keyquorum_coordinator.jobs.openings import ABANDONED_SECONDS, idle_since
+from keyquorum_coordinator.jobs.records import Job, job_of
+from keyquorum_coordinator.jobs.states import FINAL, JobState
+from keyquorum_coordinator.jobs.store import JobStore
+from keyquorum_coordinator.ledger.outbox import Outbox, request_id
+from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.storage.database import ArtifactRow, Base, JobRow
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.leaves.types import Result
+
+__all__ = ["Retention"]
+
+_EVERY_SECONDS: Final = 300.0
+_AT_ONCE: Final = 256
+
+_log = structlog.get_logger("retention")
+
+
+class Retention:
+    """Finished jobs are kept for ``days`` days. With 0, they are kept until their owners delete them."""
+
+    def __init__(
+        self,
+        jobs: JobStore,
+        artifacts: ArtifactStore,
+        outbox: Outbox,
+        sequencer: Sequencer,
+        *,
+        days: int,
+        clock: Callable[[], float] = time.time,
+    ) -> None:
+        self._jobs = jobs
+        self._database = jobs.database
+        self._artifacts = artifacts
+        self._outbox = outbox
+        self._sequencer = sequencer
+        self._seconds = days * 86400
+        self._clock = clock
+
+    async def delete(self, owner: str, job_id: str) -> bool:
+        """Delete the owner's job. False if it has no such job. Raises :class:`StateError` if the job has not ended."""
+        query = select(JobRow.state).where(JobRow.job_id == job_id, JobRow.owner == owner)
+        state = await self._database.read(lambda session: session.scalar(query))
+        if state is None:
+            return False
+        if state not in FINAL:
+            raise StateError(
+                Reason.STATE,
+                f"job {job_id} has not ended, so it can't be deleted",
+                expected=" or ".join(FINAL),
+                actual=state,
+                next_step="Cancel it, and wait until it has ended",
+            )
+        await self._outbox.settle(request_id(Result.TYPE, job_id))
+        await self._artifacts.remove(job_id)
+        await self._database.write(lambda session: _delete_rows(session, job_id))
+        _log.info("job.deleted", job=job_id)
+        return True
+
+    async def refuse_deleted(self, job_id: str) -> None:
+        """Raises :class:`StateError` (``EXISTS``) for a deleted job, because the ledger has one end for each job."""
+        ended = await self._sequencer.find(request_id(Result.TYPE, job_id)) is not None
+        if ended and await self._database.read(lambda session: session.get(JobRow, job_id) is None):
+            raise StateError(Reason.EXISTS, f"job {job_id} has ended and was deleted", next_step="Submit a new job")
+
+    async def run(self) -> None:
+        """Sweep regularly. Runs until it is cancelled."""
+        while True:
+            await self._sequencer.writable()
+            await asyncio.sleep(_EVERY_SECONDS)  # after an outage, waiting clients come back first
+            try:
+                while self._sequencer.problem is None and await self.sweep():
+                    pass
+            except KeyquorumError as error:
+                _log.error("retention.delayed", reason=str(error.reason), message=error.message)
+
+    async def sweep(self) -> bool:
+        """Expire abandoned submits, then delete old jobs and useless artifacts. Returns whether there may be more."""
+        now = int(self._clock())
+        expired = await self._database.write(lambda session: _expire(session, now))
+        self._jobs.heard(expired)
+        ended = JobRow.state.in_(FINAL)
+        useless = ~ArtifactRow.complete | ArtifactRow.kind.in_(CHECKPOINTS) | JobRow.opening.is_(None)
+        rest = select(ArtifactRow.job_id, ArtifactRow.kind).join(JobRow).where(useless, ended).limit(_AT_ONCE)
+        artifacts = await self._database.read(lambda session: session.execute(rest).all())
+        for job_id, kind in artifacts:
+            await self._artifacts.remove(job_id, kind)
+        due = select(JobRow.owner, JobRow.job_id).where(ended, JobRow.updated_at < now - self._seconds).limit(_AT_ONCE)
+        old = await self._database.read(lambda session: session.execute(due).all()) if self._seconds else []
+        for owner, job_id in old:
+            await self.delete(owner, job_id)
+        return _AT_ONCE in (len(expired), len(artifacts), len(old))
+
+
+def _expire(session: Session, now: int) -> list[Job]:
+    rows = session.scalars(select(JobRow).where(idle_since(now - ABANDONED_SECONDS)).limit(_AT_ONCE)).all()
+    why = RefusedError(
+        Reason.EXPIRED,
+        f"the owner sent nothing for {ABANDONED_SECONDS // 60} minutes",
+        next_step="Submit the job again",
+    )
+    for row in rows:
+        moves.move(session, row, JobState.EXPIRED, now, "", why)
+    return [job_of(row) for row in rows]
+
+
+def _delete_rows(session: Session, job_id: str) -> None:
+    for table in filter(_belongs_to_job, reversed(Base.metadata.sorted_tables)):
+        session.execute(delete(table).where(table.c.job_id == job_id))
+
+
+def _belongs_to_job(table: Table) -> bool:
+    return table is JobRow.__table__ or any(_belongs_to_job(key.column.table) for key in table.foreign_keys)

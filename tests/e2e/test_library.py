@@ -1,0 +1,53 @@
+"""The library in programs that fork, and the deletion of a job that really ran."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+import keyquorum
+
+FORKING = """
+import multiprocessing, keyquorum
+
+client = keyquorum.connect()
+
+def epoch(key):
+    with client:
+        return client.key(key).epoch
+
+def in_fork(key):
+    with multiprocessing.get_context("fork").Pool(1) as pool:
+        try:
+            return pool.apply_async(epoch, [key]).get(60)
+        except keyquorum.KeyquorumError as error:
+            return error
+
+assert in_fork("e2e") >= 1
+assert in_fork("missing").reason == "UNKNOWN_KEY"
+assert client.key("e2e")
+assert "spawn" in in_fork("e2e").next_step
+assert epoch("e2e") >= 1
+"""
+
+
+def test_a_client_works_after_a_fork_or_says_what_to_do(running):
+    environment = {**os.environ, "KEYQUORUM_PROFILE": str(running.layout.profile)}
+    done = subprocess.run([sys.executable, "-c", FORKING], env=environment, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+
+
+def test_a_job_runs_with_its_region_in_capitals_and_is_deleted(running, job):
+    with running.connect() as client:
+        submitted = client.submit(job, key=running.key, regions=running.region.upper())
+        with client.result(submitted, timeout="90s") as result:
+            assert "result.json" in result.files
+        assert list(running.layout.root.rglob(f"{submitted.id}*"))
+        assert client.delete(submitted)
+        with pytest.raises(keyquorum.StateError, match="no such job"):
+            client.job(submitted)
+        for folder in (running.layout.coordinator, client.profile.state_dir):
+            assert not list(folder.rglob(f"{submitted.id}*"))
