@@ -13,15 +13,15 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
 
+from keyquorum_core.attestation.formats import der
 from keyquorum_core.attestation.tpm2.credential import Credential
 from keyquorum_core.attestation.tpm2.enrolment import Candidate
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_gpu_worker.evidence.source import unavailable
-from keyquorum_gpu_worker.tss import Tss
+from keyquorum_gpu_worker.tss import Tss, read_nv
 
-__all__ = ["AKS", "EKS", "EndorsementKey", "activate", "candidate", "create_ak"]
+__all__ = ["AKS", "EKS", "GOOGLE_AKS", "EndorsementKey", "activate", "candidate", "create_ak", "google_ak"]
 
-_NV_PIECE = 512  # bytes that every TPM can return at once
 _MAX_CERTIFICATE = 8 << 10
 _ATTRIBUTES = "fixedtpm|fixedparent|sensitivedataorigin|userwithauth|restricted|sign"
 
@@ -48,6 +48,8 @@ EKS: Mapping[str, EndorsementKey] = {
     "ecc-p384": EndorsementKey(0x01C00016, "EK-HIGH-ECC384", policy=False),
 }
 AKS: Mapping[str, str] = {"rsa2048": "rsa2048:rsassa-sha256:null", "ecc-p256": "ecc_nist_p256:ecdsa-sha256:null"}
+GOOGLE_AKS: Mapping[str, int] = {"rsa2048": 0x01C10000, "ecc-p256": 0x01C10002}
+"""The NV index with Google's certificate for each attestation key. The next index contains the key's template."""
 
 
 def create_ak(tss: Tss, handle: int, ek: EndorsementKey, template: str) -> None:
@@ -58,14 +60,7 @@ def create_ak(tss: Tss, handle: int, ek: EndorsementKey, template: str) -> None:
     library = tss.library
     with tss.session() as tpm:
         if _is_there(tss, tpm, handle):
-            raise StateError(
-                Reason.EXISTS,
-                "the TPM already has a key at this handle",
-                expected=f"nothing at {handle:#010x}",
-                actual="a key",
-                next_step="Enrol that key, or set another ak_handle in worker.toml, or remove the key with"
-                " tpm2_evictcontrol.",
-            )
+            raise _occupied(handle)
         area = library.TPM2B_PUBLIC.parse(template, objectAttributes=_ATTRIBUTES)
         with _ek(tss, tpm, ek) as parent:
             with _authorised(tss, tpm, ek) as session:
@@ -76,6 +71,45 @@ def create_ak(tss: Tss, handle: int, ek: EndorsementKey, template: str) -> None:
             tpm.evict_control(library.ESYS_TR.OWNER, loaded, handle)
         finally:
             tpm.flush_context(loaded)
+
+
+def google_ak(tss: Tss, handle: int, index: int) -> bytes:
+    """Make the attestation key that Google certified, store it at ``handle``, and return its certificate in DER.
+
+    The template always gives the same key, so this can be repeated. Raises the errors of :func:`create_ak`.
+    """
+    library = tss.library
+    with tss.session() as tpm:
+        if not _is_there(tss, tpm, index):
+            raise unavailable(
+                "the TPM does not store a certificate from Google",
+                expected=f"a certificate at NV index {index:#010x}",
+                actual="nothing",
+                next_step="Run this in a Confidential VM of Compute Engine. For other TPMs, use `tpm create-ak`.",
+            )
+        certificate = der.first(read_nv(tpm, index, library.ESYS_TR.OWNER)).raw
+        template, _ = library.TPMT_PUBLIC.unmarshal(read_nv(tpm, index + 1, library.ESYS_TR.OWNER))
+        made, public, *_ = tpm.create_primary(
+            library.TPM2B_SENSITIVE_CREATE(), library.TPM2B_PUBLIC(publicArea=template), library.ESYS_TR.ENDORSEMENT
+        )
+        try:
+            if not _is_there(tss, tpm, handle):
+                tpm.evict_control(library.ESYS_TR.OWNER, made, handle)
+            elif tpm.read_public(tpm.tr_from_tpmpublic(handle))[0].marshal() != public.marshal():
+                raise _occupied(handle)
+        finally:
+            tpm.flush_context(made)
+    return certificate
+
+
+def _occupied(handle: int) -> StateError:
+    return StateError(
+        Reason.EXISTS,
+        "the TPM already has a key at this handle",
+        expected=f"nothing at {handle:#010x}",
+        actual="a key",
+        next_step="Enrol that key, or set another ak_handle in worker.toml, or remove the key with tpm2_evictcontrol.",
+    )
 
 
 def candidate(tss: Tss, handle: int, ek: EndorsementKey, certificate: bytes = b"") -> Candidate:
@@ -145,7 +179,7 @@ def _authorised(tss: Tss, tpm: Any, ek: EndorsementKey) -> Iterator[Any]:
 
 def _certificate(tss: Tss, tpm: Any, index: int) -> bytes:
     try:
-        found = _nv(tpm, index)
+        found = read_nv(tpm, index)
     except tss.library.TSS2_Exception as error:
         raise unavailable(
             "the TPM does not store a certificate of its endorsement key",
@@ -161,13 +195,3 @@ def _certificate(tss: Tss, tpm: Any, index: int) -> bytes:
             next_step="Use --certificate with the certificate as a file.",
         )
     return found
-
-
-def _nv(tpm: Any, index: int) -> bytes:
-    handle = tpm.tr_from_tpmpublic(index)
-    area, _ = tpm.nv_read_public(handle)
-    size = min(int(area.nvPublic.dataSize), _MAX_CERTIFICATE + 1)
-    data = b""
-    while len(data) < size:
-        data += bytes(tpm.nv_read(handle, min(_NV_PIECE, size - len(data)), len(data), handle))
-    return data

@@ -97,6 +97,31 @@ def activate(
         _emit(answer_bytes(enrolment.activate(tss, handle, chosen, asked)), out)
 
 
+@app.command("google-ak")
+def google_ak(
+    directory: Dir,
+    algorithm: Annotated[str, typer.Option(help="Type of the key: rsa2048 or ecc-p256.")] = "ecc-p256",
+    out: Out = None,
+    as_json: AsJson = False,
+) -> None:
+    """On Google Cloud, instead of steps 1 to 3: use the key that Google certified.
+
+    Stores the key at `ak_handle` and prints its certificate. Send that to the
+    keeper of the inventory, who runs `keyquorum attest enrol google`.
+    """
+    with refusals(as_json):
+        import ssl
+
+        from keyquorum_gpu_worker import enrolment
+
+        index = _chosen(enrolment.GOOGLE_AKS, algorithm, "--algorithm")
+        pem = ssl.DER_cert_to_PEM_cert(enrolment.google_ak(*_place(directory), index))
+        if out is not None or not as_json:
+            _emit(pem.strip().encode(), out)
+        if as_json:
+            print(json.dumps({"certificate": pem}))
+
+
 def _chosen(table: Mapping[str, Value], name: str, option: str) -> Value:
     if name not in table:
         raise typer.BadParameter(f"{name!r} is not one of {', '.join(table)}", param_hint=option)

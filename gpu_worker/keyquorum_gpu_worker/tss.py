@@ -13,7 +13,9 @@ from keyquorum_core.attestation.tpm2.keys import check_ak
 from keyquorum_core.attestation.tpm2.structures import parse_public
 from keyquorum_gpu_worker.evidence.source import unavailable
 
-__all__ = ["DEFAULT_TCTI", "Tss"]
+__all__ = ["DEFAULT_TCTI", "Tss", "read_nv"]
+
+_NV_PIECE = 512  # bytes that every TPM can return at once
 
 DEFAULT_TCTI = "device:/dev/tpmrm0"
 """The kernel's resource manager, which lets several programs use the TPM at the same time."""
@@ -81,3 +83,13 @@ class Tss:
         """Convert an attestation key's ``TPM2B_PUBLIC`` to its SubjectPublicKeyInfo in base64. Raises the errors of
         :func:`~keyquorum_core.attestation.tpm2.keys.check_ak`, also for a key that is not an attestation key."""
         return base64.b64encode(check_ak(parse_public(area)).spki).decode("ascii")
+
+
+def read_nv(tpm: Any, index: int, authority: Any = None) -> bytes:
+    """The contents of an NV index, which has less than 64 KiB. By default, the index itself authorises the reading."""
+    handle = tpm.tr_from_tpmpublic(index)
+    size = int(tpm.nv_read_public(handle)[0].nvPublic.dataSize)
+    return b"".join(
+        bytes(tpm.nv_read(handle, min(_NV_PIECE, size - at), at, handle if authority is None else authority))
+        for at in range(0, size, _NV_PIECE)
+    )

@@ -18,6 +18,7 @@ from keyquorum_gpu_worker.evidence.tsm import TsmReports
 from tests.support.bindings import BINDING
 from tests.support.intel_vendor import NOW, good_collateral, intel_vendor
 from tests.support.kernel import TdxGuest, Tsm
+from tests.unit.test_tdx_runtime_log import FIRMWARE
 
 BOUND = BINDING.report_data
 
@@ -68,8 +69,8 @@ def test_a_quote_comes_with_collateral_and_verifies(tsm: Callable[..., Tdx], fil
 
 
 def test_the_event_log_goes_along_where_it_is_configured(tsm: Callable[..., Tdx], tmp_path: Path) -> None:
-    (tmp_path / "CCEL").write_bytes(b"a log")
-    assert tsm(tmp_path / "CCEL").collect(BINDING).endorsements == (good_collateral(), b"a log")
+    (tmp_path / "CCEL").write_bytes(FIRMWARE.ljust(1 << 20, b"\xff"))
+    assert tsm(tmp_path / "CCEL").collect(BINDING).endorsements == (good_collateral(), FIRMWARE)
 
 
 def test_an_event_log_that_is_not_there_is_named(tsm: Callable[..., Tdx], tmp_path: Path) -> None:

@@ -188,7 +188,7 @@ def test_too_few_too_many_and_repeated_certificates_are_refused() -> None:
 def test_certificates_that_do_not_parse_are_malformed() -> None:
     one = maker()
     leaf, issuing, root = one.certificates()
-    for certificates in ((leaf[:-1], issuing, root), (leaf + b"\0", issuing, root), (b"", issuing, root)):
+    for certificates in ((leaf[:-1], issuing, root), (leaf + b"\1", issuing, root), (b"", issuing, root)):
         refused(Reason.MALFORMED, lambda chain=certificates: verify(one, certificates=chain))  # type: ignore[misc]
     refused(Reason.TOO_LARGE, lambda: verify(one, certificates=(bytes(1 << 17),)))
 

@@ -56,6 +56,7 @@ def verify(
     event_log: Annotated[
         Path | None, typer.Option(help="For tdx: the event log. It is compared with the RTMRs. Default: no event log.")
     ] = None,
+    runtime_log: measure.RuntimeLogOption = None,
     reference_values: Annotated[
         Path | None,
         typer.Option(help="Reference values, signed or not. The evidence must meet all of them. Default: not checked."),
@@ -111,7 +112,7 @@ def verify(
         _read(evidence, "evidence"),
         [_read(path, "endorsement") for path in endorsements or []],
         None if collateral is None else _read(collateral, "collateral"),
-        None if event_log is None else _read(event_log, "event log"),
+        measure.read_logs(event_log, runtime_log),
         _reference(reference_values, by),
         _inventory(inventory, by),
         [_read(path, "enrolled key") for path in enrolled_ak or []],

@@ -9,6 +9,7 @@ file ``--pending`` must stay private.
 from __future__ import annotations
 
 import time
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated
 
@@ -59,9 +60,8 @@ def challenge(
 
     trusted = read_bytes(root, "root certificate")
     given = parse_candidate(read_bytes(candidate, "candidate").strip())
-    chain = (*given.ek_certificates, *(read_bytes(path, "issuer's certificate") for path in issuer or ()), trusted)
-    found = type(given)(chain, given.ek_public, given.ak_public)
-    credential, asked = make(found, pinned_roots={root_fingerprint(trusted)}, now=int(time.time()))
+    known = [*(read_bytes(path, "issuer's certificate") for path in issuer or ()), trusted]
+    credential, asked = make(given, pinned_roots={root_fingerprint(trusted)}, now=int(time.time()), known=known)
     write_new(pending, pending_bytes(asked) + b"\n", private=True)
     write_new(out, credential_bytes(credential) + b"\n", private=False)
     if as_json:
@@ -108,10 +108,39 @@ def confirm(
         "version": enrolled.ek.version,
         "enrolled_at": enrolled.enrolled_at,
     }
+    _show(found, as_json)
+
+
+@app.command()
+def google(
+    certificate: Annotated[Path, typer.Argument(help="File with the output of `keyquorum-worker tpm google-ak`.")],
+    root: Annotated[Path, typer.Option(help="Google's root certificate for vTPMs (PEM or DER). You must trust it.")],
+    issuer: Annotated[Path, typer.Option(help="Google's intermediate certificate (PEM or DER).")],
+    as_json: output.JsonOption = False,
+) -> None:
+    """Verify Google's certificate for the attestation key of a vTPM.
+
+    Shows the value for the inventory, and the instance. Check that project and zone are yours.
+    """
+    from keyquorum_core.attestation.tpm2.endorsement import root_fingerprint
+    from keyquorum_core.attestation.tpm2.google import verify_google_ak
+    from keyquorum_protos.wire.files import read_bytes
+
+    trusted = read_bytes(root, "root certificate")
+    key = verify_google_ak(
+        read_bytes(certificate, "certificate"),
+        known=[read_bytes(issuer, "issuer's certificate"), trusted],
+        pinned_roots={root_fingerprint(trusted)},
+        now=int(time.time()),
+    )
+    _show({"hardware": {"tpm2": [key.ak]}, **asdict(key)}, as_json)
+
+
+def _show(found: dict[str, object], as_json: bool) -> None:
     if as_json:
         output.emit(found)
         return
-    output.line(f"Add this to the machine's entry in the inventory: tpm2 {enrolled.ak_fingerprint}")
+    output.line(f"Add this to the machine's entry in the inventory: tpm2 {found['ak']}")
     for name, value in found.items():
         if name != "hardware":
             output.line(f"{name}: {value}")

@@ -9,7 +9,7 @@ import typer
 
 from keyquorum.cli.ui import output
 
-__all__ = ["app"]
+__all__ = ["RuntimeLogOption", "app", "read_logs"]
 
 app = typer.Typer(
     name="measure",
@@ -19,6 +19,10 @@ app = typer.Typer(
 _MAX_FIRMWARE = 64 << 20
 _MAX_FILE = 1 << 30
 
+RuntimeLogOption = Annotated[
+    Path | None,
+    typer.Option(help="With --event-log: the events for RTMR3 from dstack or Confidential Containers. Default: none."),
+]
 KernelOption = Annotated[
     Path | None, typer.Option(help="The kernel, if the hypervisor boots it directly (without a boot loader).")
 ]
@@ -80,6 +84,7 @@ def tdx(
         Path | None,
         typer.Option(help="Event log (CCEL) to compute RTMR0 to RTMR3 from. It must be from a machine that you trust."),
     ] = None,
+    runtime_log: RuntimeLogOption = None,
     two_passes: Annotated[
         bool,
         typer.Option(
@@ -110,8 +115,8 @@ def tdx(
             _read(kernel, "kernel"), b"" if initrd is None else _read(initrd, "initrd"), cmdline
         )
         out |= {"rtmr1": rtmr1.hex(), "rtmr2": rtmr2.hex(), "rtmr3": bytes(48).hex()}
-    if event_log is not None:
-        registers, events = tdx_rtmrs(_read(event_log, "event log", _MAX_FIRMWARE))
+    if (log := read_logs(event_log, runtime_log)) is not None:
+        registers, events = tdx_rtmrs(log)
         out |= {f"rtmr{number}": each.hex() for number, each in enumerate(registers)}
         if not as_json:
             output.table(
@@ -123,6 +128,18 @@ def tdx(
                 ],
             )
     _show(out, as_json)
+
+
+def read_logs(event_log: Path | None, runtime_log: Path | None) -> bytes | None:
+    """The files of ``--event-log`` and ``--runtime-log`` as one log."""
+    if event_log is None:
+        if runtime_log is not None:
+            raise typer.BadParameter("--runtime-log needs --event-log")
+        return None
+    from keyquorum_core.attestation.tdx.runtime_log import MAX_AREA_BYTES, joined_log
+
+    area = _read(event_log, "event log", MAX_AREA_BYTES)
+    return area if runtime_log is None else joined_log(area, _read(runtime_log, "runtime log"))
 
 
 def _signature(cpu: str) -> int:

@@ -52,8 +52,8 @@ class AppraisedItem:
     measurement: str
     """The launch measurement, MRTD or PCR0, in hex. Empty for TPMs and GPUs, which have many measurements."""
     tcb: Mapping[str, int]
-    """The TCB levels that an SEV-SNP chip reports, by component, or the evaluation data number of TDX. Empty for other
-    types."""
+    """The TCB levels that an SEV-SNP chip reports, by component, or the evaluation data number of TDX. Policies see
+    them as tags. ``shared_host`` and ``protected_pcie`` are 1 if they apply, and otherwise missing."""
     development: bool
     """Hardware did not make this evidence: its root is a development root in the reference values."""
     not_before: int
@@ -102,15 +102,17 @@ def _sev_snp(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
     reference = _section(case.reference.sev_snp, "sev-snp", case)
     (item,) = items
     verified = sev_snp.verify(item.evidence, item.endorsements, pinned_roots=reference.pinned_roots, now=case.now)
-    findings, appraised = evaluate(verified, reference, case.now)
+    findings, appraised = evaluate(verified, reference, case.now, case.inventory)
     require([*findings, check_binding(verified, case.document.report_data())])
     return AppraisedItem(
         type=item.type,
-        hardware=(HardwareId("sev-snp", verified.report.chip_id.hex()),),
+        hardware=(verified.hardware,),
         product=str(verified.product),
         image=appraised.image,
         measurement=verified.report.measurement.hex(),
-        tcb=MappingProxyType(verified.tcbs()["reported"]),
+        tcb=MappingProxyType(
+            verified.tcbs()["reported"] | ({"shared_host": 1} if verified.report.chip_id_masked else {})
+        ),
         development=verified.endorsement.development,
         not_before=verified.not_before,
         not_after=appraised.not_after,
@@ -130,7 +132,13 @@ def _tdx(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
             expected="the collateral, and optionally the event log",
             actual=f"{len(item.endorsements)} parts",
         )
-    verified = tdx.verify(item.evidence, item.endorsements[0], pinned_roots=reference.pinned_roots, now=case.now)
+    verified = tdx.verify(
+        item.evidence,
+        item.endorsements[0],
+        pinned_roots=reference.pinned_roots,
+        now=case.now,
+        allow_sept_ve=reference.allow_sept_ve,
+    )
     appraised = appraise(
         verified,
         reference,

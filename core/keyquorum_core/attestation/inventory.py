@@ -32,6 +32,7 @@ _NAME = re.compile(r"[A-Za-z0-9](?:[A-Za-z0-9._-]{0,62}[A-Za-z0-9])?", re.ASCII)
 HARDWARE: Final[Mapping[str, re.Pattern[str]]] = MappingProxyType(
     {
         "sev-snp": re.compile(r"[0-9a-f]{128}", re.ASCII),
+        "sev-snp-vlek": re.compile(r"[!-~](?:[ -~]{0,125}[!-~])?", re.ASCII),
         "tdx": re.compile(r"[0-9a-f]{32}", re.ASCII),
         "tpm2": re.compile(r"[0-9a-f]{64}", re.ASCII),
         "nvidia-gpu": re.compile(r"(?:[0-9a-f]{2}){1,20}", re.ASCII),
@@ -40,7 +41,8 @@ HARDWARE: Final[Mapping[str, re.Pattern[str]]] = MappingProxyType(
 )
 """The form of each kind of hardware identity. ``sev-snp``: the report's chip id, 64 bytes; ``tdx``: the PPID;
 ``tpm2``: SHA-256 of the attestation key's SubjectPublicKeyInfo; ``nvidia-gpu``: the serial number of the device
-certificate; ``nitro``: the EC2 instance id."""
+certificate; ``nitro``: the EC2 instance id; ``sev-snp-vlek``: the provider's name in a VLEK, which stands for all of
+its hosts in one region that hide their chip id."""
 
 
 @dataclass(frozen=True, slots=True)

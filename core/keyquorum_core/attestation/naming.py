@@ -30,6 +30,7 @@ from keyquorum_core.errors import MalformedError, Reason
 __all__ = ["Claimed", "claims_development"]
 
 _MIN_IDENTITY_BYTES = 8
+_CARRIERS = {"sev-snp-vlek": "sev-snp"}
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----")
 _IN_XML = re.compile(rb"X509Certificate>([A-Za-z0-9+/=\s]+)</")
 
@@ -60,10 +61,11 @@ class Claimed:
         An identity shorter than 8 bytes is never found, because it could match by chance. A TPM's identity is never
         found either, because it is a digest of the TPM's key. Only an appraisal can tell in these cases.
         """
-        if kind not in self._parts:
+        carrier = _CARRIERS.get(kind, kind)
+        if carrier not in self._parts:
             return False
-        sought = identity.encode() if kind == "nitro" else bytes.fromhex(identity)
-        return len(sought) >= _MIN_IDENTITY_BYTES and self._holds(kind, sought)
+        sought = identity.encode() if kind in ("nitro", "sev-snp-vlek") else bytes.fromhex(identity)
+        return len(sought) >= _MIN_IDENTITY_BYTES and self._holds(carrier, sought)
 
     def measurement(self, kind: str, measurement: str) -> bool:
         """Whether evidence of ``kind`` contains this measurement (hex) in its own bytes."""

@@ -14,6 +14,7 @@ from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp import verify
 from keyquorum_core.attestation.sev_snp.appraisal import SEV_SNP, check_binding, check_debug, evaluate
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
+from keyquorum_core.attestation.sev_snp.selection import select_endorsements
 from keyquorum_core.errors import KeyquorumError
 
 __all__ = ["Verdict", "judge_sev_snp", "judged", "located", "unverified"]
@@ -110,9 +111,10 @@ def judge_sev_snp(
     the chip, and the report must contain ``expected_report_data`` (64 bytes).
     """
     try:
+        report = verify.read_report(evidence)
         verified = verify.verify(
-            verify.read_report(evidence),
-            endorsements,
+            report,
+            select_endorsements(report, endorsements, now),
             pinned_roots=AMD_ROOTS if reference is None else reference.pinned_roots,
             now=now,
         )
@@ -121,9 +123,9 @@ def judge_sev_snp(
     claims = verified.claims()
     findings = [check_debug(verified)]
     if reference is not None:
-        findings, appraised = evaluate(verified, reference, now)
+        findings, appraised = evaluate(verified, reference, now, inventory)
         claims["image"] = appraised.image
-    findings += located(inventory, [HardwareId("sev-snp", verified.report.chip_id.hex())], claims)
+    findings += located(inventory, [verified.hardware], claims)
     if expected_report_data is not None:
         findings.append(check_binding(verified, expected_report_data))
     return judged(SEV_SNP, claims, findings)

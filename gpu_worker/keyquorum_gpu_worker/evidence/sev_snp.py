@@ -1,30 +1,33 @@
 """Gets SEV-SNP reports from configfs-tsm or from ``/dev/sev-guest`` (include/uapi/linux/sev-guest.h).
 
-The host can add a table of certificates to the report. Otherwise the certificates come from files.
+The host can add a table of certificates to the report. They are added to the operator's files, which are read again
+for each report.
 """
 
 from __future__ import annotations
 
 import ctypes
 import struct
+import time
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import ClassVar
 
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.sev_snp.report import REPORT_BYTES
+from keyquorum_core.attestation.sev_snp.selection import select_endorsements
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioctl
 from keyquorum_gpu_worker.evidence.source import Binding, read_folder, unavailable
 from keyquorum_gpu_worker.evidence.tsm import TsmReport, TsmReports
 
-__all__ = ["SevSnp", "SnpDevice", "certificate_table"]
+__all__ = ["SevSnp", "SnpDevice", "certificate_table", "endorsements_for"]
 
 _MAX_CERTIFICATE = 64 << 10
 _MAX_ENDORSEMENTS = 16
-_SUFFIXES = frozenset({".der", ".pem", ".crt", ".cer"})
+_SUFFIXES = frozenset({".der", ".pem", ".crt", ".cer", ".crl"})
 _DEVICE = Path("/dev/sev-guest")
 _NEEDS = "Run the worker in a SEV-SNP guest with the module sev-guest loaded, as a user that may open the device."
 
@@ -159,21 +162,23 @@ class SevSnp:
                 actual=f"{len(report.signed)} bytes",
                 next_step="Check that the kernel's version supports this platform.",
             )
-        return EvidenceItem(self.type, report.signed, self._endorsing(report.auxiliary))
+        from_host = certificate_table(report.auxiliary)
+        return EvidenceItem(self.type, report.signed, endorsements_for(report.signed, self._endorsements, from_host))
 
-    def _endorsing(self, table: bytes) -> tuple[bytes, ...]:
-        found = certificate_table(table) if table else ()
-        if not found and self._endorsements is not None:
-            next_step = "Check `endorsements` in worker.toml."
-            found = read_folder(self._endorsements, "the configured endorsements", _SUFFIXES, next_step)
-        if not found:
-            raise unavailable(
-                "the report has no endorsements",
-                expected="certificates from the host, or files in `endorsements` of worker.toml",
-                actual="none",
-                next_step="Get the chip's VCEK or VLEK chain from the provider or from AMD's key server.",
-            )
-        return found[:_MAX_ENDORSEMENTS]
+
+def endorsements_for(report: bytes, folder: Path | None, from_host: Sequence[bytes]) -> tuple[bytes, ...]:
+    """Select the report's endorsements from the operator's folder and the host's. Raises :class:`UnavailableError`."""
+    advice = "Check `endorsements` in worker.toml."
+    own = () if folder is None else read_folder(folder, "the configured endorsements", _SUFFIXES, advice)
+    found = select_endorsements(report, (*own, *from_host), int(time.time()))
+    if not found:
+        raise unavailable(
+            "the report has no endorsements",
+            expected="certificates from the host, or files in `endorsements` of worker.toml",
+            actual="none",
+            next_step="Get the chip's VCEK or VLEK chain from the provider or from AMD's key server.",
+        )
+    return found
 
 
 _TABLE_ENTRY = 24
@@ -184,6 +189,7 @@ _CERTIFICATES = tuple(
         "a8074bc2-a25a-483e-aae6-39c045a0b8a1",  # VLEK
         "4ab7b379-bbac-4fe4-a02f-05aef327c782",  # ASK or ASVK
         "c0b406a4-a803-4952-9743-3fb6014cd0ae",  # ARK
+        "92f81bc3-5811-4d3d-97ff-d19f88dc67ea",  # CRL
     )
 )
 

@@ -68,9 +68,9 @@ def unavailable(message: str, *, expected: str, actual: object, next_step: str) 
     return UnavailableError(Reason.EVIDENCE_TYPE, message, expected=expected, actual=actual, next_step=next_step)
 
 
-def read_bounded(path: Path, what: str, max_bytes: int, next_step: str) -> bytes:
-    """Read a file of 1 to ``max_bytes`` bytes. Raises :class:`UnavailableError` if it is missing, empty or too
-    large."""
+def read_bounded(path: Path, what: str, max_bytes: int, next_step: str, *, least: int = 1) -> bytes:
+    """Read a file of ``least`` to ``max_bytes`` bytes. Raises :class:`UnavailableError` if it is missing or has
+    another size."""
     try:
         with path.open("rb") as file:
             data = file.read(max_bytes + 1)
@@ -78,10 +78,10 @@ def read_bounded(path: Path, what: str, max_bytes: int, next_step: str) -> bytes
         raise unavailable(
             f"{what} cannot be read", expected=f"a readable file {path}", actual=error.strerror, next_step=next_step
         ) from None
-    if not data or len(data) > max_bytes:
+    if not least <= len(data) <= max_bytes:
         raise unavailable(
             f"{what} has an invalid size",
-            expected=f"1 … {max_bytes} bytes in {path}",
+            expected=f"{least} … {max_bytes} bytes in {path}",
             actual=f"{len(data)} bytes" if len(data) <= max_bytes else "more",
             next_step=next_step,
         )

@@ -17,6 +17,7 @@ from typing import ClassVar, Protocol
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.tdx.event_log import MAX_EVENT_LOG_BYTES
 from keyquorum_core.attestation.tdx.quote import MAX_COLLATERAL_BYTES
+from keyquorum_core.attestation.tdx.runtime_log import MAX_AREA_BYTES, joined_log
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioctl
@@ -24,7 +25,7 @@ from keyquorum_gpu_worker.evidence.quoting import QuotingService
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded, unavailable
 from keyquorum_gpu_worker.evidence.tsm import TsmReports
 
-__all__ = ["QuoteMaker", "Tdx", "TdxDevice", "cut_quote"]
+__all__ = ["QuoteMaker", "Tdx", "TdxDevice", "cut_quote", "read_collateral"]
 
 _DEVICE = Path("/dev/tdx_guest")
 _NEEDS = "Run the worker in a TDX guest with the module tdx-guest loaded, as a user that may open the device."
@@ -95,12 +96,14 @@ class Tdx:
         *,
         quoting: QuoteMaker | None = None,
         event_log: Path | None = None,
+        runtime_log: Path | None = None,
     ) -> None:
         self._tsm = tsm
         self._device = device
         self._collateral = collateral
         self._quoting = quoting
         self._event_log = event_log
+        self._runtime_log = runtime_log
 
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], Tdx]:
@@ -110,29 +113,37 @@ class Tdx:
         collateral = base / section.text("collateral", max_length=4096)
         quoting = QuotingService(section.integer("quoting_port", 1, 0xFFFFFFFE)) if "quoting_port" in section else None
         event_log = base / section.text("event_log", max_length=4096) if "event_log" in section else None
+        runtime_log = base / section.text("runtime_log", max_length=4096) if "runtime_log" in section else None
         section.done()
+        if runtime_log is not None and event_log is None:
+            raise MalformedError(Reason.MALFORMED, "worker.toml: runtime_log in [tdx] needs event_log")
         return lambda: cls(
-            TsmReports("tdx_guest", root), TdxDevice(device), collateral, quoting=quoting, event_log=event_log
+            TsmReports("tdx_guest", root),
+            TdxDevice(device),
+            collateral,
+            quoting=quoting,
+            event_log=event_log,
+            runtime_log=runtime_log,
         )
 
     def collect(self, binding: Binding) -> EvidenceItem:
-        collateral = read_bounded(
-            self._collateral,
-            "the TDX collateral",
-            MAX_COLLATERAL_BYTES,
-            "Download it for this platform from Intel's PCS or a PCCS. Update it regularly: it is valid for 30 days.",
-        )
+        collateral = read_collateral(self._collateral)
         quote = cut_quote(self._quote(binding.report_data))
         log = () if self._event_log is None else (self._read_log(self._event_log),)
         return EvidenceItem(self.type, quote, (collateral, *log))
 
-    @staticmethod
-    def _read_log(path: Path) -> bytes:
-        return read_bounded(
+    def _read_log(self, path: Path) -> bytes:
+        area = read_bounded(
             path,
             "the TDX event log",
-            MAX_EVENT_LOG_BYTES,
+            MAX_AREA_BYTES,
             f"On Linux, root can read it at {Tdx.EVENT_LOG}. If there is no log, remove `event_log` from worker.toml.",
+        )
+        if self._runtime_log is None:
+            return joined_log(area)
+        advice = "Check `runtime_log` in worker.toml."
+        return joined_log(
+            area, read_bounded(self._runtime_log, "the runtime's log", MAX_EVENT_LOG_BYTES, advice, least=0)
         )
 
     def _quote(self, report_data: bytes) -> bytes:
@@ -155,6 +166,12 @@ class Tdx:
                 "generation service.",
             )
         return self._quoting.quote(self._device.read(report_data))
+
+
+def read_collateral(path: Path) -> bytes:
+    """Read Intel's collateral as it is now. Raises :class:`UnavailableError`."""
+    advice = "Download it for this platform from Intel's PCS or a PCCS. Update it regularly: it is valid for 30 days."
+    return read_bounded(path, "the TDX collateral", MAX_COLLATERAL_BYTES, advice)
 
 
 def cut_quote(data: bytes) -> bytes:

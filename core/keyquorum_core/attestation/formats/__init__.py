@@ -1,6 +1,7 @@
 """File formats that several vendors' packages use.
 
 - ``cbor``: a strict reader for CBOR
+- ``der``: a strict reader for DER
 - ``firmware_image``: OVMF and TDVF firmware images
 - ``pe_image``: PE images, for measurements of kernels
 - ``reference_members``: members that several sections of the reference values have

@@ -69,7 +69,6 @@ _MAX_DIGEST_BYTES = 64
 _SPECIFICATION_ID = b"Spec ID Event03\0"
 _FIRST = struct.Struct("<II20sI")  # register, type, SHA-1 digest, size
 _SPECIFICATION = struct.Struct("<16sI4BI")  # signature, platform class, minor, major, errata, word size, algorithms
-_END_OF_LOG = b"\xff" * 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,40 +87,43 @@ class LoggedEvent:
 class TcgEventLog:
     """An event log of at most 256 KiB with a valid header. ``what`` names the log in errors.
 
+    If ``padded``, the log is in a memory area of any size. It then ends where only filler (0x00 or 0xff) is left.
+
     Its methods raise :class:`MalformedError` ``MALFORMED``.
     """
 
-    def __init__(self, log: bytes, what: str) -> None:
+    def __init__(self, log: bytes, what: str, *, padded: bool = False) -> None:
         self._log = log
         self._what = what
-        if len(log) > MAX_EVENT_LOG_BYTES:
-            raise self.malformed("too large", f"at most {MAX_EVENT_LOG_BYTES} bytes", f"{len(log)} bytes")
+        self._filler = len(log)
+        if padded and log[-1:] in (b"\0", b"\xff"):
+            self._filler = len(log.rstrip(log[-1:]))
+        self._check_size(self._filler)
         self.header_register, kind, digest, size = _FIRST.unpack(self._take(log, 0, _FIRST.size))
         if kind != EV_NO_ACTION or any(digest):
             raise self.malformed("wrong first event", "EV_NO_ACTION with a digest of zeros", f"type {kind:#x}")
         self.digest_sizes = self._specification(self._take(log, _FIRST.size, size))
         """Digest sizes in bytes, by ``TPM_ALG_ID``."""
         self._start = _FIRST.size + int(size)
+        self.used = self._start
+        """The size of the header and of the events that were read so far."""
 
     def malformed(self, what: str, expected: str, actual: object) -> MalformedError:
         return MalformedError(Reason.MALFORMED, f"{self._what}: {what}", expected=expected, actual=actual)
 
-    def events(self, *, padded: bool = False) -> Iterator[LoggedEvent]:
-        """The events after the header, each parsed when it is needed.
-
-        If ``padded``, the log is in a larger memory area. It then ends where only filler (bytes 0x00 or 0xff) is left.
-        """
+    def events(self) -> Iterator[LoggedEvent]:
+        """The events after the header, each parsed when it is needed."""
         log, at, number = self._log, self._start, 0
-        end = len(log.rstrip(b"\0")) if padded else len(log)
-        while at < end and not (padded and self._ends(at)):
+        while at < self._filler:
             number += 1
             if number > _MAX_EVENTS:
                 raise self.malformed("too many events", f"at most {_MAX_EVENTS}", "more")
             register, kind, count = struct.unpack("<III", self._take(log, at, 12))
             at, digests = self._digests(at + 12, count, number)
             (size,) = struct.unpack("<I", self._take(log, at, 4))
+            self._check_size(at + 4 + size)
             data = self._take(log, at + 4, size)
-            at += 4 + size
+            self.used = at = at + 4 + size
             yield LoggedEvent(number, register, kind, digests, data)
 
     def check_digest(
@@ -196,12 +198,9 @@ class TcgEventLog:
             )
         return event.data[start:]
 
-    def _ends(self, at: int) -> bool:
-        if self._log[at : at + 4] != _END_OF_LOG:
-            return False
-        if self._log.count(0xFF, at) != len(self._log) - at:
-            raise self.malformed("there are bytes after its end", "only 0xff up to the end of the area", "other bytes")
-        return True
+    def _check_size(self, size: int) -> None:
+        if size > MAX_EVENT_LOG_BYTES:
+            raise self.malformed("too large", f"at most {MAX_EVENT_LOG_BYTES} bytes", f"{size} bytes")
 
     def _take(self, data: bytes, at: int, size: int) -> bytes:
         part = data[at : at + size]

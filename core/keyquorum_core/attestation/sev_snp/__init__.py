@@ -4,6 +4,7 @@
 - ``report``: parses a report
 - ``certificates``: verifies the certificate chain of the key that signs reports
 - ``revocation``: AMD's revocation lists
+- ``selection``: selects a report's endorsements from several sources
 - ``products``: the differences between processor generations
 - ``reference``: the reference values for SEV-SNP
 - ``appraisal``: compares a genuine report with the reference values

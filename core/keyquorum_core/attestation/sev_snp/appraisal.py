@@ -15,7 +15,7 @@ the first one that fails:
                                                                                    ``MEASUREMENT``
 8. host data, ID key, author key and guest SVN are allowed for this image          ``MEASUREMENT``
 9. the ARK's revocation list is present if it is required, and no list is too old  ``PROVENANCE``, ``STALE``
-10. the report contains a chip id                                                  ``PROVENANCE``
+10. the report contains a chip id, or the inventory lists its VLEK's provider      ``PROVENANCE``
 11. the report data equals the binding of keys and challenge                       ``BINDING``
 """
 
@@ -26,6 +26,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from keyquorum_core.attestation.findings import Finding, finding
+from keyquorum_core.attestation.inventory import Inventory
 from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp.reference import PLATFORM_INFO, SnpImage, SnpReferenceValues
 from keyquorum_core.attestation.sev_snp.verify import VerifiedReport
@@ -59,7 +60,7 @@ def check_debug(verified: VerifiedReport) -> Finding:
 
 
 def check_binding(verified: VerifiedReport, expected: bytes) -> Finding:
-    """Check 10. ``expected`` are 64 bytes."""
+    """Check 11. ``expected`` are 64 bytes."""
     return finding(
         hmac.compare_digest(verified.report.report_data, expected),
         "report_data",
@@ -70,22 +71,22 @@ def check_binding(verified: VerifiedReport, expected: bytes) -> Finding:
     )
 
 
-def check_chip(verified: VerifiedReport) -> Finding:
-    """Check 11."""
+def check_chip(verified: VerifiedReport, inventory: Inventory | None) -> Finding:
+    """Check 10."""
     return finding(
-        not verified.report.chip_id_masked,
+        not verified.report.chip_id_masked or (inventory is not None and verified.hardware in inventory.machines),
         "chip_id",
         Reason.PROVENANCE,
         "the report does not identify its chip, so its location is unknown",
-        expected="a chip id that is not masked",
-        actual=verified.report.chip_id.hex(),
+        expected="a chip id that is not masked, or a VLEK that the inventory lists",
+        actual=verified.hardware,
     )
 
 
 def evaluate(
-    verified: VerifiedReport, reference: SnpReferenceValues, now: int
+    verified: VerifiedReport, reference: SnpReferenceValues, now: int, inventory: Inventory | None = None
 ) -> tuple[list[Finding], AppraisedReport]:
-    """Checks 1 to 9 and 11 on a genuine report at ``now`` (unix seconds)."""
+    """Checks 1 to 10 on a genuine report at ``now`` (unix seconds)."""
     report = verified.report
     ends = [verified.not_after]
     findings = [
@@ -117,7 +118,7 @@ def evaluate(
     findings += _revocation(verified, reference, now)
     if verified.revocation.issuers:
         ends.append(verified.revocation.issued_at + reference.max_revocation_age)
-    findings.append(check_chip(verified))
+    findings.append(check_chip(verified, inventory))
     return findings, AppraisedReport("" if image is None else image.name, min(ends))
 
 

@@ -30,6 +30,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
+from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.attestation.sev_snp.certificates import Endorsement, SigningKey, verify_endorsements
 from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.attestation.sev_snp.report import CHIP_ID_BYTES, Report, parse_report, read_report
@@ -50,6 +51,13 @@ class VerifiedReport:
     @property
     def product(self) -> Product:
         return self.endorsement.product
+
+    @property
+    def hardware(self) -> HardwareId:
+        """The chip. If the host hides the chip id, the provider and region to which AMD gave the VLEK."""
+        if self.report.chip_id_masked:  # check 8 refuses this for a VCEK
+            return HardwareId("sev-snp-vlek", self.endorsement.csp_id)
+        return HardwareId("sev-snp", self.report.chip_id.hex())
 
     @property
     def not_after(self) -> int:
@@ -94,6 +102,7 @@ class VerifiedReport:
             "author_key_digest": report.author_key_digest.hex(),
             "report_id": report.report_id.hex(),
             "chip_id": "" if report.chip_id_masked else report.chip_id.hex(),
+            "shared_host": report.chip_id_masked,
             "tcb": self.tcbs(),
             "revocation_lists": list(self.revocation.issuers),
         }

@@ -17,7 +17,9 @@
 9. the report data equals the binding of keys and challenge (:func:`check_binding`)          ``BINDING``
 10. the PPID is not zero, so that it identifies the platform                              ``PROVENANCE``
 
-All members of the reference values are required. Only the list of exceptions and one of the two lists of roots can be
+With ``allow_sept_ve`` in the reference values, SEPT_VE_DISABLE can be off.
+
+All their other members are required. Only the list of exceptions and one of the two lists of roots can be
 empty, and an empty list accepts less. The reference values must list a value for every register, also for one that was
 never extended: its value is 48 zero bytes.
 """
@@ -80,7 +82,7 @@ def evaluate(
     stale_after = verified.collateral_issued_at + reference.max_collateral_age
     allowed = reference.development_roots if verified.development else reference.roots
     findings = [
-        about_attributes(verified),
+        about_attributes(verified, allow_sept_ve=reference.allow_sept_ve),
         finding(
             verified.root in allowed,
             "root",
@@ -129,14 +131,15 @@ def evaluate(
     return findings, AppraisedQuote(name, verified.ppid.hex(), tuple(used), min(ends))
 
 
-def about_attributes(verified: VerifiedQuote) -> Finding:
+def about_attributes(verified: VerifiedQuote, *, allow_sept_ve: bool = False) -> Finding:
     """Check 1."""
 
     def check() -> str:
-        check_attributes(verified.quote)
-        return ", ".join(verified.quote.names_of_attributes())
+        check_attributes(verified.quote, allow_sept_ve=allow_sept_ve)
+        return ", ".join(verified.quote.names_of_attributes()) or "none"
 
-    return attempt("td_attributes", "SEPT_VE_DISABLE, and no debugging, migration or service TD", check)
+    needed = "" if allow_sept_ve else "SEPT_VE_DISABLE, and "
+    return attempt("td_attributes", f"{needed}no debugging, migration or service TD", check)
 
 
 def about_log(verified: VerifiedQuote, event_log: bytes) -> Finding:

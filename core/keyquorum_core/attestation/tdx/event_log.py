@@ -72,14 +72,14 @@ class Event:
 
 
 def parse_event_log(log: bytes) -> tuple[Event, ...]:
-    """Parse a log of at most 256 KiB.
+    """Parse a log of at most 256 KiB, in an area of any size.
 
     The log ends after its last event, or where only filler (bytes 0x00 or 0xff) is left in the ACPI area.
 
     Raises :class:`MalformedError` ``MALFORMED``. Raises :class:`RefusedError` ``MEASUREMENT`` if an event's type
     requires the digest of its data, and the event has another digest.
     """
-    parsed = TcgEventLog(log, "TDX event log")
+    parsed = TcgEventLog(log, "TDX event log", padded=True)
     if parsed.header_register not in (0, 1) or parsed.digest_sizes != {_SHA384: MEASUREMENT_BYTES}:
         raise parsed.malformed(
             "wrong specification event",
@@ -87,12 +87,13 @@ def parse_event_log(log: bytes) -> tuple[Event, ...]:
             f"index {parsed.header_register}, {', '.join(f'{each:#06x}' for each in parsed.digest_sizes)}",
         )
     events: list[Event] = []
-    for event in parsed.events(padded=True):
+    for event in parsed.events():
         if event.type == EV_NO_ACTION:
             continue  # these events do not extend a register
         if not 1 <= event.register <= RTMR_COUNT:
             raise parsed.malformed(f"wrong index in event {event.number}", f"1 … {RTMR_COUNT}", event.register)
         measured = parsed.check_digest(event, _SHA384, _sha384, _HASHES_ITS_DATA)
+        measured = measured or _sha384(event.data) == event.digests[_SHA384]
         events.append(Event(event.register - 1, event.type, event.digests[_SHA384], event.data, measured))
     return tuple(events)
 

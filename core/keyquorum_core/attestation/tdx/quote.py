@@ -58,6 +58,7 @@ _ECDSA_P256 = 2
 _QE_VENDOR_INTEL = bytes.fromhex("939a7233f79c4ca9940a0db3957f0607")
 _QE_DATA = 6
 _PCK_CHAIN = 5
+_QE_SVN_AT = 258  # ISVSVN in the QE report
 _QE_AUTHENTICATION_BYTES = 32
 
 _HEADER = struct.Struct("<HHI4s16s20s")  # version, key type, TEE type, reserved, QE vendor, user data
@@ -71,7 +72,6 @@ _SIGNATURE = struct.Struct("<64s64sHI")  # signature, attestation key, certifica
 _QE = struct.Struct("<384s64sH")  # QE report, its signature, size of the authentication data
 _CERTIFICATION = struct.Struct("<HI")
 _BODY_BYTES = {2: _BODY_10.size, 3: _BODY_10.size + _BODY_15.size, 4: _BODY_10.size + _BODY_15.size + _BODY_15_EX.size}
-_TD_15_PREFIXED = _BODY_PREFIX.size + _BODY_BYTES[3]
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +100,8 @@ class Quote:
     """16 bytes: the TCB at the time of the quote. Empty in a TD 1.0 body."""
     mrservicetd: bytes
     """Empty in a TD 1.0 body."""
+    qe_svn: int
+    """The security version of the quoting enclave."""
     pck_chain: bytes
     """PEM, without the NUL at its end in the quote."""
     raw: bytes
@@ -112,9 +114,8 @@ class Quote:
 def parse_quote(data: bytes) -> Quote:
     """Parse exactly one TDX quote, without verifying it.
 
-    Intel's TDQE always allocates the buffer for a version 5 quote with a TD 1.5 body. If the quote is shorter, the rest
-    of the buffer is zeros. Filler of exactly this size is accepted and removed. Other bytes after the quote are
-    refused.
+    Intel's quoting enclave and configfs-tsm return buffers that are larger than the quote. Zeros after the quote are
+    accepted and removed. Other bytes are refused.
 
     Raises :class:`MalformedError` ``MALFORMED``, and :class:`RefusedError` ``EVIDENCE_TYPE`` for an SGX quote.
     """
@@ -146,10 +147,10 @@ def parse_quote(data: bytes) -> Quote:
     at += 4
     pck_chain = _parse_signature(_take(data, at, size, "signature data"))
     end = at + size
-    filler = data[end:]
-    if filler and (end + len(filler) != _HEADER.size + _TD_15_PREFIXED + 4 + size or any(filler)):
+    if data.count(0, end) != len(data) - end:
         raise _malformed("there are bytes after its end", f"{end} bytes", f"{len(data)} bytes")
-    return _quote(version, body_type, body, pck_chain, data[:end])
+    (qe_svn,) = struct.unpack_from("<H", data, at + _SIGNATURE.size + _QE_SVN_AT)
+    return _quote(version, body_type, body, qe_svn, pck_chain, data[:end])
 
 
 def _parse_signature(data: bytes) -> bytes:
@@ -172,7 +173,7 @@ def _parse_signature(data: bytes) -> bytes:
     return data[at:].removesuffix(b"\0")
 
 
-def _quote(version: int, body_type: int, body: bytes, pck_chain: bytes, raw: bytes) -> Quote:
+def _quote(version: int, body_type: int, body: bytes, qe_svn: int, pck_chain: bytes, raw: bytes) -> Quote:
     (
         tee_tcb_svn,
         mrseam,
@@ -208,6 +209,7 @@ def _quote(version: int, body_type: int, body: bytes, pck_chain: bytes, raw: byt
         report_data=report_data,
         current_tcb_svn=current_tcb_svn,
         mrservicetd=mrservicetd,
+        qe_svn=qe_svn,
         pck_chain=pck_chain,
         raw=raw,
     )

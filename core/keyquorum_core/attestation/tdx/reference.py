@@ -68,6 +68,8 @@ class TdxReferenceValues:
     max_collateral_age: int
     """Seconds."""
     tcb_exceptions: tuple[TcbException, ...]
+    allow_sept_ve: bool = False
+    """Whether a TD may run without SEPT_VE_DISABLE, because its paravisor handles the exceptions."""
 
     @property
     def pinned_roots(self) -> frozenset[str]:
@@ -87,10 +89,11 @@ class TdxReferenceValues:
         minimum = fields.integer("minimum_tcb_evaluation_data_number", 1, 0xFFFFFFFF)
         max_collateral_age = fields.integer("max_collateral_age", 1, _MAX_COLLATERAL_AGE)
         exceptions = tuple(_exception(each) for each in fields.list("tcb_exceptions", max_items=_MAX_EXCEPTIONS))
+        allow_sept_ve = "allow_sept_ve" in fields and fields.boolean("allow_sept_ve")
         fields.done()
         unique(_WHAT, "images", [each.name for each in images])
         unique(_WHAT, "tcb_exceptions", [each.name for each in exceptions])
-        return cls(lists["roots"], development, images, minimum, max_collateral_age, exceptions)
+        return cls(lists["roots"], development, images, minimum, max_collateral_age, exceptions, allow_sept_ve)
 
 
 def _image(value: object) -> TdxImage:

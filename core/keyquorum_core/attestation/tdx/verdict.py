@@ -40,7 +40,11 @@ def judge_tdx(
     """
     try:
         verified = verify(
-            evidence, collateral, pinned_roots=INTEL_ROOTS if reference is None else reference.pinned_roots, now=now
+            evidence,
+            collateral,
+            pinned_roots=INTEL_ROOTS if reference is None else reference.pinned_roots,
+            now=now,
+            allow_sept_ve=True,  # about_attributes decides, so that the claims are shown
         )
     except KeyquorumError as error:
         return unverified(TDX, error)

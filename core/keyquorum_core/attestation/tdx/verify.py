@@ -32,13 +32,14 @@ from __future__ import annotations
 import hmac
 import json
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 import dcap_qvl  # type: ignore[import-untyped, unused-ignore]
 
 from keyquorum_core.attestation.roots import INTEL_ROOTS
 from keyquorum_core.attestation.tdx.collateral import Chain, Collateral, parse_collateral, parse_pck_chain
+from keyquorum_core.attestation.tdx.levels import find_levels
 from keyquorum_core.attestation.tdx.quote import TD_ATTRIBUTES, Quote, parse_quote
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
@@ -157,10 +158,13 @@ def quote_claims(quote: Quote) -> dict[str, object]:
     }
 
 
-def verify(quote: bytes, collateral: bytes, *, pinned_roots: Collection[str], now: int) -> VerifiedQuote:
+def verify(
+    quote: bytes, collateral: bytes, *, pinned_roots: Collection[str], now: int, allow_sept_ve: bool = False
+) -> VerifiedQuote:
     """Verify a raw quote with its collateral (JSON) at ``now`` (unix seconds).
 
-    ``pinned_roots`` are SHA-256 digests of SubjectPublicKeyInfo in lower-case hex.
+    ``pinned_roots`` are SHA-256 digests of SubjectPublicKeyInfo in lower-case hex. With ``allow_sept_ve``, check 4h
+    does not require SEPT_VE_DISABLE.
     Raises :class:`MalformedError` and :class:`RefusedError` with the reasons in the module's list.
     """
     within(now, "moment of verification")
@@ -183,8 +187,10 @@ def verify(quote: bytes, collateral: bytes, *, pinned_roots: Collection[str], no
         )
     if endorsed.pck_chain not in (b"", parsed.pck_chain):
         raise RefusedError(Reason.CHAIN, "the collateral and the quote contain different PCK chains")
-    claims = _verify_natively(parsed, endorsed, chain, now)
-    verified = _verified(parsed, endorsed, chain, claims)
+    if allow_sept_ve and not parsed.attributes & TD_ATTRIBUTES["SEPT_VE_DISABLE"]:
+        verified = _verify_with_sept_ve(parsed, endorsed, chain, now)
+    else:
+        verified = _verified(parsed, endorsed, chain, _verify_natively(parsed, endorsed, chain, now))
     if now > verified.not_after or now < verified.not_before:
         early = now < verified.not_before
         raise RefusedError(
@@ -197,7 +203,7 @@ def verify(quote: bytes, collateral: bytes, *, pinned_roots: Collection[str], no
     return verified
 
 
-def check_attributes(quote: Quote) -> None:
+def check_attributes(quote: Quote, *, allow_sept_ve: bool = False) -> None:
     """Check 4h, independently of the library: the TD's ``TDATTRIBUTES``. Raises :class:`RefusedError`."""
     attributes = quote.attributes
     shown = f"{attributes:#x}"
@@ -217,12 +223,13 @@ def check_attributes(quote: Quote) -> None:
             actual=shown,
             details=_VERIFIED,
         )
-    if not attributes & TD_ATTRIBUTES["SEPT_VE_DISABLE"]:
+    if not allow_sept_ve and not attributes & TD_ATTRIBUTES["SEPT_VE_DISABLE"]:
         raise RefusedError(
             Reason.MEASUREMENT,
             "SEPT_VE_DISABLE is off, so the host can remove pages from the TD and cause exceptions in it",
             expected="TDATTRIBUTES bit 28 one",
             actual=shown,
+            next_step="if a paravisor handles them, as on Azure, set allow_sept_ve in the reference values",
             details=_VERIFIED,
         )
     if attributes & (TD_ATTRIBUTES["MIGRATABLE"] | TD_ATTRIBUTES["SERVTD_EXT"]) or any(quote.mrservicetd):
@@ -247,15 +254,40 @@ def _verify_natively(quote: Quote, collateral: Collateral, chain: Chain, now: in
         return claims
     except ValueError:
         pass
-    # The error above names only the outermost failure. This function makes the same checks, and names the causes too.
+    raise _refusal(_objection(quote, collateral, chain, now), quote)  # the error above names only the outermost failure
+
+
+def _objection(quote: Quote, collateral: Collateral, chain: Chain, now: int) -> str:
+    """Why the library refuses a quote, with all causes."""
     try:
-        if own:
-            _native(lambda: dcap_qvl.verify_with_root_ca(quote.raw, collateral.native, own[0], now))
-        else:
+        if chain.root in INTEL_ROOTS:
             _native(lambda: dcap_qvl.verify(quote.raw, collateral.native, now))
+        else:
+            _native(lambda: dcap_qvl.verify_with_root_ca(quote.raw, collateral.native, chain.root_der, now))
     except ValueError as error:
-        raise _refusal(str(error), quote) from None
-    raise _refusal("the library gave two different results", quote)
+        return str(error)
+    return "the library gave two different results"
+
+
+def _verify_with_sept_ve(quote: Quote, collateral: Collateral, chain: Chain, now: int) -> VerifiedQuote:
+    """Check 4 for a TD without SEPT_VE_DISABLE, which the library cannot be told to accept.
+
+    The library checks the attributes last, so exactly this objection means that checks 4a to 4g passed. Its version is
+    pinned, and tests/unit/test_tdx_sept_ve.py proves the order. The whole text is compared, because other objections
+    can quote the evidence.
+    """
+    objection = _objection(quote, collateral, chain, now)
+    if objection.partition("\n\nStack backtrace")[0] != "Verification failed: SEPT_VE_DISABLE is not enabled":
+        raise _refusal(objection, quote)
+    check_attributes(quote, allow_sept_ve=True)
+    levels = find_levels(collateral.native, quote.pck_chain, quote.tee_tcb_svn, quote.current_tcb_svn, quote.qe_svn)
+    return VerifiedQuote(
+        quote=quote,
+        root=chain.root,
+        development=chain.root not in INTEL_ROOTS,
+        collateral_issued_at=collateral.issued_at,
+        **asdict(levels),
+    )
 
 
 def _native(call: Callable[[], Any]) -> Any:
@@ -271,9 +303,9 @@ def _native(call: Callable[[], Any]) -> Any:
 
 
 def _refusal(text: str, quote: Quote) -> KeyquorumError:
-    if any(each in text for each in _ABOUT_ATTRIBUTES) and "QE report validation failed" not in text:
+    if text.removeprefix("Verification failed: ").startswith(_ABOUT_ATTRIBUTES):
         try:
-            check_attributes(quote)
+            check_attributes(quote, allow_sept_ve="SEPT_VE_DISABLE" not in text)
         except RefusedError as error:
             return error
         return RefusedError(

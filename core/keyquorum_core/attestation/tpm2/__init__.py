@@ -8,6 +8,8 @@
 - ``messages``: the files that worker and operator exchange for an enrolment
 - ``credential``: encrypts a secret so that only one TPM can decrypt it
 - ``endorsement``: verifies the manufacturer's certificate for the endorsement key
+- ``certificate``: parses the certificates of manufacturers
+- ``google``: verifies Google's certificate for an attestation key
 - ``counters``: checks that a TPM's counters and clock only go forward
 - ``reference``: the reference values for TPMs
 - ``appraisal``: compares a genuine quote with the reference values

@@ -121,7 +121,7 @@ def evaluate(
             not reference.secure_boot_required or verified.secure_boot is True,
             "secure_boot",
             Reason.MEASUREMENT,
-            "UEFI Secure Boot was not on",
+            "UEFI Secure Boot was not on, or a UEFI debugger was attached",
             expected="on" if reference.secure_boot_required else "on or off",
             actual={True: "on", False: "off", None: "unknown"}[verified.secure_boot],
         ),

@@ -4,7 +4,7 @@
 :func:`verify_ek_certificates` makes these checks. None of them can be turned off:
 
 1. there are 2 … 8 valid certificates, and exactly one of them, the EK's, is not a CA   ``MALFORMED``, ``CHAIN``
-2. they form one chain from the EK's certificate to a root that names itself as its issuer        ``CHAIN``
+2. they form one chain from the EK's certificate to a root, which another CA may have issued      ``CHAIN``
 3. the root's key is pinned, by SHA-256 of its SubjectPublicKeyInfo                               ``ROOT_NOT_PINNED``
 4. all signatures are valid, with SHA-256 or better, and keys of at least RSA-2048 or P-256       ``CHAIN``
 5. the issuers are CAs that may sign certificates, the path lengths are met, and all critical extensions are known
@@ -13,32 +13,49 @@
    and names the TPM's manufacturer, model and version in its subject alternative name            ``CHAIN``
 7. all certificates are valid at ``now``                                                ``NOT_YET_VALID``, ``EXPIRED``
 
-The manufacturers' revocation lists are not checked.
+A root is trusted for its pinned key, so it may have signed itself with SHA-1. Every certificate policy is accepted, and
+extensions that restrict policies are unknown ones. The manufacturers' revocation lists are not checked.
 """
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
-from cryptography import x509
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, rsa
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.serialization import load_der_public_key
 
+from keyquorum_core.attestation.formats import der
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
+from keyquorum_core.attestation.tpm2.certificate import (
+    BASIC_CONSTRAINTS,
+    KEY_USAGE,
+    Certificate,
+    attributes,
+    read_certificates,
+)
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["EkCertificate", "root_fingerprint", "verify_ek_certificates"]
+__all__ = ["EkCertificate", "root_fingerprint", "verify_chain", "verify_ek_certificates"]
 
 _MAX_CERTIFICATES = 8
 _MAX_BYTES = 64 << 10
-_HASHES = (hashes.SHA256, hashes.SHA384, hashes.SHA512)
+_RSA, _ECDSA = "1.2.840.113549.1.1", "1.2.840.10045.4"
+_PSS = f"{_RSA}.10"
+_HASHES: dict[str, hashes.HashAlgorithm] = {
+    oid: algorithm
+    for number, algorithm in enumerate((hashes.SHA256(), hashes.SHA384(), hashes.SHA512()))
+    for oid in (f"{_RSA}.{11 + number}", f"{_ECDSA}.3.{2 + number}", f"2.16.840.1.101.3.4.2.{1 + number}")
+}
+_OF_ROOTS = _HASHES | dict.fromkeys((f"{_RSA}.5", f"{_ECDSA}.1"), hashes.SHA1())  # noqa: S303
+_EXTENDED_USAGE, _OTHER_NAMES, _POLICIES = "2.5.29.37", "2.5.29.17", "2.5.29.32"
+_DIRECTORY_NAME, _PSS_HASH = 0xA4, 0xA0
 _EK_USAGE = "2.23.133.8.1"
 _TPM_ATTRIBUTES = {"2.23.133.2.1": "manufacturer", "2.23.133.2.2": "model", "2.23.133.2.3": "version"}
-_UNDERSTOOD = (x509.BasicConstraints, x509.KeyUsage, x509.ExtendedKeyUsage, x509.SubjectAlternativeName)
+_UNDERSTOOD = {BASIC_CONSTRAINTS, KEY_USAGE, _EXTENDED_USAGE, _OTHER_NAMES, _POLICIES}
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,24 +77,63 @@ class EkCertificate:
     """Unix seconds: the time in which all certificates are valid."""
 
 
-def verify_ek_certificates(certificates: Sequence[bytes], *, pinned_roots: Collection[str], now: int) -> EkCertificate:
-    """Verify that an EK certificate and its issuers lead to a pinned root.
-
-    The certificates can be in any order, in DER or PEM. One PEM file can contain several.
+def verify_ek_certificates(
+    certificates: Sequence[bytes], *, pinned_roots: Collection[str], now: int, known: Sequence[bytes] = ()
+) -> EkCertificate:
+    """Verify that an EK certificate and its issuers lead to a pinned root. The arguments are those of
+    :func:`verify_chain`.
 
     Raises :class:`MalformedError` and :class:`RefusedError` with the reasons in the module's list.
     """
+    path = verify_chain(certificates, pinned_roots=pinned_roots, now=now, known=known)
+    return EkCertificate(
+        spki=path[0].spki,
+        fingerprint=path[0].fingerprint,
+        root=path[-1].fingerprint,
+        not_before=max(each.not_before for each in path),
+        not_after=min(each.not_after for each in path),
+        **_check_ek(path[0]),
+    )
+
+
+def verify_chain(
+    certificates: Sequence[bytes], *, pinned_roots: Collection[str], now: int, known: Sequence[bytes] = ()
+) -> list[Certificate]:
+    """Make all checks except check 6. Returns the chain from the key's certificate to the root.
+
+    The certificates can be in any order, in DER or PEM. One PEM file can contain several. All of ``certificates`` must
+    be in the chain. Missing issuers are taken from ``known``, the operator's files, which can contain other CAs too.
+    """
     if sum(len(each) for each in certificates) > _MAX_BYTES:
         raise MalformedError(
-            Reason.TOO_LARGE, "the EK's certificates are too large", expected=f"at most {_MAX_BYTES} bytes"
+            Reason.TOO_LARGE, "the TPM's certificates are too large", expected=f"at most {_MAX_BYTES} bytes"
         )
-    with x509_guard(_unreadable):
-        found = _parse(certificates)
-        if not 2 <= len(found) <= _MAX_CERTIFICATES:
-            raise _broken(
-                "wrong number of certificates", f"2 … {_MAX_CERTIFICATES}, the EK's and its issuers'", f"{len(found)}"
+    path = _path(_read(certificates), _read(known), pinned_roots)
+    root = path[-1]
+    if root.fingerprint not in pinned_roots:
+        raise RefusedError(
+            Reason.ROOT_NOT_PINNED,
+            "the TPM's certificates chain to a root that is not pinned",
+            expected=", ".join(sorted(pinned_roots)) or "no root is pinned",
+            actual=root.fingerprint,
+        )
+    for below, (certificate, issuer) in enumerate(pairwise(path)):
+        _check_signature(certificate, issuer, _HASHES)
+        _check_authority(issuer, below)
+    if root.issuer == root.subject:
+        _check_signature(root, root, _OF_ROOTS)
+    for each in path:
+        if unknown := each.critical - _UNDERSTOOD:
+            raise _broken("unknown critical extension", "only known ones", min(unknown))
+        if not each.not_before <= now <= each.not_after:
+            early = now < each.not_before
+            raise RefusedError(
+                Reason.NOT_YET_VALID if early else Reason.EXPIRED,
+                f"a certificate of the TPM {'is not valid yet' if early else 'has expired'}",
+                expected=f"a time in {each.not_before} … {each.not_after}",
+                actual=now,
             )
-        return _verify(found, frozenset(pinned_roots), now)
+    return path
 
 
 def root_fingerprint(certificate: bytes) -> str:
@@ -85,167 +141,104 @@ def root_fingerprint(certificate: bytes) -> str:
 
     Raises :class:`MalformedError`, also if there is more than one certificate.
     """
-    with x509_guard(_unreadable):
-        (found,) = _parse([certificate])
-        return hashlib.sha256(_spki(found)).hexdigest()
+    found = read_certificates(certificate)
+    if len(found) != 1:
+        raise der.invalid("one root certificate", f"{len(found)} certificates")
+    return found[0].fingerprint
 
 
-def _unreadable(error: str) -> MalformedError:
-    return MalformedError(
-        Reason.MALFORMED, "a certificate for the EK cannot be read", expected="X.509 in DER or PEM", actual=error
-    )
+def _read(files: Sequence[bytes]) -> list[Certificate]:
+    return [each for file in files for each in read_certificates(file)]
 
 
-def _verify(certificates: list[x509.Certificate], pinned_roots: frozenset[str], now: int) -> EkCertificate:
-    path = _path(certificates)
-    leaf, root = path[0], path[-1]
-    root_spki = hashlib.sha256(_spki(root)).hexdigest()
-    if root_spki not in pinned_roots:
-        raise RefusedError(
-            Reason.ROOT_NOT_PINNED,
-            "the EK's certificates chain to a root that is not pinned",
-            expected=", ".join(sorted(pinned_roots)) or "no root is pinned",
-            actual=root_spki,
-        )
-    for depth, (certificate, issuer) in enumerate(zip(path, [*path[1:], root], strict=True)):
-        _check_signature(certificate, issuer)
-        _check_extensions(certificate)
-        if depth:
-            _check_authority(certificate, depth - 1)
-    maker = _check_ek(leaf)
-    not_before = max(int(each.not_valid_before_utc.timestamp()) for each in path)
-    not_after = min(int(each.not_valid_after_utc.timestamp()) for each in path)
-    if not not_before <= now <= not_after:
-        early = now < not_before
-        raise RefusedError(
-            Reason.NOT_YET_VALID if early else Reason.EXPIRED,
-            f"a certificate of the EK {'is not valid yet' if early else 'has expired'}",
-            expected=f"a time in {not_before} … {not_after}",
-            actual=now,
-        )
-    spki = _spki(leaf)
-    return EkCertificate(
-        spki=spki,
-        fingerprint=hashlib.sha256(spki).hexdigest(),
-        root=root_spki,
-        manufacturer=maker["manufacturer"],
-        model=maker["model"],
-        version=maker["version"],
-        not_before=not_before,
-        not_after=not_after,
-    )
+def _named(name: bytes) -> str:
+    return ", ".join(attributes(name).values())[:160]
 
 
-def _parse(certificates: Sequence[bytes]) -> list[x509.Certificate]:
-    out: list[x509.Certificate] = []
-    for each in certificates:
-        if each.lstrip().startswith(b"-----BEGIN"):
-            out += x509.load_pem_x509_certificates(each)
-        else:
-            out.append(x509.load_der_x509_certificate(each))
-    return out
-
-
-def _path(certificates: list[x509.Certificate]) -> list[x509.Certificate]:
-    """Check 2: the chain by names, from the EK's certificate to the root. Signatures are checked later."""
-    leaves = [each for each in certificates if not _is_ca(each)]
-    if len(leaves) != 1:
-        raise _broken("certificates that are not a CA", "one, the EK's", f"{len(leaves)}")
-    path = leaves
-    left = [each for each in certificates if each is not leaves[0]]
-    while path[-1].issuer != path[-1].subject:
-        issuers = [each for each in left if each.subject == path[-1].issuer]
+def _path(given: list[Certificate], known: list[Certificate], pinned: Collection[str]) -> list[Certificate]:
+    """Checks 1 and 2: the chain by names. Signatures are checked later."""
+    path = [each for each in given if not each.is_ca]
+    if len(path) != 1:
+        raise _broken("certificates that are not a CA", "one, the key's", f"{len(path)}")
+    left = [each for each in given if each.is_ca]
+    while path[-1].issuer != path[-1].subject and len(path) <= _MAX_CERTIFICATES:
+        if not left and path[-1].fingerprint in pinned:
+            break
+        issuers = {each.signed: each for each in (*known, *left) if each.is_ca and each.subject == path[-1].issuer}
         if len(issuers) != 1:
             raise _broken(
-                "missing or ambiguous issuer",
-                f"one certificate of {path[-1].issuer.rfc4514_string()[:80]}",
-                f"{len(issuers)}",
+                "missing or ambiguous issuer", f"one certificate of {_named(path[-1].issuer)}", f"{len(issuers)}"
             )
-        path.append(issuers[0])
-        left.remove(issuers[0])
-    if left or len(path) < 2:
+        path += issuers.values()
+        if path[-1] in left:
+            left.remove(path[-1])
+    if left:
         raise _broken("superfluous certificates", "only the chain to the root", f"{len(left)} other certificates")
+    if not 2 <= len(path) <= _MAX_CERTIFICATES:
+        raise _broken("wrong number of certificates", f"2 … {_MAX_CERTIFICATES}", f"{len(path)}")
     return path
 
 
-def _is_ca(certificate: x509.Certificate) -> bool:
+def _check_signature(certificate: Certificate, issuer: Certificate, allowed: dict[str, hashes.HashAlgorithm]) -> None:
+    """Check 4."""
+    with x509_guard(lambda error: der.invalid("a public key", error)):
+        key = load_der_public_key(issuer.spki)
+    named = certificate.algorithm
+    if named == _PSS:  # its first parameter is the hash algorithm (RFC 4055 §3.1)
+        named = der.one(der.one(certificate.parameters).members(least=1)[0].of(_PSS_HASH)).members(least=1)[0].oid()
+    algorithm = allowed.get(named)
+    if algorithm is None:
+        raise _broken("weak signature", "SHA-256 or better", named)
+    family = _RSA if isinstance(key, rsa.RSAPublicKey) else _ECDSA
+    if not certificate.algorithm.startswith(f"{family}."):
+        raise _broken("invalid signature", "an algorithm for the issuer's key", certificate.algorithm)
     try:
-        return certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.ca
-    except x509.ExtensionNotFound:
-        return False
+        if isinstance(key, rsa.RSAPublicKey) and key.key_size >= 2048:
+            pss = padding.PSS(padding.MGF1(algorithm), padding.PSS.AUTO)
+            scheme = pss if certificate.algorithm == _PSS else padding.PKCS1v15()
+            key.verify(certificate.signature, certificate.signed, scheme, algorithm)
+        elif isinstance(key, ec.EllipticCurvePublicKey) and key.key_size >= 256:
+            key.verify(certificate.signature, certificate.signed, ec.ECDSA(algorithm))
+        else:
+            raise _broken("weak issuer's key", "at least RSA-2048 or P-256", type(key).__name__)
+    except (InvalidSignature, ValueError):
+        raise _broken("invalid signature", f"a signature by {_named(issuer.subject)}", "another signature") from None
 
 
-def _check_signature(certificate: x509.Certificate, issuer: x509.Certificate) -> None:
-    key = issuer.public_key()
-    strong = key.key_size >= 2048 if isinstance(key, rsa.RSAPublicKey) else isinstance(key, ec.EllipticCurvePublicKey)
-    if not strong or (isinstance(key, ec.EllipticCurvePublicKey) and key.key_size < 256):
-        raise _broken("weak issuer's key", "at least RSA-2048 or P-256", type(key).__name__)
-    if not isinstance(certificate.signature_hash_algorithm, _HASHES):
-        raise _broken("weak signature", "SHA-256 or better", str(certificate.signature_algorithm_oid.dotted_string))
-    # The number of unused bits in the signature is not signed, and the parser accepts several numbers if the last bits
-    # are zero. Without this check, anyone could change this byte.
-    if not certificate.public_bytes(Encoding.DER).endswith(b"\0" + certificate.signature):
-        raise _broken("invalid signature", "a whole number of bytes", "unused bits")
-    try:
-        certificate.verify_directly_issued_by(issuer)
-    except (InvalidSignature, ValueError, TypeError):
-        raise _broken(
-            "invalid signature", f"a signature by {issuer.subject.rfc4514_string()[:80]}", "another signature"
-        ) from None
-
-
-def _check_extensions(certificate: x509.Certificate) -> None:
-    for extension in certificate.extensions:
-        if extension.critical and not isinstance(extension.value, _UNDERSTOOD):
-            raise _broken("unknown critical extension", "only known ones", extension.oid.dotted_string)
-
-
-def _check_authority(certificate: x509.Certificate, below: int) -> None:
-    """Check 5. ``below`` is the number of CAs between this one and the EK's certificate."""
-    try:
-        usage = certificate.extensions.get_extension_for_class(x509.KeyUsage).value.key_cert_sign
-    except x509.ExtensionNotFound:
+def _check_authority(certificate: Certificate, below: int) -> None:
+    """Check 5. ``below`` is the number of CAs between this one and the key's certificate."""
+    usage = "sign certificates" in certificate.usages
+    if KEY_USAGE not in certificate.extensions:
         usage = certificate.issuer == certificate.subject  # the roots of some manufacturers have no key usage
-    length = certificate.extensions.get_extension_for_class(x509.BasicConstraints).value.path_length
+    length = certificate.path_length
     if not usage or (length is not None and length < below):
         raise _broken(
-            certificate.subject.rfc4514_string()[:80],
+            _named(certificate.subject),
             f"a CA that may sign certificates, with a path length of at least {below}",
             f"{'may' if usage else 'may not'} sign certificates, path length {length}",
         )
 
 
-def _check_ek(certificate: x509.Certificate) -> dict[str, str]:
+def _check_ek(certificate: Certificate) -> dict[str, str]:
     """Check 6. Returns manufacturer, model and version."""
-    extensions = certificate.extensions
-    try:
-        usage = extensions.get_extension_for_class(x509.KeyUsage).value
-        extended = extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
-        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except x509.ExtensionNotFound as error:
-        raise _broken(
-            "EK certificate", "key usage, extended key usage, and the TPM's names", f"no {error.oid.dotted_string}"
-        ) from None
-    if not (usage.key_encipherment or usage.key_agreement) or usage.digital_signature or usage.key_cert_sign:
+    extensions, usages = certificate.extensions, certificate.usages
+    if missing := {KEY_USAGE, _EXTENDED_USAGE, _OTHER_NAMES} - extensions.keys():
+        raise _broken("EK certificate", "key usage, extended key usage, and the TPM's names", f"no {min(missing)}")
+    if not usages & {"encipher keys", "agree on keys"} or usages & {"sign", "sign certificates"}:
         raise _broken("EK certificate", "only key encipherment or key agreement", "another key usage")
-    if _EK_USAGE not in [each.dotted_string for each in extended]:
+    if _EK_USAGE not in [each.oid() for each in der.one(extensions[_EXTENDED_USAGE]).members()]:
         raise _broken("EK certificate", f"the extended key usage {_EK_USAGE}", "another extended key usage")
-    maker: dict[str, str] = {}
-    for name in names.get_values_for_type(x509.DirectoryName):
-        for attribute in name:
-            known = _TPM_ATTRIBUTES.get(attribute.oid.dotted_string)
-            if known is not None and known not in maker:
-                maker[known] = str(attribute.value)[:64]
-    if maker.keys() != set(_TPM_ATTRIBUTES.values()) or not all(maker.values()):
+    named: dict[str, str] = {}
+    for name in der.one(extensions[_OTHER_NAMES]).members():
+        if name.tag == _DIRECTORY_NAME:
+            named = attributes(name.content) | named
+    maker = {what: named[oid] for oid, what in _TPM_ATTRIBUTES.items() if named.get(oid)}
+    if len(maker) != len(_TPM_ATTRIBUTES):
         raise _broken("EK certificate", "the TPM's manufacturer, model and version", ", ".join(sorted(maker)) or "none")
     return maker
 
 
-def _spki(certificate: x509.Certificate) -> bytes:
-    return certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-
-
 def _broken(what: str, expected: str, actual: str) -> RefusedError:
     return RefusedError(
-        Reason.CHAIN, f"the EK's certificates are not a valid chain: {what}", expected=expected, actual=actual
+        Reason.CHAIN, f"the TPM's certificates are not a valid chain: {what}", expected=expected, actual=actual
     )

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import hmac
 import secrets
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 
 from keyquorum_core.attestation.tpm2.credential import Credential, make_credential
@@ -98,18 +98,20 @@ def challenge(
     *,
     pinned_roots: Collection[str],
     now: int,
+    known: Sequence[bytes] = (),
     rng: Callable[[int], bytes] = secrets.token_bytes,
 ) -> tuple[Credential, PendingEnrolment]:
     """Check a candidate, and make the credential for its TPM.
 
     ``pinned_roots`` are the root keys of TPM manufacturers, as SHA-256 of SubjectPublicKeyInfo in lower-case hex.
+    ``known`` are certificates of their CAs.
     Raises :class:`MalformedError` and :class:`RefusedError` with the reasons in the module's list.
     """
     ak_area = parse_public(candidate.ak_public)
     ek_area = parse_public(candidate.ek_public)
     ak = check_ak(ak_area)
     ek = check_ek(ek_area)
-    certificate = verify_ek_certificates(candidate.ek_certificates, pinned_roots=pinned_roots, now=now)
+    certificate = verify_ek_certificates(candidate.ek_certificates, pinned_roots=pinned_roots, now=now, known=known)
     if not hmac.compare_digest(certificate.fingerprint, ek.fingerprint):
         raise RefusedError(
             Reason.CHAIN,

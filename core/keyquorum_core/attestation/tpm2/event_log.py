@@ -32,7 +32,7 @@ from keyquorum_core.attestation.formats.tcg_event_log import (
     LoggedEvent,
     TcgEventLog,
 )
-from keyquorum_core.attestation.tpm2.structures import HashAlgorithm, hash_by_id
+from keyquorum_core.attestation.tpm2.structures import HASHES, HashAlgorithm, hash_by_id
 from keyquorum_core.errors import Reason, RefusedError
 
 __all__ = ["MAX_EVENT_LOG_BYTES", "Event", "EventLog", "check_event_log", "parse_event_log", "replay", "secure_boot"]
@@ -63,6 +63,8 @@ _SECURE_BOOT_VARIABLE = (  # vendor and characters in the name
     uuid.UUID("8be4df61-93ca-11d2-aa0d-00e098032b8c").bytes_le + (len(_SECURE_BOOT_NAME) // 2).to_bytes(8, "little")
 )
 _SECURE_BOOT_ON = _SECURE_BOOT_VARIABLE + (1).to_bytes(8, "little") + _SECURE_BOOT_NAME + b"\x01"
+_DEBUGGER = frozenset(bank.digest(b"UEFI Debug Mode" + end) for bank in HASHES for end in (b"", b"\0"))
+"""The digests that firmware extends PCR 7 with before it lets a debugger in (PC Client Firmware Profile, §3.3.4.8)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,11 +175,15 @@ def secure_boot(events: Iterable[Event]) -> bool | None:
     measured several times, every value must be on. Event types are ignored, because they are not measured: separator
     and variable are recognised by their measured data. If the data of an event before the separator is not what was
     measured, the result is ``None``, because the event could contain another value of the variable.
+
+    A UEFI debugger can skip every check, so Secure Boot counts as off with one, also after the separator. Its event is
+    recognised by the digest, which the sender of the log cannot change.
     """
+    events = [event for event in events if event.pcr == _SECURE_BOOT_PCR]
+    if any(event.digest in _DEBUGGER for event in events):
+        return False
     said: list[bool] = []
     for event in events:
-        if event.pcr != _SECURE_BOOT_PCR:
-            continue
         if not event.data_is_measured:
             return None
         if event.data in _SEPARATORS:
