@@ -17,6 +17,7 @@ SOURCES = {
     "_operator_methods.py": "ClusterClient",
     "data/keeping.py": "KeepingClient",
     "data/methods.py": "DataClient",
+    "data/sealed/methods.py": "SealingClient",
     "aio.py": "AsyncClient",
 }
 TARGET = CLIENT / "_sync_methods.py"

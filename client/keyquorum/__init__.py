@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from keyquorum import aio
     from keyquorum.aio import AsyncClient
     from keyquorum.data.keys import DataFile, DataKey
+    from keyquorum.data.sealed.sealing import seal
     from keyquorum.jobs.job import Job, JobEvent
     from keyquorum.jobs.results import JobFailedError, Result, ResultFiles
     from keyquorum.jobs.submitted import SubmittedJob
@@ -88,6 +89,7 @@ __all__ = [
     "aio",
     "connect",
     "load_profile",
+    "seal",
 ]
 
 __version__ = "0.2.0"
@@ -101,6 +103,7 @@ _HOMES = {
     "keyquorum.operators.ceremonies": ("CeremonyRecord", "Ended"),
     "keyquorum.status.cluster": ("ClusterStatus",),
     "keyquorum.data.keys": ("DataFile", "DataKey"),
+    "keyquorum.data.sealed.sealing": ("seal",),
     "keyquorum.status.findings": ("Finding",),
     "keyquorum.status.health": ("CustodianHealth", "KeyHealth"),
     "keyquorum.jobs.job": ("Job", "JobEvent"),

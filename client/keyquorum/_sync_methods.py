@@ -24,6 +24,7 @@ from keyquorum.progress import ProgressCallback
 from keyquorum.status.cluster import ClusterStatus
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
+from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.job.manifest import Resources
 
@@ -384,6 +385,13 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.confirm(path, progress=progress))
 
+    def key_export(self, key_id: str) -> SealingKey:
+        """Return the verified sealing key of the newest epoch. Its ``encoded`` bytes are the ``.kqpub`` file.
+
+        Raises ``NO_QUORUM`` unless a deciding set has signed it, and ``UNSUPPORTED`` if the committee is too large.
+        """
+        return self._run(self._async.key_export(key_id))
+
     def submit(
         self,
         folder: str | os.PathLike[str],
@@ -444,6 +452,14 @@ class SyncMethods(ABC):
     def cancel(self, job_id: JobId, *, why: str = "") -> Job:
         """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history."""
         return self._run(self._async.cancel(job_id, why=why))
+
+    def delete(self, job_id: JobId) -> bool:
+        """Delete a finished job: its ciphertext and history at the coordinator, and its cached key on this machine.
+
+        The ledger keeps its leaves. Returns false if there was no such job. Raises :class:`StateError` (``STATE``) if
+        the job has not ended.
+        """
+        return self._run(self._async.delete(job_id))
 
     def watch(self, job_id: JobId, *, after: int = 0) -> Generator[JobEvent, None, None]:
         """Yield the job's events until the job ends: first the past events, then each new one.

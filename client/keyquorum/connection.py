@@ -24,6 +24,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_protos.v1 import certificates_pb2_grpc as certificates_rpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc as drills_rpc
+from keyquorum_protos.v1 import sealing_pb2_grpc as sealing_rpc
 from keyquorum_protos.wire.caller_tls import CallerTls
 from keyquorum_protos.wire.errors import busy, from_rpc_error
 from keyquorum_protos.wire.retry import BROKEN, Backoff, may_pass
@@ -110,6 +111,7 @@ class Connection:
         channel = self.channel = self._tls.channel
         self.cluster = rpc.ClusterStub(channel)
         self.keys = rpc.KeysStub(channel)
+        self.sealing = sealing_rpc.SealingStub(channel)
         self.revocations = rpc.RevocationsStub(channel)
         self.drills = drills_rpc.DrillsStub(channel)
         self.certificates = certificates_rpc.CertificatesStub(channel)

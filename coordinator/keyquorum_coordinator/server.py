@@ -31,6 +31,7 @@ from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
 from keyquorum_coordinator.api.certificates import Callers, CertificatesService
 from keyquorum_coordinator.api.cluster_status import Standing
 from keyquorum_coordinator.api.data import DataNoticesService
+from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
 from keyquorum_coordinator.api.services import (
     READING,
     ROLES,
@@ -64,6 +65,7 @@ from keyquorum_coordinator.jobs.store import JobStore
 from keyquorum_coordinator.jobs.telemetry import TelemetryStore
 from keyquorum_coordinator.keys.epochs import KnownEpochs
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
+from keyquorum_coordinator.keys.sealing_keys import SealingKeys
 from keyquorum_coordinator.ledger.announcements import Announcements
 from keyquorum_coordinator.ledger.confirmation import Confirmation
 from keyquorum_coordinator.ledger.cosignatures import Cosignatures
@@ -81,7 +83,7 @@ from keyquorum_coordinator.storage.objects import ObjectStorage, open_objects
 from keyquorum_coordinator.storage.rosters import previous_roster
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.types import RosterInUse
-from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc
+from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to_server
 from keyquorum_protos.wire import tls
@@ -220,6 +222,7 @@ class CoordinatorServer:
         )
         self.tending = Tending(self.database, self.fanout, self.ceremonies, clock=clock, spared=self._drilled)
         self.certified = CertifiedEpochs(self.database)
+        self.sealing_keys = SealingKeys(self.database, self.fanout, trust.roster_envelope, clock)
         self.drills = Drills(
             Circumstances(
                 name=config.name,
@@ -298,7 +301,7 @@ class CoordinatorServer:
         """Start to listen and to serve. Raises :class:`UnavailableError` if an address can't be used."""
         guard = Guard(
             self.config.cluster,
-            ROLES | DRILL_ROLES | CERTIFICATE_ROLES,
+            ROLES | DRILL_ROLES | CERTIFICATE_ROLES | SEALING_ROLES,
             observe=self.metrics.observe_call,
             report=report,
             admit=self.callers.admit,
@@ -317,6 +320,7 @@ class CoordinatorServer:
         rpc.add_WorkersServicer_to_server(WorkersService(self.desk), server)
         rpc.add_RevocationsServicer_to_server(RevocationsService(self.desk), server)
         drills_pb2_grpc.add_DrillsServicer_to_server(DrillsService(self.drills), server)
+        sealing_pb2_grpc.add_SealingServicer_to_server(SealingService(self.desk, self.sealing_keys), server)
         certificates = CertificatesService(self.callers, lambda: (self.fanout.offers(), self.certificates.offered()))
         certificates_pb2_grpc.add_CertificatesServicer_to_server(certificates, server)
         await self._set_health()
@@ -359,6 +363,7 @@ class CoordinatorServer:
             asyncio.create_task(self.desk.retention.run()),
             asyncio.create_task(self._measure()),
             asyncio.create_task(self.withdrawals.relay()),
+            asyncio.create_task(self.sealing_keys.forever()),
             asyncio.create_task(self._resume()),
         ]
 
@@ -393,6 +398,7 @@ class CoordinatorServer:
     def _ceremony_ended(self) -> None:
         self.outbox.wake()
         self.tending.wake()
+        self.sealing_keys.wake()
 
     async def _resume(self) -> None:
         with contextlib.suppress(TimeoutError):

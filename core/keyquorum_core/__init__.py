@@ -18,6 +18,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``backup``: encrypted backups of custodians
 - ``ceremony``: creates, rotates, repairs and destroys keys
 - ``crypto``: cryptographic primitives
+- ``datasets``: data that is sealed to a quorum, and grants
 - ``encoding``: canonical JSON, strict parsing and names
 - ``job``: manifests, bundles and encrypted files
 - ``leaves``: the entries of the ledger

@@ -99,6 +99,7 @@ class Reason(StrEnum):
     REGION = "REGION"  # the hardware is not in an allowed region
     REVOKED = "REVOKED"  # the operators or a vendor revoked it
     POLICY = "POLICY"  # a policy denies the request, or is missing or invalid
+    GRANT = "GRANT"  # the data's owner has not granted this use
     # service
     QUOTA = "QUOTA"  # a limit is reached
     SEALED = "SEALED"  # the keystore is sealed

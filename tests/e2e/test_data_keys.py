@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from keyquorum.cli import run
-from keyquorum_core.job.data_file import PREAMBLE_BYTES
+from keyquorum.data.sealed.file import read_sealed
 from tests.support.cluster import Running
 
 
@@ -30,7 +30,7 @@ def test_a_file_is_encrypted_rewrapped_after_a_rotation_and_decrypted(
     about = ["--key", "store", "--classification", "research", "--name", "cohort"]
     status, made = data("encrypt", str(plain), str(sealed), *about, *access)
     assert (status, made["epoch"], made["size"]) == (0, 1, plain.stat().st_size)
-    artifact = sealed.read_bytes()[PREAMBLE_BYTES:]
+    artifact = sealed.read_bytes()[: read_sealed(sealed).description.body_size]
     with running.connect() as client:
         assert client.key_rotate("store").epoch == 2
     status, first = data("decrypt", str(sealed), str(tmp_path / "first"), *access)
@@ -40,7 +40,7 @@ def test_a_file_is_encrypted_rewrapped_after_a_rotation_and_decrypted(
     assert (status, moved["epoch"], moved["file_id"]) == (0, 2, made["file_id"])
     status, shown = data("show", str(sealed))
     assert (status, shown["epoch"], shown["verified"]) == (0, 2, False)
-    assert sealed.read_bytes()[PREAMBLE_BYTES:] == artifact
+    assert sealed.read_bytes().startswith(artifact)
     status, last = data("decrypt", str(sealed), str(tmp_path / "last"), *access)
     assert (status, last["epoch"], last["rewrap_before"]) == (0, 2, 0)
     assert (tmp_path / "first").read_bytes() == (tmp_path / "last").read_bytes() == plain.read_bytes()

@@ -235,7 +235,7 @@ def test_an_empty_last_segment_after_others_is_refused() -> None:
 
 
 def test_the_counter_stops_where_tinks_does() -> None:
-    segments = artifact._Segments(KEY, memoryview(bytes(40)), AD)
+    segments = artifact.Segments(KEY, memoryview(bytes(40)), AD)
     segments.count = 2**32 - 2
     assert segments.next_nonce(last=True) == bytes(7) + b"\xff\xff\xff\xfe\x01"
     with pytest.raises(RefusedError):

@@ -50,6 +50,7 @@ NAMES = [
     "aio",
     "connect",
     "load_profile",
+    "seal",
 ]
 METHODS = [
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",
@@ -57,6 +58,7 @@ METHODS = [
     "derive_key", "drill_cancel", "drill_report", "drill_run", "drills", "encrypt", "job", "jobs", "key", "key_create",
     "key_destroy", "key_epochs", "key_repair", "key_rotate", "keys", "result", "revocations", "revoke", "rewrap",
     "status", "submit", "telemetry", "wait", "watch",
+    "key_export",
 ]  # fmt: skip
 
 
@@ -73,7 +75,7 @@ def test_the_exported_names_are_these() -> None:
 
 
 def test_both_clients_have_these_methods_with_the_same_parameters() -> None:
-    assert public(Client) == public(AsyncClient) == METHODS
+    assert public(Client) == public(AsyncClient) == sorted(METHODS)
     for name in METHODS:
         ours = inspect.signature(getattr(Client, name)).parameters
         theirs = inspect.signature(getattr(AsyncClient, name)).parameters

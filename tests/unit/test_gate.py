@@ -126,6 +126,7 @@ def test_the_list_of_checks_is_the_one_of_the_design() -> None:
         "start",
         "recipient",
         "policy",
+        "data",
         "quota",
     ]
 

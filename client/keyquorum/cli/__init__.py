@@ -33,6 +33,7 @@ from keyquorum.cli import (
     renew,
     revoke,
     roster_change,
+    seal,
     version,
     witness,
 )
@@ -75,6 +76,7 @@ def build() -> typer.Typer:
     app.add_typer(operator.app)
     app.add_typer(drill.app)
     app.add_typer(revoke.app)
+    app.command("seal")(seal.seal)
     app.command("renew")(renew.renew)
     app.command("version")(version.version)
     broken = ""

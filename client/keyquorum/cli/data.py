@@ -19,7 +19,7 @@ __all__ = ["app"]
 app = typer.Typer(name="data", help="Encrypt files that you store, and decrypt them.", no_args_is_help=True)
 
 OutArgument = Annotated[Path, typer.Argument(metavar="OUT", help="The file to write. It must not exist yet.")]
-DataArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A file that 'data encrypt' made.")]
+DataArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A file that 'seal' or 'data encrypt' made.")]
 
 
 @app.command()
@@ -145,6 +145,10 @@ def _show(found: DataFile, as_json: bool, **more: object) -> None:
     facts["rewrap_before"] = output.when(found.rewrap_before)
     facts["confirmed"] = "yes" if found.confirmed else "no"
     facts["missing"] = ", ".join(found.missing) or "-"
+    if found.sealed is not None:
+        about = found.sealed.description
+        facts |= {"regions": ", ".join(about.regions) or "any", "purposes": ", ".join(about.purposes) or "any"}
+        del facts["file_id"], facts["key_check"], facts["missing"], facts["confirmed"]
     output.table("", ("", ""), list(facts.items()))
     if not found.confirmed:
         why = f": {found.doubt}" if found.doubt else ""

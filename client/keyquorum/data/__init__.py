@@ -2,6 +2,7 @@
 
 - ``methods``: the client's methods for data
 - ``keys``: a data key, and the files that it encrypts and decrypts
+- ``sealed``: data sets that are sealed to a quorum
 - ``sessions``: requests the key that a file needs
 - ``keeping``: the client's methods that keep data available
 - ``notices``: tells the custodians which files depend on an epoch

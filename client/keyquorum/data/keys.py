@@ -12,20 +12,21 @@ import os
 import secrets
 import stat
 import tempfile
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from io import FileIO
 from pathlib import Path
 from types import TracebackType
 from typing import Self
 
+from keyquorum.data.sealed.file import is_sealed, read_sealed
 from keyquorum.files.atomic import sync_file
 from keyquorum.files.known_keys import KnownKeys
-from keyquorum.files.outputs import outputs
+from keyquorum.files.streams import DataSink, DataSource, open_file, reading, writing
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum_core.datasets.header import Header
 from keyquorum_core.derivation import Combination, DerivedKey
-from keyquorum_core.encoding.streams import Sink, Source, write_all
+from keyquorum_core.encoding.streams import Source, write_all
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES, decrypt_stream, encrypt_stream, plaintext_size
 from keyquorum_core.job.data_file import (
@@ -41,10 +42,6 @@ from keyquorum_core.job.data_file import (
 __all__ = ["DEFAULT_NAME", "DataFile", "DataKey", "DataSink", "DataSource", "read_header"]
 
 DEFAULT_NAME = "files"
-DataSource = str | os.PathLike[str] | Source
-"""A path, or an open binary file. An open file is read to its end and not closed."""
-DataSink = str | os.PathLike[str] | Sink
-"""The path of a new file, or an open binary file. After an error, discard what was written to an open file."""
 _COPY_BYTES = 1 << 20
 
 
@@ -61,6 +58,25 @@ class DataFile:
     """The reason why the data key could not be confirmed when the file was written. A text for people."""
     missing: tuple[str, ...] = ()
     """Custodians whose answers could have confirmed the key."""
+    sealed: Header | None = None
+    """The header of a sealed file. Its digest is the ``file_id``. It has no data key, so ``key_check`` is zeros."""
+
+    @staticmethod
+    def of(sealed: Header, rewrap_before: int = 0) -> DataFile:
+        """Describe a sealed file."""
+        about = sealed.description
+        header = DataHeader(
+            cluster=about.cluster,
+            owner=about.owner,
+            key_id=sealed.key_id,
+            epoch=sealed.epoch,
+            name=about.name,
+            classification=about.classification,
+            export_control=about.export_control,
+            file_id=sealed.digest,
+            key_check="0" * 32,
+        )
+        return DataFile(header, plaintext_size(about.body_size), rewrap_before, sealed=sealed)
 
     @property
     def confirmed(self) -> bool:
@@ -70,7 +86,12 @@ class DataFile:
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
         members = ("cluster", "owner", "key_id", "epoch", "name", "classification", "export_control", "file_id")
-        return {each: getattr(self.header, each) for each in members} | {
+        facts: dict[str, object] = {each: getattr(self.header, each) for each in members}
+        if self.sealed is not None:
+            about = self.sealed.description
+            facts |= {"digest": self.sealed.digest, "layout": about.layout}
+            facts |= {"regions": list(about.regions), "purposes": list(about.purposes)}
+        return facts | {
             "key_check": self.header.key_check,
             "size": self.size,
             "rewrap_before": self.rewrap_before,
@@ -165,7 +186,7 @@ class DataKey:
         header = replace(self._header, file_id=secrets.token_hex(32))
         file_key = secrets.token_bytes(KEY_BYTES)
         preamble = wrap_key(header, file_key, *self._keys.values())
-        with _reading(source) as opened, _writing(sink) as out:
+        with reading(source) as opened, writing(sink) as out:
             total = max(0, _size(opened))
             write_all(out, memoryview(preamble.to_bytes()))
             done = encrypt_stream(
@@ -182,11 +203,12 @@ class DataKey:
         changed, ``ARTIFACT`` if its data was changed or cut short.
         """
         self._check_open()
-        with _reading(source) as opened:
+        with reading(source) as opened:
+            _refuse_sealed(opened)
             total = max(0, _size(opened) - PREAMBLE_BYTES)
             preamble = read_preamble(opened)
             file_key, _ = self._unwrap(preamble)
-            with _writing(sink) as out:
+            with writing(sink) as out:
                 report = _counting(progress, Stage.DECRYPT, total)
                 done = decrypt_stream(file_key, opened, out, preamble.header.binding(), progress=report)
         return DataFile(preamble.header, done, self.rewrap_before)
@@ -204,7 +226,8 @@ class DataKey:
         self._check_open()
         new._check_open()
         place = Path(path)
-        with _file(place) as opened:
+        with open_file(place) as opened:
+            _refuse_sealed(opened)
             preamble = read_preamble(opened)
             file_key, used = self._unwrap(preamble)
             keys = new._keys if new.confirmed else new._keys | {used: self._keys[used]}
@@ -267,13 +290,24 @@ class DataKey:
                 )
 
 
+def _refuse_sealed(source: Source) -> None:
+    if is_sealed(source):
+        raise RefusedError(
+            Reason.UNKNOWN_KEY,
+            "the file is sealed to the quorum, so no data key opens it",
+            next_step="Use the client's own decrypt or rewrap.",
+        )
+
+
 def read_header(source: DataSource) -> DataFile:
     """Read the header of a data file: its owner, and the key that opens it. NOTHING IN IT IS VERIFIED.
 
-    Reads only the start of the file. Raises :class:`MalformedError` if it is not a data file; the reason is
+    Does not read the content. Raises :class:`MalformedError` if it is not a data file; the reason is
     ``ARTIFACT`` if no data file can have its size.
     """
-    with _reading(source) as opened:
+    with reading(source) as opened:
+        if is_sealed(opened):
+            return DataFile.of(read_sealed(opened))
         size = _size(opened)
         header = read_preamble(opened).header
         return DataFile(header, plaintext_size(size - PREAMBLE_BYTES) if size >= 0 else 0)
@@ -290,44 +324,6 @@ def _size(source: Source) -> int:
         return found.st_size - source.tell() if stat.S_ISREG(found.st_mode) else -1  # type: ignore[attr-defined]
     except (AttributeError, OSError):
         return -1
-
-
-@contextmanager
-def _reading(source: DataSource) -> Iterator[Source]:
-    if isinstance(source, str | os.PathLike):
-        with _file(source) as file:
-            yield file
-    else:
-        yield source
-
-
-@contextmanager
-def _file(source: str | os.PathLike[str]) -> Iterator[FileIO]:
-    try:
-        file = FileIO(os.open(source, os.O_RDONLY | os.O_CLOEXEC), "rb")
-    except OSError as error:
-        raise UnavailableError(Reason.NOT_FOUND, f"{source} can't be read", actual=error.strerror) from None
-    with file:
-        try:
-            yield file
-        except OSError as error:
-            raise UnavailableError(Reason.STORAGE, f"{source} can't be read", actual=error.strerror) from None
-
-
-@contextmanager
-def _writing(sink: DataSink) -> Iterator[Sink]:
-    """An open file for ``sink``. If ``sink`` is a path, the file appears there when the block ends without an error."""
-    if not isinstance(sink, str | os.PathLike):
-        yield sink
-        return
-    with outputs() as files:
-        try:
-            yield files.create(Path(sink))
-        except OSError as error:
-            raise UnavailableError(
-                Reason.STORAGE, f"{sink} can't be written, or its source can't be read", actual=error.strerror
-            ) from None
-        files.publish()
 
 
 def _replace(place: Path, preamble: Preamble, source: FileIO, payload: int, progress: ProgressCallback) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 from keyquorum.data import key_requests, notices, sessions
 from keyquorum.data.keeping import KeepingClient
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
+from keyquorum.data.sealed.methods import SealingClient
 from keyquorum.opened import opens
 from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.derivation import DerivedKey
@@ -15,7 +16,7 @@ from keyquorum_core.derivation import DerivedKey
 __all__ = ["DataClient"]
 
 
-class DataClient(KeepingClient):
+class DataClient(KeepingClient, SealingClient):
     """The client without the methods for jobs."""
 
     async def derive_key(
@@ -108,16 +109,10 @@ class DataClient(KeepingClient):
         Keep the original until the returned :attr:`DataFile.confirmed` is true (see :meth:`confirm`). Raises the errors
         of :meth:`data_key` and :meth:`DataKey.encrypt`.
         """
-        opened = await self.data_key(
-            key, classification=classification, export_control=export_control, name=name, progress=progress
+        about = {"classification": classification, "export_control": export_control, "name": name}
+        return await notices.tracked(
+            self, lambda: sessions.encrypt(self, key, source, sink, progress or silent, **about)
         )
-        with opened:
-            return await notices.tracked(
-                self,
-                lambda: sessions.in_thread(
-                    lambda report: opened.encrypt(source, sink, progress=report), progress or silent
-                ),
-            )
 
     async def decrypt(
         self, source: DataSource, sink: DataSink, *, progress: ProgressCallback | None = None

@@ -13,9 +13,13 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from keyquorum._operator_methods import ClusterClient
 from keyquorum.data.key_requests import derive
 from keyquorum.data.keys import DataFile, DataKey, DataSink, DataSource, read_header
+from keyquorum.data.sealed.file import decrypt_sealed, replace_header
+from keyquorum.data.sealed.opening import fetch_sealing_key, open_header, rewrap_header
+from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.files.known_keys import KnownKeys
 from keyquorum.progress import Progress, ProgressCallback
-from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.data_file import PURPOSE, DataHeader
 
 if TYPE_CHECKING:
@@ -23,7 +27,7 @@ if TYPE_CHECKING:
 
     from keyquorum.operators.keys import KeyRecord
 
-__all__ = ["confirm", "decrypt", "in_thread", "open_key", "rewrap"]
+__all__ = ["confirm", "decrypt", "encrypt", "in_thread", "open_key", "rewrap"]
 
 T = TypeVar("T")
 
@@ -81,10 +85,14 @@ async def open_key(
         name=name,
         classification=classification,
         export_control=export_control,
-        rewrap_before=found.retired_at + found.policy.retain_seconds if found.retired_at else 0,
+        rewrap_before=_rewrap_before(found),
         opened=opened,
         known=KnownKeys(client.profile.state_dir),
     )
+
+
+def _rewrap_before(epoch: KeyRecord) -> int:
+    return epoch.retired_at + epoch.policy.retain_seconds if epoch.retired_at else 0
 
 
 async def _kept(client: ClusterClient, key: str, number: int | None) -> KeyRecord:
@@ -153,10 +161,53 @@ def _check_ours(client: ClusterClient, header: DataHeader) -> None:
             raise RefusedError(reason, f"the data file belongs to another {what}", expected=own, actual=named)
 
 
+async def encrypt(
+    client: ClusterClient,
+    key: str,
+    source: DataSource,
+    sink: DataSink,
+    progress: ProgressCallback,
+    *,
+    classification: str,
+    export_control: str,
+    name: str,
+) -> DataFile:
+    """Seal the data if the newest epoch has a confirmed sealing key, and otherwise encrypt it under a data key."""
+    newest = await _kept(client, key, None)
+    await client._check_usable(newest)
+    try:
+        to = await fetch_sealing_key(client, key, newest.epoch)
+    except KeyquorumError:  # nodes are old or missing, or the committee is too large; a data key is as secret
+        to = None
+    if to is None or not to.confirmed:
+        with await open_key(
+            client,
+            key,
+            classification=classification,
+            export_control=export_control,
+            name=name,
+            epoch=newest.epoch,
+            progress=progress,
+        ) as opened:
+            return await in_thread(lambda report: opened.encrypt(source, sink, progress=report), progress)
+    owner = await client._keys("owner")
+    about = describe(to, owner, name, classification, export_control)
+    # The caller may delete the original, so first prove that custodians open such data for this owner.
+    await open_header(client, await asyncio.to_thread(make_header, about, bytes(32), to, owner.identity), progress)
+    header = await in_thread(lambda report: Sealer(about, to, owner.identity, report).seal(source, sink), progress)
+    return DataFile.of(header)
+
+
 async def decrypt(client: ClusterClient, source: DataSource, sink: DataSink, progress: ProgressCallback) -> DataFile:
     """Request the key that the file's header names, then decrypt the file."""
-    header = (await asyncio.to_thread(_peek, source)).header
+    found = await asyncio.to_thread(_peek, source)
+    header = found.header
     _check_ours(client, header)
+    if found.sealed is not None:
+        epoch = await _kept(client, header.key_id, header.epoch)
+        body_key = await open_header(client, found.sealed, progress)
+        await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report), progress)
+        return DataFile.of(found.sealed, _rewrap_before(epoch))
     with await _open(client, header, progress) as key:
         return await in_thread(lambda report: key.decrypt(source, sink, progress=report), progress)
 
@@ -187,6 +238,10 @@ async def rewrap(client: ClusterClient, path: Path, to_epoch: int | None, progre
     target = await _kept(client, header.key_id, to_epoch)
     if target.epoch == header.epoch:
         return found
+    if found.sealed is not None:
+        moved = await rewrap_header(client, found.sealed, target.epoch, progress)
+        await asyncio.to_thread(replace_header, path, moved)
+        return DataFile.of(moved, _rewrap_before(target))
     if target.epoch < header.epoch:
         raise RefusedError(
             Reason.EPOCH,

@@ -190,8 +190,9 @@ async def _ask(
     connection: Connection, answers: Answers, job: str, request: bytes, grace: float, report: Callable[[int], None]
 ) -> None:
     name = os.urandom(16).hex()
+    header = b"" if answers.parts is None else answers.parts.inputs[0].header
     call = (
-        connection.keys.Derive(pb.DeriveRequest(request=request, request_id=name), timeout=OPEN_SECONDS)
+        connection.keys.Derive(pb.DeriveRequest(request=request, request_id=name, header=header), timeout=OPEN_SECONDS)
         if request
         else connection.jobs.Open(pb.OpenRequest(job_id=job, request_id=name), timeout=OPEN_SECONDS)
     )

@@ -8,6 +8,7 @@
 - ``call_limits``: limits how many calls run at the same time
 - ``access``: checks what each caller may do with a job
 - ``certificates``: renews callers' certificates, and refuses withdrawn ones
+- ``sealing``: sealing keys and grants
 - ``certificate_watch``: warns about certificates that end soon
 - ``cluster_status``: the answer to `keyquorum cluster status`
 """

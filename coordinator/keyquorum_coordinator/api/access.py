@@ -118,7 +118,7 @@ class Desk:
         await self.outbox.settle(request_id(JobSubmitted.TYPE, job.job_id))
         return job
 
-    async def derive(self, peer: Peer, request: bytes) -> AsyncGenerator[tuple[Shown, Arrival]]:
+    async def derive(self, peer: Peer, request: bytes, header: bytes = b"") -> AsyncGenerator[tuple[Shown, Arrival]]:
         """The key that a key request asks for, as :meth:`Releases.of_key`. The ledger first gets the policy
         decision."""
         try:
@@ -128,7 +128,7 @@ class Desk:
             await self.denials.of_submission(request, peer.name, error)
             raise
         decision = partial(self.outbox.append, request_id(JobSubmitted.TYPE, admitted.job_id), admitted.leaf.to_bytes())
-        async with aclosing(self.releases.of_key(admitted, decision)) as answers:
+        async with aclosing(self.releases.of_key(admitted, decision, header=header)) as answers:
             async for shown, arrival in answers:
                 self.denials.hear(admitted, shown.leaf, arrival)
                 yield shown, arrival

@@ -135,7 +135,7 @@ class KeysService(rpc.KeysServicer):
         return await keys_page(self._desk.ceremonies, request.key_id, after, request.before_epoch)
 
     async def Derive(self, request: pb.DeriveRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
-        async with aclosing(self._desk.derive(peer_of(context), request.request)) as answers:
+        async with aclosing(self._desk.derive(peer_of(context), request.request, request.header)) as answers:
             async for event in _answer_events(answers, request.request_id):
                 yield event
 

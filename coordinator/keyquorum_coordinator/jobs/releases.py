@@ -31,6 +31,7 @@ from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.storage.database import Database, JobRow, ReceiptRow, ReleaseRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
+from keyquorum_core.datasets.header import Header
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tlog_proof import TlogProof
@@ -127,16 +128,18 @@ class Releases:
         release.conclude()
 
     async def of_key(
-        self, admitted: AdmittedRequest, *before: Callable[[], Awaitable[None]]
+        self, admitted: AdmittedRequest, *before: Callable[[], Awaitable[None]], header: bytes = b""
     ) -> AsyncGenerator[tuple[Shown, Arrival]]:
         """As :meth:`to_owner`, for a key request. ``before`` append leaves that precede the release's leaf, and share
-        its durable write."""
+        its durable write. With ``header``, the owner opens this data set."""
+        data = [pb.DataInput(header=Header.open(header).encoded)] if header else []
         recipient = hashlib.sha256(admitted.request.owner_hpke).hexdigest()
         leaf = self._leaf(admitted, admitted.payload_sha256, "owner", recipient, Leaf.NO_EVIDENCE)
         earlier = asyncio.gather(*(append() for append in before))
         _, (entry, shown) = await asyncio.gather(earlier, self._enter(leaf))
         quorum = await self._rule(admitted.request.key_id, admitted.request.epoch)
-        release = await self._witnesses.release(entry, pb.ReleaseRequest(manifest=admitted.envelope, leaf=leaf), quorum)
+        request = pb.ReleaseRequest(manifest=admitted.envelope, leaf=leaf, data=data)
+        release = await self._witnesses.release(entry, request, quorum)
         try:
             async with release:
                 async for arrival in release:

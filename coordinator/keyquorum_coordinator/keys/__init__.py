@@ -2,5 +2,6 @@
 
 - ``epochs``: the epochs that exist
 - ``certificates``: their certificates
+- ``sealing_keys``: the custodians' signatures on each epoch's sealing key
 - ``quorums``: the committee and quorum rule of each epoch
 """

@@ -3,6 +3,7 @@
 - ``database``: tables, and transactions for the event loop
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
 - ``data_tables``: tables about owners' data
+- ``sealing``: the tables of sealing keys and grants
 - ``objects``: files of ciphertext
 - ``rosters``: the roster before the present one
 - ``errors``: errors as stored JSON

@@ -246,6 +246,14 @@ class RecipientKey:
         return cls._assemble(str(suite), raw, outer_public, outer_private, kems)
 
     @classmethod
+    def derive(cls, suite: str, secret: bytes) -> RecipientKey:
+        """The key that follows from a secret. Raises :class:`RefusedError` (``UNSUPPORTED``) for a nested suite."""
+        if suite not in _HPKE:
+            raise RefusedError(Reason.UNSUPPORTED, "keys of this suite cannot be derived", actual=suite[:100])
+        # 48 random bytes are a valid P-384 scalar, except with a probability of 2⁻¹⁹⁴.
+        return cls._assemble(suite, hashlib.shake_256(secret).digest(_RAW_PRIVATE[Suite(suite)]), b"", b"", liboqs_kem)
+
+    @classmethod
     def from_seed_bytes(cls, encoded: bytes, *, kems: OuterKEMs = liboqs_kem) -> RecipientKey:
         """Load the output of :meth:`to_seed_bytes`. Raises :class:`MalformedError`, and the errors of
         :meth:`generate`."""

@@ -19,11 +19,13 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey, MLDSA65PublicKey
 
+from keyquorum_core.encoding.members import Kind
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 __all__ = [
+    "IDENTITY_MEMBER",
     "MAX_ENVELOPE",
     "MAX_SIGNERS",
     "ML_DSA_CONTEXT",
@@ -202,6 +204,15 @@ class Identity:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a private identity cannot be pickled or copied")
+
+
+IDENTITY_MEMBER: Final = Kind(
+    "a public identity",
+    lambda value: isinstance(value, PublicIdentity),
+    lambda members, name: PublicIdentity.from_bytes(members.base64(name, max_bytes=1984, min_bytes=1984)),
+    lambda value: base64.b64encode(value.to_bytes()).decode(),
+)
+"""A public identity as a member of a JSON record."""
 
 
 def pae(payload_type: str, payload: bytes) -> bytes:

@@ -38,6 +38,7 @@ __all__ = [
     "SEGMENT_BYTES",
     "DecryptingReader",
     "EncryptingWriter",
+    "Segments",
     "binding",
     "ciphertext_size",
     "decrypt_stream",
@@ -127,7 +128,7 @@ def decrypt_stream(
     return reader.plaintext_bytes
 
 
-class _Segments:
+class Segments:
     """The cipher of one artifact. It makes the key of the segments, and one nonce for each segment in order."""
 
     def __init__(self, key: bytes, header: memoryview, associated_data: bytes) -> None:
@@ -168,7 +169,7 @@ class EncryptingWriter:
         rng: Callable[[int], bytes] = secrets.token_bytes,
     ) -> None:
         header = memoryview(bytes([HEADER_BYTES]) + rng(_SALT_BYTES) + rng(_PREFIX_BYTES))
-        self._segments = _Segments(key, header, associated_data)
+        self._segments = Segments(key, header, associated_data)
         self._sink = sink
         self._progress = progress
         self._plain = memoryview(bytearray(_FULL + 1))
@@ -280,7 +281,7 @@ class DecryptingReader(io.RawIOBase):
             raise MalformedError(
                 Reason.ARTIFACT, "this is not an artifact", expected=f"first byte {HEADER_BYTES}", actual=header[0]
             )
-        self._segments = _Segments(key, header, associated_data)
+        self._segments = Segments(key, header, associated_data)
         self._source = source
         self._progress = progress
         self._cipher = memoryview(bytearray(SEGMENT_BYTES + 1))

@@ -10,9 +10,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
-from keyquorum_core.encoding.members import Kind, check_members, table, text, texts, write_given
+from keyquorum_core.encoding.members import Kind, binary, check_members, table, text, texts, write_given
+from keyquorum_core.encoding.names import SHA256_HEX
 
-__all__ = ["EGRESS", "JobOptions"]
+__all__ = ["EGRESS", "MAX_DATA_SETS", "JobOptions"]
 
 
 def _described(pattern: str, words: str) -> Kind:
@@ -30,6 +31,8 @@ _DESTINATION: Final = Kind(
     lambda value: _HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16,
 )
 EGRESS: Final = texts(_DESTINATION, 16)
+MAX_DATA_SETS: Final = 8
+_MOUNT: Final = _described(r"(/[A-Za-z0-9_][A-Za-z0-9._-]{0,63}){1,8}", "absolute paths, such as /data/cohort")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,9 +51,20 @@ class JobOptions:
     """The ID of the image in the bundle: the digest of its configuration."""
     packed: Annotated[bool, Kind("true or false", lambda value: isinstance(value, bool))] = False
     """Whether the bundle contains packs of small files."""
+    data: Annotated[Mapping[str, str], table(_MOUNT, text(SHA256_HEX), MAX_DATA_SETS)] = field(
+        default_factory=dict, hash=False
+    )
+    """The digests of the job's data sets, by the path at which the job sees them."""
+    sealed_key: Annotated[bytes, binary(256 << 10, 0)] = field(default=b"", repr=False)
+    """For a job that was packed without a network: its key, as the header of a data set."""
 
     def __post_init__(self) -> None:
         check_members(self, "job")
+
+    @property
+    def data_sets(self) -> tuple[str, ...]:
+        """The digests in :attr:`data`, sorted and each once."""
+        return tuple(sorted(set(self.data.values())))
 
     @property
     def needs(self) -> frozenset[str]:

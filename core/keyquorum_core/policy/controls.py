@@ -57,6 +57,7 @@ class Control:
     minimum_tcb: Mapping[str, int] = field(default_factory=dict)
     gpu_models: tuple[str, ...] = ()
     development_hardware: bool = False
+    data_sets: bool = False
     quorum_custodians: int = 0
     quorum_jurisdictions: int = 0
     ledger: bool = False
@@ -123,8 +124,7 @@ def _row(name: str, given: Fields) -> Control:
     if "minimum_tcb" in given:
         levels = given.object("minimum_tcb")
         out["minimum_tcb"] = {_matching(n, _TCB, f"{what}.minimum_tcb"): levels.integer(n) for n in levels.names()}
-    if "development_hardware" in given:
-        out["development_hardware"] = given.boolean("development_hardware")
+    out |= {each: given.boolean(each) for each in ("development_hardware", "data_sets") if each in given}
     if "quorum" in given:
         quorum = given.object("quorum")
         for each in ("custodians", "jurisdictions"):

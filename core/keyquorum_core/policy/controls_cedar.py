@@ -56,6 +56,7 @@ def _policies(row: Control) -> Iterator[str]:
         ("submit", "Owner", "submit"),
         ("open", "Owner", "release"),
         ("release", "Worker", "release"),
+        *[("data-sets", "Worker", "open")] * row.data_sets,
     ):
         yield (
             f'@id("{name}.{policy}")\npermit (principal is {principal}, action == Action::"{action}", resource)\n'

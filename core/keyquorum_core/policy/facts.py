@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
 from typing import Final
 
+from keyquorum_core.datasets.header import Description
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.manifest import Manifest, job_id, payload
 from keyquorum_core.policy.schema import PRINCIPALS, RESOURCES
@@ -21,6 +22,7 @@ from keyquorum_core.release.key_request import KeyRequest
 
 __all__ = [
     "MISSING",
+    "DataFacts",
     "Entity",
     "JobFacts",
     "Path",
@@ -288,3 +290,38 @@ class Request:
     def text(self) -> str:
         """The whole request as canonical JSON. The digest of a decision covers it."""
         return f'["{self.action}",{self.principal.text},{self.resource.text},{encode(self.context)}]'
+
+
+@dataclass(frozen=True)
+class DataFacts:
+    """The facts about a data set, as its owner signed them."""
+
+    name: str
+    owner: str
+    classification: str
+    export_control: str = ""
+    regions: tuple[str, ...] = ()
+    purposes: tuple[str, ...] = ()
+
+    @staticmethod
+    def of(about: Description) -> DataFacts:
+        return DataFacts(
+            about.name, about.owner, about.classification, about.export_control, about.regions, about.purposes
+        )
+
+    @property
+    def entity(self) -> Entity:
+        return Entity("Data", f"{self.owner}/{self.name}", dict(vars(self)))
+
+    def applied_to(self, job: JobFacts) -> JobFacts:
+        """The job as if this data set were its only file. Its owner cannot then choose a milder classification."""
+        return replace(
+            job,
+            classification=self.classification,
+            export_control=self.export_control,
+            prepared=(),
+            unprepared=(self.name,),
+            pipelines=(),
+            columns=(),
+            epsilon_micro=0,
+        )

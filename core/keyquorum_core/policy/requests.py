@@ -5,7 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from keyquorum_core.policy.facts import Entity, JobFacts, QuorumFacts, Request, Seat, WorkerFacts, owner_entity
+from keyquorum_core.policy.facts import (
+    DataFacts,
+    Entity,
+    JobFacts,
+    QuorumFacts,
+    Request,
+    Seat,
+    WorkerFacts,
+    owner_entity,
+)
 from keyquorum_core.policy.lists import LIST_KINDS, NO_LISTING, ControlledList
 
 __all__ = ["Situation"]
@@ -34,6 +43,11 @@ class Situation:
         """
         principal = owner_entity(job.owner) if worker is None else worker.entity
         return Request("release", principal, job.entity, {**self._about(job, worker), "logged": logged})
+
+    def open(self, data: DataFacts, job: JobFacts, worker: WorkerFacts) -> Request:
+        """Ask whether this worker may open the data set for this job."""
+        use = {"job_owner": job.owner, "job_purposes": tuple(sorted(job.purposes))}
+        return Request("open", worker.entity, data.entity, {**self._about(data.applied_to(job), worker), **use})
 
     def enrol(self, enrolled: Entity, cluster: Entity, operators: Iterable[str]) -> Request:
         """Ask whether this machine or custodian may be enrolled. ``operators`` have approved it."""

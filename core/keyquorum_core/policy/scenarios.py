@@ -26,6 +26,7 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.policy.engine import Decision, PolicyEngine
 from keyquorum_core.policy.facts import (
+    DataFacts,
     Entity,
     JobFacts,
     QuorumFacts,
@@ -142,7 +143,7 @@ def _scenario(item: object, defaults: _Defaults, number: int) -> Scenario:
 
 def _laid_over(defaults: Mapping[str, Any], item: Mapping[str, Any]) -> dict[str, Any]:
     out = {**defaults, **item}
-    for name in ("worker", "job", "custodian", "key"):
+    for name in ("worker", "job", "data", "custodian", "key"):
         below, above = defaults.get(name), item.get(name)
         if isinstance(below, Mapping) and isinstance(above, Mapping):
             out[name] = {**below, **above}
@@ -167,6 +168,7 @@ def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) ->
     scheduled = top.boolean("scheduled") if "scheduled" in top else False
     recipient = top.text("to", max_length=16) if "to" in top else ("worker" if worker is not None else "owner")
     job = _job(top.object("job"), owner, what) if "job" in top else None
+    data = _data(top.object("data")) if "data" in top else None
     key = _key(top.object("key")) if "key" in top else None
     cluster = top.text("cluster", max_length=64) if "cluster" in top else "demo"
     top.done()
@@ -183,6 +185,8 @@ def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) ->
         return situation.release(
             _given(job, "job", what), _given(worker, "worker", what) if to_worker else None, logged=logged
         )
+    if action == "open":
+        return situation.open(_given(data, "data", what), _given(job, "job", what), _given(worker, "worker", what))
     if action == "enrol":
         enrolled = worker.entity if worker is not None else custodian_entity(*custodian)
         return situation.enrol(enrolled, cluster_entity(cluster), operators)
@@ -195,6 +199,19 @@ def _given(value: Any, name: str, what: str) -> Any:
     if value is None:
         raise _bad(f"{what}: member {name!r} is missing", name, "nothing")
     return value
+
+
+def _data(given: Fields) -> DataFacts:
+    data = DataFacts(
+        name=given.text("name", max_length=64),
+        owner=given.text("owner", max_length=64),
+        classification=given.text("classification", max_length=32),
+        export_control=given.text("export_control", allow_empty=True) if "export_control" in given else "",
+        regions=given.texts("regions", max_items=64) if "regions" in given else (),
+        purposes=given.texts("purposes", max_items=16) if "purposes" in given else (),
+    )
+    given.done()
+    return data
 
 
 def _worker(given: Fields) -> WorkerFacts:

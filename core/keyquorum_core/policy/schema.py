@@ -23,11 +23,12 @@ __all__ = [
 
 SCHEMA_TEXT: Final = files(__package__).joinpath("schema.cedarschema").read_text("utf-8")
 
-ACTIONS: Final = ("submit", "release", "enrol", "rotate", "destroy")
+ACTIONS: Final = ("submit", "release", "open", "enrol", "rotate", "destroy")
 
 PRINCIPALS: Final[Mapping[str, tuple[str, ...]]] = {
     "submit": ("Owner",),
     "release": ("Owner", "Worker"),
+    "open": ("Worker",),
     "enrol": ("Custodian", "Worker"),
     "rotate": ("Custodian",),
     "destroy": ("Custodian",),
@@ -35,6 +36,7 @@ PRINCIPALS: Final[Mapping[str, tuple[str, ...]]] = {
 RESOURCES: Final[Mapping[str, str]] = {
     "submit": "Job",
     "release": "Job",
+    "open": "Data",
     "enrol": "Cluster",
     "rotate": "Key",
     "destroy": "Key",

@@ -17,7 +17,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.derivation import Combination, Combiner, context
+from keyquorum_core.datasets.parts import Parts
+from keyquorum_core.derivation import Combination, Combiner, DerivedKey, context, key_check
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import Roster
@@ -59,6 +60,10 @@ class JobBinding:
     def context(self) -> bytes:
         """The derivation context of the key (docs/spec/derivation.md)."""
         return context(self.key_id, self.epoch, self.purpose, self.about or self.subject)
+
+    def key_from(self, root: bytes) -> DerivedKey:
+        """The key with a root that was sealed instead of derived."""
+        return DerivedKey(self.context(), root, key_check(root, self.context()))
 
 
 def check_leaf(leaf: Leaf, job: JobBinding, *, recipient: str, recipient_public: bytes, evidence: bytes) -> None:
@@ -107,6 +112,8 @@ class Answers:
     opening that the owner signed. ``terms`` are the lease terms in the epoch's certificate, for a worker. Without them,
     the terms are those that a quorum of custodians states. Answers that counted stay valid for later requests
     (:meth:`ask`), because contributions belong to the job and not to the request.
+
+    With ``parts``, the answers are enough only when they also open these data sets.
     """
 
     def __init__(
@@ -122,7 +129,9 @@ class Answers:
         check_confirmed: bool = False,
         other_checks: Iterable[bytes] = (),
         terms: LeaseTerms | None = None,
+        parts: Parts | None = None,
     ) -> None:
+        self.parts = parts
         self._job = job
         self._roster = roster
         self._quorum = quorum
@@ -190,11 +199,17 @@ class Answers:
             self.rejected[answer.custodian] = error
             return
         try:
-            share = open_share(answer, self._recipient, self._leaf[1], self._quorum)
+            share = open_share(answer, self._recipient, self._leaf[1], self._quorum, with_parts=self.parts is not None)
         except KeyquorumError as error:
             # The custodian signed exactly this ciphertext, so the error is its own.
             self._combiner.reject(answer.custodian, f"{error.reason}: {error.message}")
         else:
+            try:
+                if self.parts is not None and (wrong := self.parts.add(share.parts)):
+                    self._combiner.reject(answer.custodian, wrong)
+            except KeyquorumError as error:
+                self.rejected[answer.custodian] = error
+                return
             self._combiner.add(answer.custodian, share.contributions)
             self._stated[answer.custodian] = share.lease
             self._check_terms(share.lease)
@@ -247,7 +262,12 @@ class Answers:
     def combination(self, *, confirmed: bool) -> Combination | None:
         """The key, or None until enough answers agree and a worker's terms are known. With ``confirmed``, only a
         confirmed key is returned."""
-        return None if self._terms is None else self._combiner.result(require_confirmed=confirmed)
+        if self._terms is None or (self.parts is not None and self.parts.missing):
+            return None
+        if self.parts is not None and self.parts.gives_key:
+            used = tuple(sorted(set(self.answered) - set(self.blamed)))
+            return Combination(self._job.key_from(self.parts.key(0)), used, self.blamed, confirmed=True)
+        return self._combiner.result(require_confirmed=confirmed)
 
     @property
     def blamed(self) -> tuple[str, ...]:
@@ -287,6 +307,8 @@ class Answers:
                 details=details,
             )
         missing_words = str(self._combiner.missing())
+        if self.parts is not None and self.parts.missing:
+            missing_words = f"parts of {', '.join(self.parts.missing)} are missing"
         if self._terms is None and self._combiner.result() is not None:
             stated = "; ".join(f"{name}: {terms.words()}" for name, terms in sorted(self._stated.items()))
             missing_words = f"no quorum states the same lease ({stated}), and the coordinator sent no certificate"

@@ -12,14 +12,21 @@ So two owners, or two purposes, never have the same key, and a job never has one
 
 from __future__ import annotations
 
-import base64
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
-from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelope, peek_payload, peek_type, sign
+from keyquorum_core.crypto.signing import (
+    IDENTITY_MEMBER,
+    Identity,
+    PublicIdentity,
+    open_envelope,
+    peek_payload,
+    peek_type,
+    sign,
+)
 from keyquorum_core.derivation import context
-from keyquorum_core.encoding.members import Count, JsonRecord, KeyId, Kind, Time, binary, one_of, text
+from keyquorum_core.encoding.members import Count, JsonRecord, KeyId, Time, binary, one_of, text
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -43,12 +50,6 @@ __all__ = [
 KEY_REQUEST_TYPE: Final = "application/vnd.keyquorum.key-request.v1+json"
 MAX_REQUEST_LIFETIME: Final = 24 * 3600
 """The longest time from ``not_before`` to ``not_after``, in seconds."""
-_IDENTITY: Final = Kind(
-    "a public identity",
-    lambda value: isinstance(value, PublicIdentity),
-    lambda members, name: PublicIdentity.from_bytes(members.base64(name, max_bytes=1984, min_bytes=1984)),
-    lambda value: base64.b64encode(value.to_bytes()).decode(),
-)
 
 
 def key_subject(owner: str, name: str) -> bytes:
@@ -76,7 +77,7 @@ class KeyRequest(JsonRecord):
     classification: Annotated[str, text("[a-z0-9-]{1,32}")]
     export_control: Annotated[str, text("[A-Za-z0-9. -]{0,64}")]
     owner: Annotated[str, text(PRINCIPAL)]
-    owner_identity: Annotated[PublicIdentity, _IDENTITY]
+    owner_identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
     owner_hpke: Annotated[bytes, binary(320 << 10)]
     not_before: Time
     not_after: Time

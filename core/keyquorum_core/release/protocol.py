@@ -13,7 +13,7 @@ import hmac
 import re
 import struct
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final
 
 from cryptography.exceptions import InvalidSignature
@@ -22,12 +22,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from keyquorum_core.ceremony.key_policy import MAX_LEASE, MIN_LEASE
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, ed25519_public, open_envelope, sign
-from keyquorum_core.derivation import decode_contributions, encode_contributions
+from keyquorum_core.derivation import CONTRIBUTION_SIZE, decode_contributions, encode_contributions
 from keyquorum_core.encoding.members import Cluster, Count, CustodianId, JsonRecord, Time, text
 from keyquorum_core.encoding.names import JOB_ID, KEY_ID, SHA256_HEX, check, within
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.options import MAX_DATA_SETS
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import AHEAD, compared
 
@@ -93,6 +94,8 @@ class Leaf:
     development: bool = False
     """Whether the evidence is from development hardware, which proves nothing. Custodians refuse a wrong value."""
     type: str = LEAF_TYPE
+    data: tuple[str, ...] = ()
+    """The digests of the data sets that go to the worker, sorted. The member is left out if there are none."""
 
     NO_EVIDENCE = hashlib.sha256(b"").hexdigest()
 
@@ -100,6 +103,8 @@ class Leaf:
         check(JOB_ID, self.job_id, "job id")
         for name in ("manifest_sha256", "recipient_sha256", "evidence_sha256"):
             check(SHA256_HEX, getattr(self, name), name)
+        for digest in self.data:
+            check(SHA256_HEX, digest, "digest of a data set")
         check(KEY_ID, self.key_id, "key id")
         within(self.epoch, "epoch")
         within(self.time, "time")
@@ -120,8 +125,9 @@ class Leaf:
 
     def to_bytes(self) -> bytes:
         """RFC 8785 JSON. Written by hand because this is on the release path. No value needs escaping."""
+        data = '"data":["' + '","'.join(self.data) + '"],' if self.data else ""
         return (
-            f'{{"development":{"true" if self.development else "false"},"epoch":{self.epoch},'
+            f'{{{data}"development":{"true" if self.development else "false"},"epoch":{self.epoch},'
             f'"evidence_sha256":"{self.evidence_sha256}","job_id":"{self.job_id}",'
             f'"key_id":"{self.key_id}","manifest_sha256":"{self.manifest_sha256}","recipient":"{self.recipient}",'
             f'"recipient_sha256":"{self.recipient_sha256}","time":{self.time},"type":"{self.type}"}}'
@@ -141,8 +147,8 @@ class Leaf:
             return Leaf(
                 job, manifest, recipient_key, evidence, key, int(epoch), int(time), recipient, development == "true"
             )
-        # Not in canonical form: read it as JSON to find out what is wrong.
-        fields = Fields(loads(data, "leaf", max_bytes=2048, max_depth=1), "leaf")
+        # It has optional members, or is not in canonical form.
+        fields = Fields(loads(data, "leaf", max_bytes=2048, max_depth=2), "leaf")
         leaf = Leaf(
             development=fields.boolean("development"),
             job_id=fields.text("job_id"),
@@ -154,6 +160,7 @@ class Leaf:
             time=fields.integer("time"),
             recipient=fields.text("recipient"),
             type=fields.text("type"),
+            data=fields.texts("data", max_items=MAX_DATA_SETS) if "data" in fields else (),
         )
         fields.done()
         if leaf.to_bytes() != data:
@@ -396,6 +403,8 @@ class Share:
 
     contributions: dict[int, bytes] = field(repr=False)
     lease: LeaseTerms
+    parts: bytes = field(default=b"", repr=False)
+    """The rest, in a release with data sets (:mod:`keyquorum_core.datasets.parts`)."""
 
 
 def encode_share(contributions: Mapping[int, bytes], lease: LeaseTerms) -> bytes:
@@ -417,7 +426,9 @@ def decode_share(plaintext: bytes, expected_indices: tuple[int, ...]) -> Share:
     return Share(decode_contributions(plaintext[_TERMS.size :], expected_indices), terms)
 
 
-def open_share(answer: Answer, recipient: RecipientKey, leaf_hash: bytes, quorum: Quorum) -> Share:
+def open_share(
+    answer: Answer, recipient: RecipientKey, leaf_hash: bytes, quorum: Quorum, *, with_parts: bool = False
+) -> Share:
     """Opens a verified answer. Raises :class:`RefusedError` (``UNSEAL``, ``UNKNOWN_CUSTODIAN``), and
     :class:`MalformedError` unless it contains exactly this custodian's contributions and valid terms."""
     if answer.custodian not in quorum.ids:
@@ -428,4 +439,8 @@ def open_share(answer: Answer, recipient: RecipientKey, leaf_hash: bytes, quorum
             actual=ascii(answer.custodian[:64]),
         )
     plaintext = recipient.open(answer.sealed, share_info(leaf_hash, answer.custodian, recipient.public))
-    return decode_share(plaintext, quorum.indices_of(answer.custodian))
+    indices = quorum.indices_of(answer.custodian)
+    if not with_parts:
+        return decode_share(plaintext, indices)
+    end = _TERMS.size + (4 + CONTRIBUTION_SIZE) * len(indices)
+    return replace(decode_share(plaintext[:end], indices), parts=plaintext[end:])

@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.hmac import HMAC
 
 from keyquorum_core.ceremony.checks import check_seeds
 from keyquorum_core.ceremony.make import EpochCertificate, Seed
+from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.keys.verified import Facts, remember, remembered
@@ -61,6 +62,7 @@ class HeldEpoch:
         "key_id",
         "policy",
         "retired_at",
+        "sealing_keys",
         "suite",
     )
 
@@ -80,6 +82,8 @@ class HeldEpoch:
         """When the next epoch became active here, unix seconds; None while this one is active."""
         self.certificate_digest = facts.certificate_digest
         self.indices = facts.indices
+        self.sealing_keys: Mapping[int, RecipientKey] = {}
+        """The key pairs for data sets, once one was opened."""
         self._keyed: dict[int, HMAC] = {}
         self._kept: dict[int, TokenSeed] = {}
         self._load: Callable[[], Mapping[int, Seed]] | None = None
@@ -158,6 +162,7 @@ class HeldEpoch:
         """Release the seeds. The libraries may not overwrite all copies in memory. Only sealing the custodian removes
         them for certain, because it replaces the process (:mod:`keyquorum_custodian.server.launch`)."""
         self._load = None
+        self.sealing_keys = {}
         self._keyed.clear()
         self._kept.clear()
 

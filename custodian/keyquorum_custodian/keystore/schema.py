@@ -384,7 +384,17 @@ CREATE INDEX epochs_without_certificates ON epochs (key_id, epoch, ceremony_id, 
 CREATE INDEX ceremonies_by_state ON ceremonies (state);
 """
 
-_MIGRATIONS = (_V1, _V2, _V3, _V4, _V5, _V6, _V7, _V8, _V9, _V10)
+_V11 = """
+-- The grants that owners revoked. The row with empty names has the time at which this list began.
+CREATE TABLE revoked_grants (
+    owner     TEXT NOT NULL,
+    grant_id  TEXT NOT NULL,
+    stored_at INTEGER NOT NULL,
+    PRIMARY KEY (owner, grant_id)
+) STRICT, WITHOUT ROWID;
+"""
+
+_MIGRATIONS = (_V1, _V2, _V3, _V4, _V5, _V6, _V7, _V8, _V9, _V10, _V11)
 VERSION = len(_MIGRATIONS)
 
 

@@ -1,6 +1,8 @@
 """Decides whether this custodian releases a share (docs/spec/release.md).
 
 - ``gate``: checks a request, step by step
+- ``data_sets``: the gate's checks of headers and grants
+- ``revoked_grants``: the grants that owners have revoked
 - ``windows``: nonces and answer keys that are valid for seconds
 - ``appraisals``: a cache of accepted evidence
 - ``appraisal_codec``: the encoding of appraisals in the keystore

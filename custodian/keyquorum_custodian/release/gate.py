@@ -20,11 +20,12 @@ from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.evidence import MAX_DOCUMENT_BYTES
 from keyquorum_core.crypto.hpke import seal, suite_of
 from keyquorum_core.crypto.signing import MAX_ENVELOPE, PublicIdentity
+from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job import manifest
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.policy.engine import Decision
-from keyquorum_core.policy.facts import JobFacts
+from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_core.release.clocks import compared
 from keyquorum_core.release.key_request import KeyRequest, open_asked, peek_asked
 from keyquorum_core.release.protocol import (
@@ -47,11 +48,13 @@ from keyquorum_custodian.keystore.restore_state import Standing
 from keyquorum_custodian.keystore.store import Keystore, ReleaseRecord
 from keyquorum_custodian.ledger.witness import NOWHERE, CheckpointUpdate, Inclusion, Witness
 from keyquorum_custodian.release.appraisals import Appraisals
+from keyquorum_custodian.release.data_sets import Data, DataSets
 from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, FirstLeaf, JobStarts
 from keyquorum_custodian.release.leases import Lease, Leases
 from keyquorum_custodian.release.policy import CustodianPolicy
 from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.release.revocations import Withdrawn
+from keyquorum_custodian.release.revoked_grants import RevokedGrants
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.trust.owners import Owners
 
@@ -72,6 +75,7 @@ class ReleaseRequest:
     - ``update``: the checkpoint for that proof, if this custodian may not know it yet
     - ``presentation``: with evidence, the worker's signature that it sends this evidence itself
     - ``first``: for a retired epoch, the job's first leaf
+    - ``data``: the headers and grants of the data sets to open
     """
 
     manifest: bytes
@@ -81,6 +85,7 @@ class ReleaseRequest:
     update: CheckpointUpdate | None = None
     presentation: bytes = b""
     first: FirstLeaf = NO_FIRST_LEAF
+    data: tuple[DataInput, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +107,7 @@ class _Case:
 
     __slots__ = (
         "appraisal",
+        "data",
         "decision",
         "development",
         "epoch",
@@ -126,6 +132,7 @@ class _Case:
         self.epoch: HeldEpoch
         self.recipient: bytes
         self.appraisal: Appraisal | None = None
+        self.data: Data
         self.decision: Decision
         self.revocations: Revocations
 
@@ -172,6 +179,8 @@ class Gate:
         self._keystore = keystore
         self._clock = clock
         self._manifests: OrderedDict[bytes, _Verified] = OrderedDict()
+        self.revoked_grants = RevokedGrants(keystore, owners, int(clock()))
+        self._data_sets = DataSets(owners, epochs, standing, self.revoked_grants)
 
     def release(self, request: ReleaseRequest) -> Answer:
         """Check a request and return this custodian's share, sealed to the recipient and signed.
@@ -304,7 +313,9 @@ class Gate:
                 )
         evidence = case.request.evidence
         _check_size("evidence", evidence, MAX_DOCUMENT_BYTES)
+        data = verified.manifest.options.data_sets if evidence and isinstance(verified.manifest, Manifest) else ()
         for what, wanted, found in (
+            ("list of data sets", data, leaf.data),
             ("evidence", hashlib.sha256(evidence).hexdigest() if evidence else Leaf.NO_EVIDENCE, leaf.evidence_sha256),
             ("key", verified.manifest.key_id, leaf.key_id),
             ("epoch", verified.manifest.epoch, leaf.epoch),
@@ -435,6 +446,18 @@ class Gate:
         case.decision = self._policy.check_recipient(case.verified.facts, case.appraisal, logged=True)
         case.revocations.require_standing("policy", case.decision.bundle_digest)
 
+    def _check_data(self, case: _Case) -> None:
+        """The recipient may open each data set: it is the data's owner, or a worker that header, grant and this
+        custodian's policies allow."""
+        verified, worker = case.verified, case.appraisal
+        case.data = self._data_sets.read(
+            verified.manifest, verified.subject, case.request.data, to_worker=worker is not None
+        )
+        self._data_sets.check(case.data, case.revocations, case.now)
+        for header, _ in case.data.sets:
+            if worker is not None and header.description.layout != "job":
+                self._policy.check_data(DataFacts.of(header.description), verified.facts, worker)
+
     def _check_quota(self, case: _Case) -> None:
         """The owner has not reached the hourly limit. A leaf that was already answered is not counted again."""
         try:
@@ -455,7 +478,7 @@ class Gate:
             contributions = contributions_of(epoch, verified.context, computed)
             if policy.canary and self._canary.lies(epoch.key_id):
                 contributions = spoilt(contributions)
-            share = encode_share(contributions, terms)
+            share = encode_share(contributions, terms) + self._data_sets.open(case.data, computed)
         sealed = seal(case.recipient, share, share_info(leaf_hash, self.custodian_id, case.recipient))
         return sign_answer(
             window.answer_key,
@@ -525,5 +548,6 @@ CHECKS: Final[tuple[tuple[str, Callable[[Gate, _Case], None]], ...]] = (
     ("start", Gate._check_start),
     ("recipient", Gate._check_recipient),
     ("policy", Gate._check_policy),
+    ("data", Gate._check_data),
     ("quota", Gate._check_quota),
 )

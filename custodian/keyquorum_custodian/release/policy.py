@@ -15,7 +15,7 @@ from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.operators.bulletin import Kind
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
 from keyquorum_core.policy.engine import Decision, PolicyEngine
-from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Seat, WorkerFacts
+from keyquorum_core.policy.facts import DataFacts, JobFacts, QuorumFacts, Seat, WorkerFacts
 from keyquorum_core.policy.lists import ControlledList
 from keyquorum_core.policy.seat import PolicySeat, SteadyTime
 from keyquorum_custodian.keystore.store import Keystore
@@ -99,6 +99,12 @@ class CustodianPolicy(PolicySeat):
         """Decide whether the job's key may go to the worker of this appraisal, or to its owner if there is none. Raises
         the errors of :meth:`PolicySeat.decide`."""
         return self.check_release(job, None if appraisal is None else self._facts(appraisal), logged=logged)
+
+    def check_data(self, data: DataFacts, job: JobFacts, appraisal: Appraisal) -> None:
+        """Decide whether this worker may open a data set for a release that is in the ledger. All rules for jobs with
+        the data's classification apply, too."""
+        self.decide(lambda situation: situation.open(data, job, self._facts(appraisal)))
+        self.check_recipient(data.applied_to(job), appraisal, logged=True)
 
     def _facts(self, appraisal: Appraisal) -> WorkerFacts:
         key = (appraisal.evidence_sha256, appraisal.reference_digest, appraisal.inventory_digest)

@@ -11,6 +11,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.release.protocol import Answer
 from keyquorum_custodian.keys.from_token import Computed, TokenNeeded
@@ -169,6 +170,7 @@ def _request(request: pb.ReleaseRequest) -> ReleaseRequest:
         _update(request.update) if request.HasField("update") else None,
         request.presentation,
         _first_leaf(request) if request.first_leaf else NO_FIRST_LEAF,
+        tuple(DataInput(each.header, each.grant) for each in request.data),
     )
 
 

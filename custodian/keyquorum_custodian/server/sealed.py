@@ -179,8 +179,10 @@ class _Sealed(rpc.CustodianServicer):
     async def Describe(self, request: pb.DescribeRequest, context: _Context) -> pb.DescribeResponse:
         return _describe(self._node)
 
-    async def Revoke(self, request: pb.RevokeRequest, context: _Context) -> NoReturn:
+    async def Revoke(self, request: object, context: _Context) -> NoReturn:
         _refuse()
+
+    Endorse = RevokeGrant = Revoke
 
 
 class _NoCeremonies(rpc.CeremoniesServicer):

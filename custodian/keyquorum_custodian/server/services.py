@@ -23,6 +23,7 @@ from keyquorum_custodian.keystore.records import ApprovalRow
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Work, on_the_spot
+from keyquorum_custodian.server.data_sets import DataSetCalls
 from keyquorum_custodian.server.description import Description
 from keyquorum_custodian.server.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.release_stream import Answering
@@ -38,7 +39,7 @@ _Context = Any
 _LISTED = 1000  # ceremonies and leases in one answer, because this thread also releases keys
 
 
-class CustodianService(rpc.CustodianServicer):
+class CustodianService(DataSetCalls, rpc.CustodianServicer):
     """The calls of coordinators: releases, windows, status and revocations. ``work`` verifies revocations."""
 
     def __init__(self, node: Node, metrics: Metrics, work: Work = on_the_spot) -> None:

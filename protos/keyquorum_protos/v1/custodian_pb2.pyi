@@ -41,6 +41,7 @@ class ReleaseRequest(_message.Message):
     FIRST_LEAF_FIELD_NUMBER: _builtins.int
     FIRST_LEAF_INDEX_FIELD_NUMBER: _builtins.int
     FIRST_INCLUSION_PROOF_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     manifest: _builtins.bytes
     """DSSE envelope of the job's manifest, exact bytes."""
@@ -78,6 +79,10 @@ class ReleaseRequest(_message.Message):
 
     @_builtins.property
     def first_inclusion_proof(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def data(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataInput]:
+        """For a worker: the job's data sets, in the order of their digests. For a key request: the owner's data set, if any."""
+
     def __init__(
         self,
         *,
@@ -94,14 +99,126 @@ class ReleaseRequest(_message.Message):
         first_leaf: _builtins.bytes = ...,
         first_leaf_index: _builtins.int = ...,
         first_inclusion_proof: _abc.Iterable[_builtins.bytes] | None = ...,
+        data: _abc.Iterable[Global___DataInput] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "first_inclusion_proof", b"first_inclusion_proof", "first_leaf", b"first_leaf", "first_leaf_index", b"first_leaf_index", "group", b"group", "inclusion_proof", b"inclusion_proof", "leaf", b"leaf", "leaf_index", b"leaf_index", "manifest", b"manifest", "presentation", b"presentation", "request_id", b"request_id", "tree_size", b"tree_size", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "evidence", b"evidence", "first_inclusion_proof", b"first_inclusion_proof", "first_leaf", b"first_leaf", "first_leaf_index", b"first_leaf_index", "group", b"group", "inclusion_proof", b"inclusion_proof", "leaf", b"leaf", "leaf_index", b"leaf_index", "manifest", b"manifest", "presentation", b"presentation", "request_id", b"request_id", "tree_size", b"tree_size", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReleaseRequest: _TypeAlias = ReleaseRequest  # noqa: Y015
+
+@_typing.final
+class DataInput(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HEADER_FIELD_NUMBER: _builtins.int
+    GRANT_FIELD_NUMBER: _builtins.int
+    header: _builtins.bytes
+    grant: _builtins.bytes
+    """DSSE envelope. Empty if the data belongs to the owner who asks."""
+    def __init__(
+        self,
+        *,
+        header: _builtins.bytes = ...,
+        grant: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grant", b"grant", "header", b"header"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DataInput: _TypeAlias = DataInput  # noqa: Y015
+
+@_typing.final
+class EndorseRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    KEY_ID_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    key_id: _builtins.str
+    epoch: _builtins.int
+    def __init__(
+        self,
+        *,
+        key_id: _builtins.str = ...,
+        epoch: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "key_id", b"key_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EndorseRequest: _TypeAlias = EndorseRequest  # noqa: Y015
+
+@_typing.final
+class EndorseResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ENDORSEMENT_FIELD_NUMBER: _builtins.int
+    PUBLIC_KEYS_FIELD_NUMBER: _builtins.int
+    endorsement: _builtins.bytes
+    """DSSE envelope."""
+    @_builtins.property
+    def public_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """One for each seed of this custodian, in the order of the seeds."""
+
+    def __init__(
+        self,
+        *,
+        endorsement: _builtins.bytes = ...,
+        public_keys: _abc.Iterable[_builtins.bytes] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["endorsement", b"endorsement", "public_keys", b"public_keys"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___EndorseResponse: _TypeAlias = EndorseResponse  # noqa: Y015
+
+@_typing.final
+class RevokeGrantRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REVOCATION_FIELD_NUMBER: _builtins.int
+    revocation: _builtins.bytes
+    """DSSE envelope, signed by the owner."""
+    def __init__(
+        self,
+        *,
+        revocation: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["revocation", b"revocation"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RevokeGrantRequest: _TypeAlias = RevokeGrantRequest  # noqa: Y015
+
+@_typing.final
+class GrantReceipt(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RECEIPT_FIELD_NUMBER: _builtins.int
+    receipt: _builtins.bytes
+    """DSSE envelope, signed by the custodian."""
+    def __init__(
+        self,
+        *,
+        receipt: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["receipt", b"receipt"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___GrantReceipt: _TypeAlias = GrantReceipt  # noqa: Y015
 
 @_typing.final
 class CheckpointUpdate(_message.Message):

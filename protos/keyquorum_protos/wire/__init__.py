@@ -13,6 +13,7 @@
 - ``ports``: parses addresses and chooses free ports
 - ``files``: reads small files, and TOML
 - ``atomic``: writes small files
+- ``data_sets``: decrypts a data set into a file or folder
 - ``timestamps``: times as text
 - ``logs``: structured logs of the services
 - ``process``: protects the memory of a process with secrets

@@ -1,0 +1,8 @@
+"""Data sets: data that is sealed to a quorum (docs/data-sets.md).
+
+- ``methods``: the client's methods for sealing keys and grants
+- ``sources``: reads a file or folder as one stream, from any position
+- ``sealing``: seals data without a network, and resumes
+- ``file``: reads a ``.kqs`` file, and replaces its header
+- ``opening``: gets sealing keys, and the key of the owner's data set from the custodians
+"""

@@ -1,0 +1,130 @@
+"""Reads and decrypts a ``.kqs`` file, and replaces its header. Everything here blocks the calling thread."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from io import FileIO, RawIOBase
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, cast
+
+from keyquorum.files.atomic import exclusive, sync_file
+from keyquorum.files.streams import DataSink, DataSource, reading, writing
+from keyquorum.progress import Progress, ProgressCallback, Stage
+from keyquorum_core.datasets.body import BODY_BINDING, FOOTER_BYTES, MAGIC, footer, read_footer, trailer
+from keyquorum_core.datasets.header import Header
+from keyquorum_core.encoding.streams import Source, fill, write_all
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.artifact import decrypt_stream, plaintext_size
+from keyquorum_protos.wire.data_sets import decrypt_body
+
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
+__all__ = ["decrypt_sealed", "is_sealed", "read_sealed", "replace_header"]
+
+
+def is_sealed(source: Source) -> bool:
+    """Whether ``source`` can seek, and a sealed file begins at its position. The position does not change."""
+    file = cast(BinaryIO, source)
+    try:
+        start = file.seek(0, os.SEEK_CUR)
+    except (AttributeError, OSError):
+        return False
+    found = file.read(len(MAGIC)) == MAGIC
+    file.seek(start)
+    return found
+
+
+def read_sealed(source: DataSource) -> Header:
+    """The header of a sealed file. An open file is afterwards at the start of the body, which is not verified.
+
+    Raises ``MALFORMED`` for another kind of file, ``ARTIFACT`` for an incomplete one, and the errors of
+    :meth:`Header.open`.
+    """
+    with reading(source) as opened:
+        if not is_sealed(opened):
+            raise MalformedError(
+                Reason.MALFORMED, "this is not a sealed file", next_step="Give a file that `keyquorum seal` wrote."
+            )
+        file = cast(BinaryIO, opened)
+        start = file.tell()
+        end = file.seek(0, os.SEEK_END)
+        file.seek(max(start, end - FOOTER_BYTES))
+        at, size = read_footer(file.read(FOOTER_BYTES), end - start)
+        file.seek(start + at)
+        header = Header.open(file.read(size))
+        if len(MAGIC) + header.description.body_size > at:
+            raise RefusedError(Reason.ARTIFACT, "the body is shorter than its header says")
+        file.seek(start + len(MAGIC))
+        return header
+
+
+class _Body(RawIOBase):
+    """The next ``size`` bytes of a source."""
+
+    def __init__(self, source: Source, size: int) -> None:
+        self._source = source
+        self._left = size
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        count = fill(self._source, memoryview(buffer)[: self._left])
+        self._left -= count
+        return count
+
+
+def decrypt_sealed(key: bytes, source: DataSource, sink: DataSink, progress: ProgressCallback) -> None:
+    """Decrypt a sealed file. A new file or folder appears only when it is complete."""
+    with reading(source) as opened:
+        about = read_sealed(opened).description
+        body, total = _Body(opened, about.body_size), plaintext_size(about.body_size)
+
+        def report(done: int) -> None:
+            progress(Progress(Stage.DECRYPT, done, total))
+
+        if about.layout != "folder":
+            with writing(sink) as out:
+                decrypt_stream(key, body, out, BODY_BINDING, progress=report)
+            return
+        if not isinstance(sink, str | os.PathLike):
+            raise MalformedError(Reason.MALFORMED, f"{about.name} is a folder", next_step="Give a path to write it to.")
+        target = Path(sink)
+        if os.path.lexists(target):
+            raise StateError(Reason.EXISTS, f"{target} already exists", next_step="Move it away first.")
+        try:
+            with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.", suffix=".partial") as folder:
+                decrypt_body(key, about.layout, body, Path(folder, "data"), report)
+                Path(folder, "data").rename(target)
+            sync_file(target.parent)
+        except OSError as error:
+            raise UnavailableError(Reason.STORAGE, f"{target} can't be written", actual=error.strerror) from None
+
+
+def replace_header(path: Path, header: Header) -> None:
+    """Give a sealed file another header of the same data set, without copying the body.
+
+    The new header is first written behind the old one. After every step, the footer names a complete header.
+    """
+    try:
+        with exclusive(path, "rewrap"), FileIO(path, "r+") as file:
+            if read_sealed(file).digest != header.digest:
+                raise RefusedError(Reason.DIGEST, f"{path} is another data set than the one of the new header")
+            body_size = header.description.body_size
+            final = trailer(header.encoded, body_size)
+            end = len(MAGIC) + body_size + len(final)
+            spare = max(end, file.seek(-FOOTER_BYTES, os.SEEK_END) + FOOTER_BYTES)
+            last = spare + len(header.encoded) + -(spare + len(header.encoded)) % FOOTER_BYTES
+            for at, data in (
+                (last, file.read(FOOTER_BYTES)),
+                (spare, header.encoded),
+                (last, footer(spare, len(header.encoded))),
+                (end - len(final), final),
+            ):
+                file.seek(at)
+                write_all(file, memoryview(data))
+                os.fsync(file.fileno())
+            file.truncate(end)
+            os.fsync(file.fileno())
+        path.with_name(path.name + ".lock").unlink(missing_ok=True)
+    except OSError as error:
+        raise UnavailableError(Reason.STORAGE, f"{path} can't be rewritten", actual=error.strerror) from None

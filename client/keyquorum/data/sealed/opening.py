@@ -1,0 +1,110 @@
+"""Gets an epoch's sealing key, and the key of the owner's own data set, through the coordinator.
+
+An owner opens its data with a key request whose name is the data set's digest. The header travels next to it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from keyquorum._operator_methods import ClusterClient
+from keyquorum.data.key_requests import make_request
+from keyquorum.jobs.submit import gather
+from keyquorum.progress import ProgressCallback
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.datasets.header import Header, make_header
+from keyquorum_core.datasets.parts import DataInput, Parts
+from keyquorum_core.datasets.sealing_key import SealingKey
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.job.data_file import PURPOSE
+from keyquorum_core.release.answers import Answers
+from keyquorum_core.release.key_request import Asked, sign_key_request
+from keyquorum_protos.v1 import sealing_pb2 as pb
+
+__all__ = ["fetch_sealing_key", "open_header", "rewrap_header"]
+
+_LOG = logging.getLogger("keyquorum")
+
+
+async def fetch_sealing_key(client: ClusterClient, key_id: str, epoch: int) -> SealingKey:
+    """The sealing key of an epoch, verified against the profile's roster."""
+    connection = client._connection()
+    request = pb.GetSealingKeyRequest(key_id=key_id, epoch=epoch)
+    answer = await connection.unary(connection.sealing.GetKey, request)
+    key = await asyncio.to_thread(SealingKey.open, answer.file)
+    if key.roster.digest != client.profile.roster.digest:
+        raise RefusedError(
+            Reason.ROSTER,
+            "the sealing key has another roster than the profile",
+            expected=f"version {client.profile.roster.version}, {client.profile.roster.digest[:16]}",
+            actual=f"version {key.roster.version}, {key.roster.digest[:16]}",
+            next_step="Ask an operator for the newest roster, then run `keyquorum roster follow`.",
+        )
+    if (key.key_id, key.epoch) != (key_id, epoch):
+        raise RefusedError(
+            Reason.EPOCH,
+            "the coordinator sent the sealing key of another epoch",
+            expected=f"{key_id} epoch {epoch}",
+            actual=f"{key.key_id} epoch {key.epoch}",
+        )
+    key.require_current(int(client._clock()))
+    return key
+
+
+async def open_header(client: ClusterClient, header: Header, progress: ProgressCallback) -> bytes:
+    """The key of the body, from a quorum. SECRET. Raises ``UNKNOWN_OWNER`` for another owner's data."""
+    owner, about = await client._keys("owner"), header.description
+    about.require_owner(owner.identity.public)
+    connection = client._connection("owner")
+    record = await client._certified(connection, header.key_id, header.epoch)
+    recipient = await asyncio.to_thread(RecipientKey.generate, record.suite)
+    request = make_request(
+        owner,
+        recipient,
+        key_id=header.key_id,
+        epoch=header.epoch,
+        purpose=PURPOSE,
+        name=header.digest,
+        classification=about.classification,
+        export_control=about.export_control,
+        now=int(client._clock()),
+    )
+    envelope = await asyncio.to_thread(sign_key_request, request, owner.identity)
+    binding = Asked(request, request.payload()).binding()
+    parts = Parts([DataInput(header.encoded)], gives_key=True)
+    roster = client.profile.roster
+    answers = Answers(binding, roster, record.quorum, recipient, "owner", clock=client._clock, parts=parts)
+    total = len(answers.committee)
+    opened = await gather(
+        connection, answers, binding.job_id, grace=0.0, progress=progress, total=total, request=envelope
+    )
+    for custodian in opened.blamed:
+        _LOG.warning("data set %s: custodian %s gave a wrong answer", about.name, custodian)
+    return opened.key.root
+
+
+async def rewrap_header(
+    client: ClusterClient, header: Header, to_epoch: int | None, progress: ProgressCallback
+) -> Header:
+    """A header of the same data set for a later epoch, by default the newest; or ``header`` if it has that epoch."""
+    epoch = (await client.key(header.key_id, to_epoch)).epoch
+    if epoch == header.epoch:
+        return header
+    if epoch < header.epoch:
+        raise RefusedError(
+            Reason.EPOCH,
+            "data can't be moved to an earlier epoch",
+            expected=f"an epoch after {header.epoch}",
+            actual=epoch,
+        )
+    to = await fetch_sealing_key(client, header.key_id, epoch)
+    if not to.confirmed:
+        raise UnavailableError(
+            Reason.NO_QUORUM,
+            f"the sealing key of epoch {epoch} is not confirmed, so the data stays under epoch {header.epoch}",
+            actual=f"signatures of {', '.join(to.signers)}",
+            next_step="Try again when the other custodians answer.",
+        )
+    key = await open_header(client, header, progress)
+    return await asyncio.to_thread(make_header, header.description, key, to, (await client._keys("owner")).identity)

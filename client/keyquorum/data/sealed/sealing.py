@@ -1,0 +1,203 @@
+"""Seals a file, a folder or a stream to an epoch's public keys. This needs no network.
+
+A file or folder is written to ``.OUT.partial``. ``.OUT.resume`` has a random salt, the source's fingerprint, and the
+digests of the blocks that are on the disk. The body's key is derived from the owner's private key, the salt and the
+fingerprint. So the owner can continue, no key is stored, and a changed source never meets a used nonce. The salt is
+deleted at the end; from then on, only a quorum gives the key.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import os
+import secrets
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
+from io import FileIO
+from itertools import cycle
+from pathlib import Path
+from typing import Final
+
+from keyquorum.data.sealed.sources import Plaintext
+from keyquorum.files.atomic import exclusive, replace_file, sync_file
+from keyquorum.files.keyfiles import PassphraseSource, unlock
+from keyquorum.files.streams import DataSink, DataSource, reading, writing
+from keyquorum.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, body_digest, encrypt_blocks, plaintext_before, trailer
+from keyquorum_core.datasets.header import Description, Header, make_header
+from keyquorum_core.datasets.sealing_key import MAX_KEY_FILE, SealingKey
+from keyquorum_core.encoding.streams import Sink, Source, write_all
+from keyquorum_core.encoding.transcript import transcript
+from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
+from keyquorum_core.job.artifact import KEY_BYTES, plaintext_size
+from keyquorum_protos.wire.files import read_bytes
+
+__all__ = ["Sealer", "describe", "load_sealing_key", "seal"]
+
+_HASHERS: Final = 3  # SHA-256 has about a third of the speed of AES-GCM
+_SAVE_BLOCKS: Final = 64  # an interruption loses at most 512 MiB of work
+
+
+def seal(
+    source: DataSource,
+    out: DataSink,
+    *,
+    to: str | os.PathLike[str] | SealingKey,
+    identity: str | os.PathLike[str],
+    name: str,
+    classification: str,
+    regions: Iterable[str] = (),
+    purposes: Iterable[str] = (),
+    export_control: str = "",
+    operators: str | None = None,
+    passphrase: PassphraseSource = None,
+    progress: ProgressCallback | None = None,
+) -> Header:
+    """Seal a file, folder or open stream into ``out``, without a network. Returns the header, with its ``digest``.
+
+    ``to`` is a ``.kqpub`` file, and ``operators`` the fingerprint that it must have. ``identity`` is the key file of
+    the data's owner. Without ``regions`` or ``purposes``, jobs may have any. If ``source`` and ``out`` are paths, the
+    same call continues interrupted work.
+
+    Raises ``EXPIRED`` or ``UNKNOWN_OPERATOR`` for ``to``, ``BUNDLE`` for a link out of the folder, ``DIGEST`` if the
+    source changes, ``EXISTS`` and ``STORAGE``.
+    """
+    key = load_sealing_key(to, operators)
+    owner = unlock(Path(identity), "owner", None, passphrase)
+    about = describe(key, owner, name, classification, export_control, regions, purposes)
+    return Sealer(about, key, owner.identity, progress or silent).seal(source, out)
+
+
+def load_sealing_key(to: str | os.PathLike[str] | SealingKey, operators: str | None = None) -> SealingKey:
+    """Read and verify a ``.kqpub`` file that has not ended."""
+    key = to if isinstance(to, SealingKey) else SealingKey.open(read_bytes(Path(to), "the sealing key", MAX_KEY_FILE))
+    if operators is not None:
+        key.require_operators(operators)
+    key.require_current(int(time.time()))
+    return key
+
+
+def describe(
+    key: SealingKey,
+    owner: LoadedKeys,
+    name: str,
+    classification: str,
+    export_control: str = "",
+    regions: Iterable[str] = (),
+    purposes: Iterable[str] = (),
+) -> Description:
+    """The description of data that has no body yet."""
+    places, uses = (tuple(sorted({each} if isinstance(each, str) else set(each))) for each in (regions, purposes))
+    identity = owner.identity.public
+    return Description(key.roster.cluster, owner.name, identity, name, classification, export_control, places, uses)
+
+
+class Sealer:
+    """Seals one data set. It blocks the calling thread."""
+
+    def __init__(self, about: Description, to: SealingKey, owner: Identity, progress: ProgressCallback) -> None:
+        self._about = about
+        self._to = to
+        self._owner = owner
+        self._progress = progress
+        self._total = 0
+
+    def seal(self, source: DataSource, out: DataSink) -> Header:
+        """Raises the errors of :func:`seal`."""
+        if not isinstance(source, str | os.PathLike) or not (os.path.isfile(source) or os.path.isdir(source)):
+            with reading(source) as stream:
+                return self._once(stream, out)
+        with Plaintext(Path(source)) as plain:
+            self._about, self._total = replace(self._about, layout=plain.layout), plain.size
+            if not isinstance(out, str | os.PathLike):
+                return self._once(plain, out)
+            target = Path(out)
+            if os.path.lexists(target):
+                raise StateError(Reason.EXISTS, f"{target} already exists", next_step="Move it away first.")
+            if target.resolve().is_relative_to(Path(source).resolve()):
+                raise MalformedError(
+                    Reason.MALFORMED, f"{target} is in the folder to seal", next_step="Write it to another folder."
+                )
+            try:
+                return self._resumable(plain, target)
+            except OSError as error:
+                raise UnavailableError(
+                    Reason.STORAGE,
+                    f"{target} can't be written, or {error.filename or source} can't be read",
+                    actual=error.strerror,
+                    next_step="Correct this and repeat the command. It continues where it stopped.",
+                ) from None
+
+    def _once(self, source: Source, out: DataSink) -> Header:
+        with writing(out) as sink:
+            return self._write(secrets.token_bytes(KEY_BYTES), source, sink, [], lambda: None)
+
+    def _resumable(self, plain: Plaintext, target: Path) -> Header:
+        partial, state = (target.with_name(f".{target.name}.{suffix}") for suffix in ("partial", "resume"))
+        with exclusive(partial, "keyquorum seal"):
+            partial.touch(mode=0o600)
+            saved = state.read_bytes() if state.exists() else b""
+            blocks = [saved[at : at + 32] for at in range(64, len(saved), 32)]
+            with FileIO(partial, "r+") as file:
+                if saved[32:64] != plain.fingerprint or not _ends_with(file, blocks):
+                    saved, blocks = secrets.token_bytes(32) + plain.fingerprint, []
+                    file.seek(0)
+                file.truncate()
+                plain.skip(plaintext_before(len(blocks)))
+
+                def save() -> None:
+                    os.fsync(file.fileno())
+                    replace_file(state, saved[:64] + b"".join(blocks), mode=0o600)
+
+                secret = b"".join(self._owner.seeds())
+                key = hmac.digest(secret, transcript("keyquorum/v1/data-set-resume", saved[:64]), "sha256")
+                header = self._write(key, plain, file, blocks, save)
+                os.fsync(file.fileno())
+            if os.path.lexists(target):
+                raise StateError(Reason.EXISTS, f"{target} was created meanwhile", next_step="Move it away first.")
+            state.unlink(missing_ok=True)
+            partial.rename(target)  # not a link: removable disks often have none
+            sync_file(target.parent)
+        partial.with_name(partial.name + ".lock").unlink(missing_ok=True)
+        return header
+
+    def _write(self, key: bytes, source: Source, sink: Sink, blocks: list[bytes], save: Callable[[], None]) -> Header:
+        """Write the file after the blocks whose digests are in ``blocks``, and add the digests of the others.
+
+        ``save`` is called now and then, but never with the last block in ``blocks``: work can always continue there.
+        """
+        if not blocks:
+            write_all(sink, memoryview(MAGIC))
+        size = len(blocks) * BLOCK_BYTES
+        buffers = cycle(memoryview(bytearray(BLOCK_BYTES)) for _ in range(_HASHERS + 1))
+        hashing: deque[Future[bytes]] = deque()
+        with ThreadPoolExecutor(_HASHERS) as pool:
+            for block in encrypt_blocks(key, source, buffers, len(blocks)):
+                hashing.append(pool.submit(_sha256, block))
+                write_all(sink, block)
+                size += len(block)
+                if len(hashing) > _HASHERS:  # the oldest block's buffer is used next
+                    blocks.append(hashing.popleft().result())
+                    if len(blocks) % _SAVE_BLOCKS == 0:
+                        save()
+                self._progress(Progress(Stage.ENCRYPT, plaintext_size(size), self._total))
+        digest = body_digest([*blocks, *(each.result() for each in hashing)])
+        header = make_header(replace(self._about, body_size=size, body_sha256=digest), key, self._to, self._owner)
+        write_all(sink, memoryview(trailer(header.encoded, size)))
+        return header
+
+
+def _sha256(block: bytes | memoryview) -> bytes:
+    return hashlib.sha256(block).digest()
+
+
+def _ends_with(file: FileIO, blocks: list[bytes]) -> bool:
+    """Whether the file has the last of these blocks. Its position is then after that block."""
+    file.seek(len(MAGIC) + max(0, len(blocks) - 1) * BLOCK_BYTES)
+    return blocks[-1:] == [_sha256(file.read(BLOCK_BYTES))]

@@ -1,0 +1,100 @@
+"""Collects and stores the custodians' endorsements of each epoch's sealing key (docs/spec/data-set.md).
+
+They are collected when an epoch is created, and again for each export, which moves the end date. For a custodian that
+does not answer, its stored endorsement is used.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+
+import grpc.aio
+import structlog
+from sqlalchemy import delete, select, tuple_
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.storage.database import Database, KeyRow
+from keyquorum_coordinator.storage.sealing import EndorsementRow
+from keyquorum_core.datasets.sealing_key import SealingKey, assemble
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.wire.errors import from_rpc_error
+
+__all__ = ["SealingKeys"]
+
+_SECONDS = 5.0
+_log = structlog.get_logger("sealing_keys")
+
+
+class SealingKeys:
+    """The sealing keys of all epochs."""
+
+    def __init__(self, database: Database, fanout: Fanout, roster_envelope: bytes, clock: Callable[[], float]) -> None:
+        self._database = database
+        self._fanout = fanout
+        self._roster_envelope = roster_envelope
+        self._clock = clock
+        self._wanted = asyncio.Event()
+
+    async def get(self, key_id: str, epoch: int) -> SealingKey:
+        """Raises the custodians' reason if all give the same one, and otherwise ``NO_QUORUM`` with each reason."""
+        fresh: dict[str, pb.EndorseResponse] = {}
+        problems: dict[str, KeyquorumError] = {}
+
+        async def ask(name: str) -> None:
+            try:
+                request = pb.EndorseRequest(key_id=key_id, epoch=epoch)
+                fresh[name] = await self._fanout.links[name].stub.Endorse(request, timeout=_SECONDS)
+            except grpc.aio.AioRpcError as error:
+                problems[name] = from_rpc_error(error, f"custodian {name}")
+
+        def store(session: Session) -> dict[str, bytes]:
+            destroyed = select(KeyRow.key_id, KeyRow.epoch).where(KeyRow.state == "destroyed")
+            session.execute(
+                delete(EndorsementRow).where(tuple_(EndorsementRow.key_id, EndorsementRow.epoch).in_(destroyed))
+            )
+            for name, answer in fresh.items():
+                session.merge(
+                    EndorsementRow(key_id=key_id, epoch=epoch, custodian=name, answer=answer.SerializeToString())
+                )
+            session.flush()
+            rows = session.scalars(select(EndorsementRow).filter_by(key_id=key_id, epoch=epoch))
+            return {row.custodian: row.answer for row in rows}
+
+        await asyncio.gather(*map(ask, self._fanout.links))
+        stored = {
+            name: pb.EndorseResponse.FromString(data) for name, data in (await self._database.write(store)).items()
+        }
+        offers = {name: (each.endorsement, each.public_keys) for name, each in stored.items()}
+        try:
+            return await asyncio.to_thread(assemble, self._roster_envelope, key_id, epoch, offers, int(self._clock()))
+        except KeyquorumError as error:
+            if not fresh and len({each.reason for each in problems.values()}) == 1:
+                raise problems.popitem()[1] from None
+            error.details |= {name: f"{each.reason}: {each.message}" for name, each in problems.items()}
+            raise
+
+    def wake(self) -> None:
+        """Call this when a ceremony has ended."""
+        self._wanted.set()
+
+    async def forever(self) -> None:
+        """Get the endorsements of each epoch that was created in the last hour and has none."""
+        while True:
+            await self._wanted.wait()
+            self._wanted.clear()
+            with contextlib.suppress(KeyquorumError):  # the database is not available; an export asks again
+                for key_id, epoch in await self._database.read(self._new):
+                    try:
+                        await self.get(key_id, epoch)
+                    except KeyquorumError as error:
+                        _log.info("sealing_key.not_signed", key=key_id, epoch=epoch, reason=str(error.reason))
+
+    def _new(self, session: Session) -> list[tuple[str, int]]:
+        endorsed = select(EndorsementRow.epoch).filter_by(key_id=KeyRow.key_id, epoch=KeyRow.epoch).exists()
+        recent = KeyRow.created_at > int(self._clock()) - 3600
+        query = select(KeyRow.key_id, KeyRow.epoch).where(KeyRow.state == "active", recent, ~endorsed)
+        return [(key_id, epoch) for key_id, epoch in session.execute(query)]

@@ -1,0 +1,9 @@
+"""Data sets: data that is sealed to a quorum without a network, and that only a quorum opens (docs/spec/data-set.md).
+
+- ``sealing_key``: the key pair of each seed, and the signed public keys of an epoch
+- ``header``: describes a data set, and holds its key in one sealed part for each seed
+- ``body``: the encrypted content, its digest, and the file around it
+- ``listing``: the names and sizes of the files in a sealed folder
+- ``parts``: the opened parts in the custodians' answers, and how they give the key
+- ``grant``: the owner's permission for another owner's jobs, and its revocation
+"""

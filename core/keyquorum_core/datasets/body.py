@@ -1,0 +1,105 @@
+"""The body of a data set, and the ``.kqs`` file around it. Exact bytes: docs/spec/data-set.md.
+
+The body is an artifact (:mod:`keyquorum_core.job.artifact`) under a key of its own. Its digest covers the digests of
+its blocks, so blocks can be hashed, moved and verified in any order, without the key.
+
+A file is ``magic ‖ body ‖ header ‖ zeros ‖ footer``. The header comes last because it contains the body's digest, and
+because it can then be replaced without moving the body.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import struct
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from keyquorum_core.datasets.header import MAX_HEADER
+from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.encoding.transcript import H, transcript
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.artifact import HEADER_BYTES, SEGMENT_BYTES, Segments
+
+__all__ = [
+    "BLOCK_BYTES",
+    "BODY_BINDING",
+    "FOOTER_BYTES",
+    "MAGIC",
+    "body_digest",
+    "encrypt_blocks",
+    "footer",
+    "plaintext_before",
+    "read_footer",
+    "trailer",
+]
+
+MAGIC: Final = b"keyquorum-sealed-v1\n"
+BLOCK_BYTES: Final = 8 * SEGMENT_BYTES
+BODY_BINDING: Final = transcript("keyquorum/v1/data-set-body")
+"""The associated data of the artifact."""
+_FOOTER: Final = struct.Struct(">QI20s")
+FOOTER_BYTES: Final = _FOOTER.size
+_TAG: Final = 16
+
+
+def body_digest(blocks: Iterable[bytes]) -> str:
+    """The ``body_sha256`` of a description, from the SHA-256 of each block. Only the last block may be shorter."""
+    return H("keyquorum/v1/data-set-blocks", b"".join(blocks)).hex()
+
+
+def plaintext_before(block: int) -> int:
+    """The number of plaintext bytes in the blocks before this one."""
+    return max(0, block * (BLOCK_BYTES // SEGMENT_BYTES) * (SEGMENT_BYTES - _TAG) - HEADER_BYTES)
+
+
+def encrypt_blocks(key: bytes, source: Source, buffers: Iterable[memoryview], first: int = 0) -> Iterator[memoryview]:
+    """Encrypts ``source``, and yields each block in the next of ``buffers``, which have :data:`BLOCK_BYTES` each.
+
+    To continue at block ``first``, the source must be at :func:`plaintext_before`. The nonces follow from the key, so a
+    key MUST only ever be used with one plaintext.
+    """
+    front = bytes([HEADER_BYTES]) + hashlib.shake_256(transcript("keyquorum/v1/data-set-salt", key)).digest(39)
+    segments = Segments(key, memoryview(front), BODY_BINDING)
+    segments.count = first * (BLOCK_BYTES // SEGMENT_BYTES)
+    plain, held = memoryview(bytearray(SEGMENT_BYTES)), 0
+    try:
+        for block in buffers:
+            at = 0 if segments.count else HEADER_BYTES
+            block[:at] = front[:at]
+            while at < BLOCK_BYTES:
+                room = SEGMENT_BYTES - at % SEGMENT_BYTES - _TAG
+                held += fill(source, plain[held : room + 1])  # one byte more shows whether this is the last segment
+                size, last = min(held, room), held <= room
+                sealed = block[at : at + size + _TAG]
+                segments.cipher.encrypt_into(segments.next_nonce(last=last), plain[:size], None, sealed)
+                at += len(sealed)
+                if last:
+                    yield block[:at]
+                    return
+                plain[0], held = plain[room], 1
+            yield block
+    finally:
+        plain[:] = bytes(len(plain))
+
+
+def footer(header_at: int, header_size: int) -> bytes:
+    """The last bytes of a file, which say where its header is."""
+    return _FOOTER.pack(header_at, header_size, MAGIC)
+
+
+def trailer(header: bytes, body_size: int) -> bytes:
+    """Everything after the body. Zeros align the footer, so that a disk writes it completely or not at all."""
+    at = len(MAGIC) + body_size
+    return header + bytes(-(at + len(header)) % FOOTER_BYTES) + footer(at, len(header))
+
+
+def read_footer(data: bytes, file_size: int) -> tuple[int, int]:
+    """The position and size of the header. Raises :class:`RefusedError` (``ARTIFACT``)."""
+    at, size, magic = _FOOTER.unpack(data) if len(data) == FOOTER_BYTES else (0, 0, b"")
+    if magic != MAGIC or size > MAX_HEADER or not len(MAGIC) <= at <= file_size - FOOTER_BYTES - size:
+        raise RefusedError(
+            Reason.ARTIFACT,
+            "the sealed file was cut off or extended: it does not end with its header",
+            next_step="Copy the file again.",
+        )
+    return at, size

@@ -1,0 +1,250 @@
+"""The sealing key of an epoch: one HPKE key pair for each seed. Exact bytes: docs/spec/data-set.md.
+
+Every holder of a seed derives the same pair. A custodian knows only the public keys of its own seeds, so each one signs
+its own *endorsement*. A ``.kqpub`` file has all public keys, the endorsements of a deciding set, and the roster.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Annotated, ClassVar, Final
+
+from keyquorum_core.crypto.hpke import RecipientKey, Suite, check_public
+from keyquorum_core.crypto.signing import Identity, open_envelope, sign
+from keyquorum_core.deciding import decisions, is_deciding
+from keyquorum_core.derivation import context
+from keyquorum_core.encoding import jcs
+from keyquorum_core.encoding.members import Cluster, CustodianId, JsonRecord, KeyId, Sha256, Time, integer
+from keyquorum_core.encoding.strict_json import Fields, canonical
+from keyquorum_core.encoding.transcript import H, transcript, u64be
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
+from keyquorum_core.operators.roster import Roster, open_signed_roster, operators_file, peek_roster
+from keyquorum_core.quorum import Quorum
+
+__all__ = [
+    "ENDORSEMENT_TYPE",
+    "MAX_KEY_FILE",
+    "MAX_SEEDS",
+    "Endorsement",
+    "SealingKey",
+    "assemble",
+    "endorse",
+    "operators_fingerprint",
+    "require_sealable",
+    "sealing_context",
+    "seed_keys",
+]
+
+ENDORSEMENT_TYPE: Final = "application/vnd.keyquorum.sealing-key-endorsement.v1+json"
+MAX_SEEDS: Final = 128
+"""The most seeds of an epoch that data can be sealed to. Each adds 1.2 KB to a header; "5 of 9" has 126."""
+MAX_KEY_FILE: Final = 3 << 20
+_FILE_TYPE: Final = "keyquorum-sealing-key-v1"
+_MAX_ENDORSEMENT: Final = 16384
+_MAX_PUBLIC: Final = 2048
+
+
+def require_sealable(quorum: Quorum, suite: str) -> None:
+    """Raises :class:`RefusedError` (``UNSUPPORTED``) if an epoch with this rule and suite has no sealing key."""
+    if quorum.seed_count > MAX_SEEDS or suite not in set(Suite):
+        raise RefusedError(
+            Reason.UNSUPPORTED,
+            "data cannot be sealed to this key",
+            expected=f"at most {MAX_SEEDS} seeds, and suite {' or '.join(Suite)}",
+            actual=f"{quorum.seed_count} seeds, suite {suite}",
+            next_step="`keyquorum quorum explain` shows how many seeds a rule has.",
+        )
+
+
+def sealing_context(key_id: str, epoch: int, suite: str) -> bytes:
+    """The derivation context of the key pairs. No request can have its purpose, so its contributions never leave."""
+    return context(key_id, epoch, "seal-key", suite.encode())
+
+
+def seed_keys(suite: str, contributions: Mapping[int, bytes]) -> dict[int, RecipientKey]:
+    """The key pairs by seed index, from the seeds' contributions to :func:`sealing_context`."""
+    return {
+        index: RecipientKey.derive(suite, transcript("keyquorum/v1/seal-key", u64be(index), secret))
+        for index, secret in sorted(contributions.items())
+    }
+
+
+@dataclass(frozen=True, slots=True)
+class Endorsement(JsonRecord):
+    """A custodian's statement about the public keys of its seeds. Data may be sealed to them before ``not_after``."""
+
+    NAME: ClassVar[str] = "endorsement of a sealing key"
+
+    cluster: Cluster
+    custodian: CustodianId
+    key_id: KeyId
+    epoch: Annotated[int, integer(1)]
+    keys_sha256: Sha256
+    not_after: Time
+
+
+def _keys_digest(quorum: Quorum, publics: Iterable[bytes]) -> str:
+    """Covers who holds which seed, so that the keys of an epoch cannot be read under another quorum rule."""
+    holders = jcs.dumps([list(quorum.holders(index)) for index in range(quorum.seed_count)])
+    return H("keyquorum/v1/seal-keys", holders, *publics).hex()
+
+
+def endorse(
+    identity: Identity,
+    quorum: Quorum,
+    publics: Sequence[bytes],
+    *,
+    cluster: str,
+    custodian: str,
+    key_id: str,
+    epoch: int,
+    not_after: int,
+) -> bytes:
+    """A DSSE envelope. ``quorum`` is the epoch's; ``publics`` are the custodian's, in the order of its seeds."""
+    statement = Endorsement(cluster, custodian, key_id, epoch, _keys_digest(quorum, publics), not_after)
+    return sign(identity, ENDORSEMENT_TYPE, statement.payload())
+
+
+def _verify(envelope: bytes, roster: Roster, custodian: str, key_id: str, epoch: int, digest: str) -> int:
+    """Verifies an endorsement, and returns its end date."""
+    what = f"the endorsement of {custodian}"
+    signer = roster.custodian(custodian).identity
+    found = Endorsement.parse(open_envelope(envelope, ENDORSEMENT_TYPE, signer, what, _MAX_ENDORSEMENT))
+    if found != Endorsement(roster.cluster, custodian, key_id, epoch, digest, found.not_after):
+        raise RefusedError(
+            Reason.DIGEST,
+            f"{what} is for other public keys",
+            expected=f"{key_id} epoch {epoch} of {roster.cluster}, keys {digest[:16]}",
+            actual=f"{found.key_id} epoch {found.epoch} of {found.cluster}, keys {found.keys_sha256[:16]}",
+        )
+    return found.not_after
+
+
+def _require_deciding(quorum: Quorum, signers: Sequence[str]) -> None:
+    if not is_deciding(quorum, signers):
+        raise RefusedError(
+            Reason.NO_QUORUM,
+            "too few custodians have signed the sealing key",
+            expected=f"a deciding set, such as any {decisions(quorum).size} custodians",
+            actual=", ".join(signers) or "none",
+            next_step="Export the key again when the other custodians run this release and answer.",
+        )
+
+
+def operators_fingerprint(roster: Roster) -> str:
+    """Identifies the operators of a roster and their threshold: 64 hex digits."""
+    return hashlib.sha256(operators_file(roster.operator_identities(), roster.operator_threshold)).hexdigest()
+
+
+@dataclass(frozen=True, slots=True)
+class SealingKey:
+    """The verified public keys of an epoch. Anyone can invent a cluster: compare :attr:`operators` before use."""
+
+    key_id: str
+    epoch: int
+    not_after: int
+    """The end date, in unix seconds."""
+    signers: tuple[str, ...]
+    confirmed: bool
+    """Whether an honest holder has signed for each seed. If not, custodians that lied cannot read sealed data, but they
+    may be needed to open it."""
+    roster: Roster = field(repr=False)
+    publics: tuple[bytes, ...] = field(repr=False)
+    encoded: bytes = field(repr=False)
+    """The content of the ``.kqpub`` file."""
+
+    @property
+    def operators(self) -> str:
+        """The fingerprint of the operators who signed the roster."""
+        return operators_fingerprint(self.roster)
+
+    @staticmethod
+    def open(encoded: bytes) -> SealingKey:
+        """Verifies a ``.kqpub`` file, except its date. Raises :class:`MalformedError`, and :class:`RefusedError`:
+        ``SIGNATURE…``, ``UNKNOWN_CUSTODIAN``, ``DIGEST``, ``NO_QUORUM``."""
+        fields = canonical(encoded, "sealing key", MAX_KEY_FILE)
+        fields.literal("type", _FILE_TYPE)
+        key_id, epoch = fields.text("key_id"), fields.integer("epoch", 1)
+        envelope = fields.base64("roster", max_bytes=MAX_KEY_FILE)
+        publics = tuple(
+            Fields({"key": each}, "sealing key").base64("key", max_bytes=_MAX_PUBLIC)
+            for each in fields.list("keys", max_items=MAX_SEEDS)
+        )
+        endorsements = fields.object("endorsements")
+        fields.done()
+        claimed = peek_roster(envelope)
+        roster, _ = open_signed_roster(envelope, claimed.operator_identities(), claimed.operator_threshold)
+        quorum = roster.quorum_of()
+        if len(publics) != quorum.seed_count:
+            raise MalformedError(
+                Reason.MALFORMED, "wrong number of public keys", expected=quorum.seed_count, actual=len(publics)
+            )
+        signers, ends = tuple(sorted(endorsements.names())), [roster.expires_at]
+        for name in signers:
+            digest = _keys_digest(quorum, (publics[index] for index in quorum.indices_of(roster.custodian(name).id)))
+            signed = endorsements.base64(name, max_bytes=_MAX_ENDORSEMENT)
+            ends.append(_verify(signed, roster, name, key_id, epoch, digest))
+        _require_deciding(quorum, signers)
+        for each in publics:
+            check_public(each)
+        holders = [set(quorum.holders(index)) for index in range(quorum.seed_count)]
+        # If all holders of a seed lie, they could withhold it anyway.
+        confirmed = all(each <= set(signers) or quorum.is_qualified(each & set(signers)) for each in holders)
+        return SealingKey(key_id, epoch, min(ends), signers, confirmed, roster, publics, encoded)
+
+    def require_current(self, now: int) -> None:
+        """Raises :class:`RefusedError` (``EXPIRED``) from the end date on, when the epoch may have been destroyed."""
+        if now >= self.not_after:
+            raise RefusedError(
+                Reason.EXPIRED,
+                f"the sealing key of {self.key_id} has ended",
+                expected=f"a time before {self.not_after}",
+                actual=now,
+                next_step=f"Ask for a new file: keyquorum key export {self.key_id} --out FILE",
+            )
+
+    def require_operators(self, fingerprint: str) -> None:
+        """Raises :class:`RefusedError` (``UNKNOWN_OPERATOR``) unless these operators signed. Spaces are ignored."""
+        if fingerprint.replace(" ", "") != self.operators:
+            raise RefusedError(
+                Reason.UNKNOWN_OPERATOR,
+                "the sealing key is from other operators",
+                expected=fingerprint,
+                actual=self.operators,
+                next_step="Seal nothing to it. Ask the cluster's operators for the file and their fingerprint.",
+            )
+
+
+def assemble(
+    roster_envelope: bytes, key_id: str, epoch: int, offers: Mapping[str, tuple[bytes, Sequence[bytes]]], now: int
+) -> SealingKey:
+    """Joins each custodian's endorsement and public keys. Leaves out those that are invalid, have ended, or contradict
+    most holders of a seed. Raises :class:`RefusedError` (``NO_QUORUM``) unless a deciding set remains."""
+    roster = peek_roster(roster_envelope)
+    quorum = roster.quorum_of()
+    held: dict[str, dict[int, bytes]] = {}
+    for name, (envelope, publics) in offers.items():
+        try:
+            if _verify(envelope, roster, name, key_id, epoch, _keys_digest(quorum, publics)) > now:
+                held[name] = dict(zip(quorum.indices_of(name), publics, strict=True))
+        except (KeyquorumError, ValueError):
+            continue
+    _require_deciding(quorum, sorted(held))
+    keys = [
+        Counter(each[index] for each in held.values() if index in each).most_common(1)[0][0]
+        for index in range(quorum.seed_count)
+    ]
+    agreeing = [name for name, own in held.items() if all(keys[index] == key for index, key in own.items())]
+    document = {
+        "type": _FILE_TYPE,
+        "key_id": key_id,
+        "epoch": epoch,
+        "roster": base64.b64encode(roster_envelope).decode(),
+        "keys": [base64.b64encode(each).decode() for each in keys],
+        "endorsements": {name: base64.b64encode(offers[name][0]).decode() for name in agreeing},
+    }
+    return SealingKey.open(jcs.dumps(document))

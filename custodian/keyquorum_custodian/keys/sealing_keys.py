@@ -1,0 +1,45 @@
+"""This custodian's key pairs of an epoch's sealing key, and its endorsement of them (docs/spec/data-set.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.datasets.sealing_key import sealing_context, seed_keys
+from keyquorum_core.errors import Reason, StateError
+from keyquorum_custodian.keys.epochs import HeldEpoch
+from keyquorum_custodian.keys.from_token import Computed, contributions
+
+__all__ = ["end_date", "sealing_keys"]
+
+_SHORTEST: Final = 3600
+_LONGEST: Final = 366 * 86400
+
+
+def sealing_keys(epoch: HeldEpoch, computed: Computed | None, *, keep: bool) -> Mapping[int, RecipientKey]:
+    """The key pairs by seed index. Raises as :func:`contributions`, and ``KEY_STATE`` during a destruction.
+
+    With ``keep``, they stay in memory for the next call, unless the seeds are in a hardware module.
+    """
+    with epoch.lease():
+        context = sealing_context(epoch.key_id, epoch.epoch, epoch.suite)
+        keys = epoch.sealing_keys or seed_keys(epoch.suite, contributions(epoch, context, computed))
+        if keep and not epoch._kept:
+            epoch.sealing_keys = keys
+        return keys
+
+
+def end_date(epoch: HeldEpoch, now: int) -> int:
+    """Until when data may be sealed to an epoch: its policy keeps it that long even if it is retired now.
+
+    Raises ``KEY_STATE`` for a retired epoch, whose seeds may have been replaced for a reason.
+    """
+    if epoch.retired_at is not None:
+        raise StateError(
+            Reason.KEY_STATE,
+            f"epoch {epoch.epoch} of key {epoch.key_id} takes no new data",
+            expected="active",
+            actual=epoch.state,
+        )
+    return now + min(max(epoch.policy.retain_seconds, _SHORTEST), _LONGEST)

@@ -1,0 +1,63 @@
+"""The calls of the ``Custodian`` service that concern data sets: endorsing sealing keys, and revoking grants."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.datasets.sealing_key import endorse, require_sealable
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_custodian.keys.from_token import TokenNeeded
+from keyquorum_custodian.keys.sealing_keys import end_date, sealing_keys
+from keyquorum_custodian.node import Node
+from keyquorum_custodian.offload import Work
+from keyquorum_protos.v1 import custodian_pb2 as pb
+
+__all__ = ["DataSetCalls"]
+
+_Context = Any
+
+
+class DataSetCalls:
+    """A base class of :class:`CustodianService`."""
+
+    _node: Node
+    _work: Work
+
+    async def Endorse(self, request: pb.EndorseRequest, context: _Context) -> pb.EndorseResponse:
+        node, quorum = self._node, self._node.roster.quorum_of()
+        node.standing.require_proved()
+        node.standing.require_served(request.key_id, request.epoch)
+        epoch = node.epochs.active(request.key_id, request.epoch)
+        not_after = end_date(epoch, int(node.clock()))
+        require_sealable(quorum, epoch.suite)
+        row = node.keystore.epoch(epoch.key_id, epoch.epoch)
+        if row is None:
+            raise UnavailableError(Reason.STORAGE, f"key {epoch.key_id} epoch {epoch.epoch} is missing in the keystore")
+        if (await self._work(peek_certificate, row.certificate)).plan.quorum != quorum:
+            raise RefusedError(
+                Reason.QUORUM_RULE,
+                "the key has another committee or quorum rule than the roster",
+                next_step=f"Ask an operator to renew the key: keyquorum key rotate {epoch.key_id} --renew",
+            )
+        try:
+            keys = sealing_keys(epoch, {}, keep=False)
+        except TokenNeeded as needed:
+            keys = sealing_keys(epoch, {needed.context: await needed.compute()}, keep=False)
+        publics = [key.public for key in keys.values()]
+        endorsement = await self._work(
+            endorse,
+            node.keystore.identity(),
+            quorum,
+            publics,
+            cluster=node.config.cluster,
+            custodian=node.config.id,
+            key_id=epoch.key_id,
+            epoch=epoch.epoch,
+            not_after=not_after,
+        )
+        return pb.EndorseResponse(endorsement=endorsement, public_keys=publics)
+
+    async def RevokeGrant(self, request: pb.RevokeGrantRequest, context: _Context) -> pb.GrantReceipt:
+        revocation = self._node.gate.revoked_grants.add(request.revocation, int(self._node.clock()))
+        return pb.GrantReceipt(receipt=await self._work(revocation.receipt, self._node.keystore.identity()))
