@@ -17,6 +17,7 @@ from keyquorum_admission.tree import Node
 from keyquorum_admission.workloads import WORKLOADS, workload
 from tests.support.admission import (
     APP_IMAGE,
+    CONFIG,
     MARK,
     WORKER_DIGEST,
     apply_patch,
@@ -231,3 +232,13 @@ def test_a_patch_escapes_names_and_copies_values() -> None:
     ]
     assert patch.document == {"metadata": {"annotations": {"x/y~z": {"a": [1]}}}, "list": [{"a": [1]}]}
     assert apply_patch({"metadata": {"annotations": None}}, patch.operations) == patch.document
+
+
+def test_a_worker_that_needs_root_starts_in_a_pod_that_forbids_root() -> None:
+    as_root = settings(CONFIG.replace("run_as_user = 65532", "run_as_user = 0"))
+    asked = pod(securityContext={"runAsNonRoot": True})
+    made = apply_patch(asked, patch_of(ask(Seat.MUTATE, review(asked), as_root)))
+    context = made["spec"]["containers"][-1]["securityContext"]
+    assert (context["runAsUser"], context["runAsNonRoot"], context["capabilities"]) == (0, False, {"drop": ["ALL"]})
+    assert rules(ask(Seat.VALIDATE, review(made), as_root)) == set()
+    assert rules(ask(Seat.VALIDATE, review(made))) == {"WORKER"}

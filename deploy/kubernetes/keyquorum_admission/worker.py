@@ -53,9 +53,6 @@ def worker_container(settings: Settings, pod: Node) -> dict[str, Any]:
     restarts = pod.at("spec", "restartPolicy").text() in ("", "Always")
     work = job or ("--queue" if restarts else "--once")
     worker = settings.worker
-    user: dict[str, Any] = {"runAsUser": worker.run_as_user}
-    if worker.run_as_user:
-        user["runAsNonRoot"] = True
     resources: dict[str, Any] = {"limits": dict(worker.limits)}
     if worker.requests:
         resources["requests"] = dict(worker.requests)
@@ -71,7 +68,8 @@ def worker_container(settings: Settings, pod: Node) -> dict[str, Any]:
             "capabilities": {"drop": ["ALL"]},
             "readOnlyRootFilesystem": True,
             "seccompProfile": {"type": "RuntimeDefault"},
-            **user,
+            "runAsUser": worker.run_as_user,
+            "runAsNonRoot": worker.run_as_user != 0,  # otherwise the pod's own value could keep root from starting
         },
         "volumeMounts": [
             {"name": _CONFIG, "mountPath": _CONFIG_PATH, "readOnly": True},
