@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import socket
 import ssl
 from collections.abc import AsyncIterator
@@ -174,6 +175,16 @@ async def test_tls_by_configuration(tmp_path: Path) -> None:
     context.verify_mode = ssl.CERT_NONE
     async with httpx.AsyncClient(base_url=url, verify=context, trust_env=False) as client:
         assert open_checkpoint((await client.get("/checkpoint")).content, log.keys).checkpoint.size == 0
+
+    async def shown() -> bytes:
+        address = "127.0.0.1", int(url.rpartition(":")[2])
+        return (await asyncio.to_thread(ssl.get_server_certificate, address)).encode()
+
+    renewed = self_signed("demo", "coordinator", "main", now=NOW)
+    (tmp_path / "cert.pem").write_bytes(renewed.certificate)
+    assert await shown() == identity.certificate, "half of a pair is not used"
+    (tmp_path / "key.pem").write_bytes(renewed.key)
+    assert await shown() == renewed.certificate
     await reader.stop()
     await sequencer.close()
 

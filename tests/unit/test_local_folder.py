@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 import pytest
 
+from keyquorum_coordinator.storage.objects import open_objects
 from keyquorum_core.errors import MalformedError
 from keyquorum_protos.wire.files import local_folder
 
@@ -24,3 +26,10 @@ def test_paths_and_file_urls_are_folders_and_other_urls_are_not() -> None:
 def test_a_file_url_of_another_machine_is_refused(place: str) -> None:
     with pytest.raises(MalformedError):
         local_folder(place)
+
+
+def test_an_object_under_a_file_url_is_synced_with_its_folders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda file: synced.append(os.fstat(file).st_ino))
+    open_objects(tmp_path.as_uri()).put("jobs/part", b"data")
+    assert synced == [each.stat().st_ino for each in (tmp_path / "jobs/part", tmp_path / "jobs", tmp_path)]

@@ -58,7 +58,7 @@ class Objects:
         self._folder = folder
 
     def put(self, path: str, data: bytes) -> None:
-        obstore.put(self._store, path, data, use_multipart=False)
+        self.put_durable(path, data)
 
     def get(self, path: str, offset: int, size: int) -> bytes:
         try:
@@ -87,10 +87,10 @@ class Objects:
         return True
 
     def put_durable(self, path: str, data: bytes) -> None:
-        """As :meth:`put`, but the object is complete or absent even after a power cut. Network stores guarantee this
+        """Store an object, so that it is complete or absent even after a power cut. Network stores guarantee this
         when they answer. On local disk, this method syncs the file and its folders."""
         if self._folder is None:
-            self.put(path, data)
+            obstore.put(self._store, path, data, use_multipart=False)
             return
         target = self._folder / path
         target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)

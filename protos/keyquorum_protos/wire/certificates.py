@@ -105,13 +105,15 @@ def is_authority(certificate: bytes) -> bool:
 
 
 def issue_own(authority: TlsIdentity, *, now: int, days: int = OWN_DAYS) -> TlsIdentity:
-    """Issue a certificate with a new key and the authority's own name. It ends no later than the authority."""
+    """Issue a certificate with a new key and the authority's own name. It ends no later than the authority.
+
+    It begins a day early. So a peer whose clock is behind can connect, and is told about its clock."""
     issuer = _load(authority.certificate)
     names = issuer.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     common = str(issuer.subject.get_attributes_for_oid(NameOID.COMMON_NAME)[0].value)
     key = ec.generate_private_key(ec.SECP256R1())
     end = min(now + days * DAY, _end(issuer))
-    builder = _builder(names, _subject(*common.split(" ", 1)), key.public_key(), now, end)
+    builder = _builder(names, _subject(*common.split(" ", 1)), key.public_key(), now - DAY, end)
     return _pem(builder.issuer_name(issuer.subject).sign(_private(authority.key), hashes.SHA256()), key)
 
 

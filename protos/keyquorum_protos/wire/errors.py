@@ -37,6 +37,7 @@ from keyquorum_core.errors import (
     UnavailableError,
 )
 from keyquorum_core.release.clocks import compared
+from keyquorum_protos.wire.timestamps import utc
 
 __all__ = ["NOW_KEY", "STATUS_KEY", "busy", "from_rpc_error", "from_status", "sent_status", "to_status"]
 
@@ -182,6 +183,14 @@ def from_rpc_error(error: grpc.aio.AioRpcError, peer: str) -> KeyquorumError:
     text = error.details() or ""
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         return UnavailableError(Reason.TIMEOUT, f"{peer} did not answer in time", actual=text[:200])
+    if code is grpc.StatusCode.UNAVAILABLE and "CERTIFICATE_VERIFY_FAILED" in text:
+        return UnavailableError(
+            Reason.UNAVAILABLE,
+            f"{peer} could not be reached: its TLS certificate was not accepted",
+            expected=f"the roster's certificate, valid at {utc(int(time.time()))} UTC by this machine's clock",
+            actual=text[text.index("CERTIFICATE_VERIFY_FAILED") :][:200],
+            next_step="Compare the clocks and the rosters of both machines.",
+        )
     if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED, grpc.StatusCode.ABORTED):
         return UnavailableError(
             Reason.UNAVAILABLE,

@@ -8,6 +8,7 @@ Only services import this module: it needs structlog, which the client library d
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import sys
 import threading
@@ -23,6 +24,7 @@ __all__ = ["configure", "logger", "report"]
 
 def configure(level: str = "info") -> None:
     """Set up logging for this process. ``level`` is debug, info, warning or error."""
+    lines = _Lines(sys.stderr)
     structlog.configure(
         processors=[
             structlog.contextvars.merge_contextvars,
@@ -31,7 +33,7 @@ def configure(level: str = "info") -> None:
             structlog.processors.JSONRenderer(),
         ],
         wrapper_class=structlog.make_filtering_bound_logger(logging.getLevelNamesMapping()[level.upper()]),
-        logger_factory=structlog.PrintLoggerFactory(sys.stderr),
+        logger_factory=lambda *names: lines,
         cache_logger_on_first_use=False,
     )
     logging.basicConfig(handlers=[_Libraries()], level=logging.WARNING, force=True)
@@ -59,6 +61,16 @@ def _ended(kind: type[BaseException], error: BaseException | None, trace: Traceb
 def _ignored(raised: sys.UnraisableHookArgs) -> None:
     if raised.exc_value is not None:
         logger().warning("an error while an object was deleted", **failure(raised.exc_value))
+
+
+class _Lines(structlog.WriteLogger):
+    """Drops a line that cannot be written. A full disk under the log must not end the task that reports it."""
+
+    def msg(self, message: str) -> None:
+        with contextlib.suppress(OSError):
+            super().msg(message)
+
+    debug = info = warning = error = critical = msg
 
 
 class _Libraries(logging.Handler):
