@@ -251,6 +251,7 @@ class CoordinatorServer:
             independent=self.independent,
             drills=partial(kind_messages, self.drills),
             unconfirmed_jobs=self.jobs.unconfirmed,
+            storage_problems=self.storage.problems,
             clock=clock,
         )
         self.releases = Releases(

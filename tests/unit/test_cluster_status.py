@@ -376,3 +376,29 @@ def test_a_described_custodian_is_told_apart_from_one_never_asked() -> None:
     said.described.CopyFrom(custodian_pb.DescribeResponse())
     said.described_at = 990
     assert custodian_health(entry, said, 1000).serving
+
+
+async def test_epochs_that_did_not_change_are_not_needed_again(world: World, tmp_path: Path) -> None:
+    def full(message: pb.ClusterStatusResponse) -> None:
+        message.keys_digest = "first"
+
+    def short(message: pb.ClusterStatusResponse) -> None:
+        full(message)
+        message.ClearField("epochs")
+        for each in message.custodians:
+            each.described.ClearField("keys")
+
+    def short_and_sealed(message: pb.ClusterStatusResponse) -> None:
+        short(message)
+        custodian(message, "ch-1").described.sealed = True
+
+    def changed(message: pb.ClusterStatusResponse) -> None:
+        message.keys_digest = "second"
+        custodian(message, "is-1").described.ClearField("keys")
+
+    lacking = []
+    async with cluster(world, tmp_path) as (coordinator, client):
+        for coordinator.change in (full, short, short_and_sealed, short, changed):
+            (key,) = (await client.status()).keys
+            lacking.append(list(key.lacking))
+    assert lacking == [[], [], ["ch-1"], [], ["is-1"]]

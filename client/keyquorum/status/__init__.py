@@ -1,6 +1,7 @@
 """The status of a cluster, for people and alarms.
 
 - ``cluster``: which custodians serve, and how many more of them each key can lose
+- ``keys``: the health of all epochs
 - ``health``: the parts of a status
 - ``verified``: remembers verified certificates for the next status
 - ``workers``: the state of workers

@@ -9,30 +9,25 @@ from __future__ import annotations
 
 import asyncio
 import hmac
-from collections.abc import Mapping, MutableMapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import islice
 
 from keyquorum.connection import Connection
 from keyquorum.files.known_keys import KnownKeys, Unconfirmed
 from keyquorum.operators.ceremonies import CeremonyRecord, ceremony_record
-from keyquorum.operators.keys import KeyRecord, list_epochs
 from keyquorum.profile import Profile
 from keyquorum.status.findings import Finding, find
-from keyquorum.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth, custodian_health
+from keyquorum.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
+from keyquorum.status.verified import VerifiedEpochs
 from keyquorum.status.workers import WorkerHealth, worker_findings, workers_health
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
-from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.expiry import Expiry
 from keyquorum_protos.wire.roster_expiry import roster_expiries
 
-__all__ = ["Certificates", "ClusterStatus", "cluster_status"]
+__all__ = ["ClusterStatus", "cluster_status"]
 
-_MAX_EPOCHS = 10_000
-_SETTLING = 30  # seconds, for the end of a ceremony and for differences between clocks
-
-Certificates = MutableMapping[str, KeyRecord]
-"""Verified certificates by digest. They never change, so each is fetched only once."""
+_MAX_CEREMONIES = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +120,7 @@ async def cluster_status(
     profile: Profile,
     *,
     now: int,
-    certificates: Certificates,
+    certificates: VerifiedEpochs,
     max_skew: float,
     patient: bool = True,
 ) -> ClusterStatus:
@@ -136,10 +131,11 @@ async def cluster_status(
     that is more than ``max_skew`` seconds off is a finding. With ``patient``, the call waits for a coordinator that is
     being restarted.
     """
-    message = await connection.unary(connection.cluster.Status, pb.ClusterStatusRequest(), patient=patient)
-    said = {each.health.custodian: each for each in message.custodians}
-    custodians = tuple(custodian_health(entry, said.get(entry.id), message.now) for entry in profile.roster.custodians)
-    keys = await _keys(connection, profile, message, custodians, certificates, patient=patient)
+    last = certificates.last
+    request = pb.ClusterStatusRequest(keys_digest=last.digest)
+    message = await connection.unary(connection.cluster.Status, request, patient=patient)
+    last = certificates.last = await last.updated(message, connection, profile, certificates, patient=patient)
+    custodians, keys = last.custodians, last.keys
     roster = RosterHealth(profile.roster.version, profile.roster.digest, profile.roster.expires_at)
     witnessed_at = max((each.ledger_witnessed_at for each in custodians), default=0)
     ledger = LedgerHealth(
@@ -150,7 +146,7 @@ async def cluster_status(
         message.ledger.state[:16],
         message.ledger.problem[:2048],
     )
-    ceremonies = tuple(ceremony_record(each) for each in message.ceremonies[:_MAX_EPOCHS])
+    ceremonies = tuple(ceremony_record(each) for each in message.ceremonies[:_MAX_CEREMONIES])
     drills = tuple(
         Drill(each.kind[:32], each.last_passed, each.last_run, each.next_run) for each in message.drills[:64]
     )
@@ -184,7 +180,8 @@ async def cluster_status(
             roster_pinned=pinned,
             coordinator_skew_ms=skew,
             custodians=custodians,
-            keys=keys,
+            of_keys=last.findings,
+            storage_problems=dict(islice(message.storage_problems.items(), 8)),
             ceremonies=ceremonies,
             ledger=ledger,
             drills=drills,
@@ -194,75 +191,3 @@ async def cluster_status(
         )
         + tuple(worker_findings(workers)),
     )
-
-
-async def _keys(
-    connection: Connection,
-    profile: Profile,
-    message: pb.ClusterStatusResponse,
-    custodians: tuple[CustodianHealth, ...],
-    certificates: Certificates,
-    *,
-    patient: bool,
-) -> tuple[KeyHealth, ...]:
-    epochs = message.epochs[:_MAX_EPOCHS]
-    wanted = {each.key_id for each in epochs if each.certificate_digest not in certificates}
-    problems: dict[str, KeyquorumError] = {}
-    for key_id in sorted(wanted):
-        try:
-            for record in await list_epochs(connection, profile, key_id, patient=patient):
-                certificates[record.certificate_sha256] = record
-        except (MalformedError, RefusedError, StateError) as error:
-            problems[key_id] = error  # the status still shows the other keys
-    return tuple(
-        _key_health(each, certificates.get(each.certificate_digest), problems.get(each.key_id), custodians)
-        for each in epochs
-    )
-
-
-def _key_health(
-    said: pb.EpochStatus,
-    record: KeyRecord | None,
-    problem: KeyquorumError | None,
-    custodians: tuple[CustodianHealth, ...],
-) -> KeyHealth:
-    if record is None or (record.key_id, record.epoch) != (said.key_id, said.epoch):
-        problem = problem or RefusedError(
-            Reason.CEREMONY, "the coordinator sent no certificate of this epoch", expected=said.certificate_digest[:64]
-        )
-        return KeyHealth.unverified(said, problem)
-    health = {each.custodian: each for each in custodians}
-    lacking: dict[str, str] = {}
-    for name in record.quorum.ids:
-        why = _why_not(health.get(name), record, name in said.stale)
-        if why:
-            lacking[name] = why
-    serving = [name for name in record.quorum.ids if name not in lacking]
-    return KeyHealth(
-        key_id=record.key_id,
-        epoch=record.epoch,
-        state=said.state[:32],
-        created_at=record.created_at,
-        retired_at=said.retired_at,
-        record=record,
-        survival=survival(record.quorum, serving),
-        lacking=lacking,
-        problem=None,
-    )
-
-
-def _why_not(custodian: CustodianHealth | None, record: KeyRecord, known_stale: bool) -> str:
-    """The reason why a custodian of the epoch's committee does not serve the epoch. Empty if it does."""
-    if custodian is None:
-        return "no longer in the roster"
-    if not custodian.serving:
-        return custodian.why
-    holds = custodian.holds.get((record.key_id, record.epoch))
-    missed = known_stale or custodian.custodian in record.absent
-    if holds is None and not missed and custodian.described_at < record.created_at + _SETTLING:
-        return "no report since this epoch was made"
-    if holds is None:
-        return "stale: it has no seeds of this epoch" + (" and needs a repair" if known_stale else "")
-    if holds != record.certificate_sha256:
-        return "it has another certificate of this epoch"
-    return ""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from keyquorum.files.known_keys import Unconfirmed
@@ -11,7 +11,7 @@ from keyquorum.status.health import CustodianHealth, Drill, KeyHealth, LedgerHea
 from keyquorum_protos.wire.expiry import Expiry
 from keyquorum_protos.wire.timestamps import utc
 
-__all__ = ["Finding", "find"]
+__all__ = ["Finding", "find", "key_findings"]
 
 _LEDGER_WARNING = 300  # by default, custodians stop releasing keys when a quorum's cosignatures are 600 s old
 
@@ -42,7 +42,8 @@ def find(
     roster_pinned: bool,
     coordinator_skew_ms: int,
     custodians: Sequence[CustodianHealth],
-    keys: Sequence[KeyHealth],
+    of_keys: Sequence[Finding],
+    storage_problems: Mapping[str, str],
     ceremonies: Sequence[CeremonyRecord],
     ledger: LedgerHealth,
     drills: Sequence[Drill],
@@ -55,7 +56,7 @@ def find(
     ``version`` is the coordinator's version, ``ending`` has the roster and certificates that end soon, and ``max_skew``
     is in seconds.
     """
-    found = [finding for key in keys for finding in _of_key(key)]
+    found = [*of_keys, *(Finding(False, store[:32], why[:512]) for store, why in storage_problems.items())]
     found += [finding for each in custodians for finding in _of_custodian(each, version, roster, max_skew)]
     if len({each.revocations_version for each in custodians if each.described_at}) > 1:
         newest = max(each.revocations_version for each in custodians)
@@ -104,7 +105,8 @@ def find(
     return tuple(sorted(found, key=lambda each: not each.critical))
 
 
-def _of_key(key: KeyHealth) -> Iterator[Finding]:
+def key_findings(key: KeyHealth) -> Iterator[Finding]:
+    """The findings about one epoch."""
     about = f"{key.key_id} epoch {key.epoch}"
     survival, problem = key.survival, key.problem
     if survival is None:

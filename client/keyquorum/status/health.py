@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 
 from keyquorum.operators.keys import KeyRecord
 from keyquorum_core.errors import KeyquorumError
@@ -13,6 +13,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2
 
 __all__ = [
+    "MAX_EPOCHS",
     "CustodianHealth",
     "Drill",
     "KeyHealth",
@@ -22,6 +23,7 @@ __all__ = [
     "custodian_health",
 ]
 
+MAX_EPOCHS = 100_000
 _FRESH_SECONDS = 25  # the coordinator asks each custodian for its state every 10 s
 
 
@@ -88,7 +90,7 @@ class CustodianHealth:
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
-        out = asdict(self)
+        out = asdict(replace(self, holds={}))
         out["holds"] = [{"key_id": key_id, "epoch": epoch} for key_id, epoch in sorted(self.holds)]
         out["serving"] = self.serving
         return out
@@ -125,7 +127,7 @@ def custodian_health(entry: RosterCustodian, said: pb.CustodianStatus | None, no
         trusts_development_hardware=described.trusts_development_hardware,
         holds={
             (each.key_id[:64], each.epoch): each.certificate_digest[:64]
-            for each in described.keys[:4096]
+            for each in described.keys[:MAX_EPOCHS]
             if each.state in ("active", "retired")
         },
         operator_recovery=_recovery(described) if described.HasField("operator_recovery") else None,

@@ -15,6 +15,7 @@ from typing import Any, Final
 from keyquorum.files.atomic import make_folder, replace_file
 from keyquorum.operators.keys import KeyRecord
 from keyquorum.profile import Profile
+from keyquorum.status.keys import KeysStatus
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.quorum import Custodian, Quorum
@@ -33,6 +34,8 @@ class VerifiedEpochs(dict[str, KeyRecord]):
         super().__init__()
         self._file = profile.state_dir / "verified-epochs.json"
         self._roster = profile.roster.digest
+        self.last = KeysStatus()
+        """The epochs in the last status. They are not saved."""
         self._load()
         self._saved = len(self)
 

@@ -6,8 +6,12 @@ digests name, and calculate for themselves how many custodians each key can lose
 
 from __future__ import annotations
 
+import operator
+import secrets
 import time
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache
 
 from keyquorum_coordinator import __version__
 from keyquorum_coordinator.api.messages import ceremony_message, health_messages
@@ -21,14 +25,27 @@ from keyquorum_coordinator.ledger.independent_witnesses import IndependentWitnes
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_protos.v1 import drills_pb2
+from keyquorum_protos.v1 import custodian_pb2, drills_pb2
 
 __all__ = ["Standing"]
 
 _MAX_DESCRIPTION = 512 << 10  # bytes of a custodian's description; it is passed on to clients with limits of their own
+_MAX_LISTS = 40 << 20  # bytes of the lists of keys of all custodians together
 _FRESH_SECONDS = 25.0  # custodians are asked every 10 s
 
 DrillKinds = Callable[[], Awaitable[Iterable[drills_pb2.DrillKind]]]
+
+
+@dataclass(frozen=True, slots=True)
+class _Keys:
+    """The part of the status that grows with the number of epochs. It is made again only after a change."""
+
+    digest: str
+    stored: Sequence[KeyEpoch]
+    listed: Mapping[str, custodian_pb2.DescribeResponse]
+    epochs: pb.ClusterStatusResponse
+    unheard: list[str]
+    """Custodians whose description is too old: it doesn't mention an epoch that they should hold."""
 
 
 class Standing:
@@ -45,6 +62,7 @@ class Standing:
         sequencer: Sequencer,
         roster_envelope: bytes,
         *,
+        storage_problems: Mapping[str, str],
         independent: IndependentWitnesses | None = None,
         drills: DrillKinds | None = None,
         unconfirmed_jobs: Callable[[], Awaitable[int]] | None = None,
@@ -60,53 +78,74 @@ class Standing:
         self._unconfirmed_jobs = unconfirmed_jobs
         self._clock = clock
         self._status = Shared(self._compute)
-        self._epochs: tuple[Sequence[KeyEpoch], list[pb.EpochStatus]] = ((), [])
+        self._storage_problems = storage_problems
+        self._keys: _Keys | None = None
 
-    async def status(self) -> pb.ClusterStatusResponse:
-        """The full status. Callers that wait at the same time get the same one. Raises :class:`UnavailableError` when
-        the database can't be reached."""
-        return await self._status.get()
+    async def status(self, known: str = "") -> pb.ClusterStatusResponse:
+        """The status, without the epochs if ``known`` is their digest. Callers that wait at the same time share the
+        work. Raises :class:`UnavailableError` when the database can't be reached."""
+        short, keys = await self._status.get()
+        if known == keys.digest:
+            return short
+        answer = pb.ClusterStatusResponse()
+        for part in (short, keys.epochs):
+            answer.MergeFrom(part)
+        for each in answer.custodians:
+            listed = keys.listed[each.health.custodian]
+            if each.HasField("described") and listed.ByteSize() <= _MAX_LISTS // len(keys.listed):
+                each.described.MergeFrom(listed)
+        return answer
 
-    async def _compute(self) -> pb.ClusterStatusResponse:
-        epochs = await self._ceremonies.keys()
-        await self._fanout.probe_some(self._unheard(epochs))
-        return pb.ClusterStatusResponse(
+    async def _compute(self) -> tuple[pb.ClusterStatusResponse, _Keys]:
+        keys = await self._present_keys()
+        short = pb.ClusterStatusResponse(
             roster=self._roster_envelope,
             version=__version__,
             now=int(self._clock()),
             custodians=self._custodians(),
-            epochs=await self._epoch_messages(epochs),
+            keys_digest=keys.digest,
+            storage_problems=self._storage_problems,
             ceremonies=[ceremony_message(each) for each in await self._ceremonies.records(running=True)],
             ledger=self._ledger(),
             drills=await self._drills() if self._drills is not None else (),
             unconfirmed_jobs=await self._unconfirmed_jobs() if self._unconfirmed_jobs is not None else 0,
         )
+        return short, keys
 
     async def survivable(self) -> dict[str, int]:
         """For each key id: how many more custodians, in any combination, the newest epoch can lose and still have a
         quorum. -1: it has no quorum now."""
         out: dict[str, int] = {}
-        epochs = await self._ceremonies.keys()
-        await self._fanout.probe_some(self._unheard(epochs))
-        for epoch in epochs:
+        keys, survives = await self._present_keys(), cache(survival)
+        links = [link for link in self._fanout.links.values() if self._serves(link)]
+        for epoch in keys.stored:
             certified = await self._certified.of(epoch.key_id, epoch.epoch) if epoch.state == "active" else None
             if certified is not None:
-                where = epoch.key_id, epoch.epoch
-                serving = [link.id for link in self._fanout.links.values() if self._serves(link, where)]
-                out.setdefault(epoch.key_id, survival(certified.quorum, serving).losses)
+                serving = tuple(link.id for link in links if (epoch.key_id, epoch.epoch) in link.keys)
+                out.setdefault(epoch.key_id, survives(certified.quorum, serving).losses)
         return out
 
-    def _unheard(self, epochs: Iterable[KeyEpoch]) -> list[str]:
-        """Custodians whose last description is too old: it doesn't mention an epoch that they should hold."""
-        live = [each for each in epochs if each.state != "destroyed"]
-        return [
-            link.id
-            for link in self._fanout.links.values()
-            if link.connected
-            and any((each.key_id, each.epoch) not in link.keys and link.id not in each.stale for each in live)
-        ]
+    async def _present_keys(self) -> _Keys:
+        stored = await self._ceremonies.keys()
+        unheard = (await self._keys_of(stored)).unheard
+        await self._fanout.probe_some([name for name in unheard if self._fanout.links[name].connected])
+        return await self._keys_of(stored)
 
-    def _serves(self, link: Link, epoch: tuple[str, int]) -> bool:
+    async def _keys_of(self, stored: Sequence[KeyEpoch]) -> _Keys:
+        last, listed = self._keys, {name: link.listed for name, link in self._fanout.links.items()}
+        if last is not None and last.stored is stored and all(map(operator.is_, last.listed.values(), listed.values())):
+            return last
+        live = [each for each in stored if each.state != "destroyed"]
+        unheard = [
+            name
+            for name, link in self._fanout.links.items()
+            if any((each.key_id, each.epoch) not in link.keys and name not in each.stale for each in live)
+        ]
+        epochs = pb.ClusterStatusResponse(epochs=[await self._epoch_message(each) for each in live])
+        self._keys = _Keys(secrets.token_hex(16), stored, listed, epochs, unheard)
+        return self._keys
+
+    def _serves(self, link: Link) -> bool:
         described = link.described
         return (
             described is not None
@@ -117,7 +156,6 @@ class Standing:
             and not described.ledger_alarms
             and not described.restored
             and not described.waits_for
-            and epoch in link.keys
         )
 
     def _custodians(self) -> list[pb.CustodianStatus]:
@@ -132,28 +170,19 @@ class Standing:
             out.append(message)
         return out
 
-    async def _epoch_messages(self, epochs: Sequence[KeyEpoch]) -> list[pb.EpochStatus]:
-        if epochs is not self._epochs[0]:
-            made = []
-            for epoch in epochs:
-                if epoch.state == "destroyed":
-                    continue
-                digest = epoch.certificate_sha256
-                if not digest:
-                    certified = await self._certified.of(epoch.key_id, epoch.epoch)
-                    digest = certified.digest if certified is not None else ""
-                made.append(
-                    pb.EpochStatus(
-                        key_id=epoch.key_id,
-                        epoch=epoch.epoch,
-                        state=epoch.state,
-                        certificate_digest=digest,
-                        retired_at=epoch.retired_at,
-                        stale=epoch.stale,
-                    )
-                )
-            self._epochs = epochs, made
-        return self._epochs[1]
+    async def _epoch_message(self, epoch: KeyEpoch) -> pb.EpochStatus:
+        digest = epoch.certificate_sha256
+        if not digest:
+            certified = await self._certified.of(epoch.key_id, epoch.epoch)
+            digest = certified.digest if certified is not None else ""
+        return pb.EpochStatus(
+            key_id=epoch.key_id,
+            epoch=epoch.epoch,
+            state=epoch.state,
+            certificate_digest=digest,
+            retired_at=epoch.retired_at,
+            stale=epoch.stale,
+        )
 
     def _ledger(self) -> pb.LedgerStatus:
         latest, witnessed = self._sequencer.latest, self._sequencer.witnessed

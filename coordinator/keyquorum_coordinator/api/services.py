@@ -104,7 +104,7 @@ class ClusterService(rpc.ClusterServicer):
             worker_counts=self._desk.dispatcher.workers.counts(),
             ledger=self._confirmation.report(),
         )
-        answer.MergeFrom(await self._standing.status())
+        answer.MergeFrom(await self._standing.status(request.keys_digest))
         return answer
 
 

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 __all__ = ["Link", "Waiting"]
 
 _MAX_PENDING = 1024
+_MAX_EPOCHS = 100_000
 _HEDGE_FACTOR = 3
 _PROBE_TIMEOUT = 5.0
 _POLL = 10.0
@@ -102,6 +103,8 @@ class Link:
         self.keys: dict[tuple[str, int], str] = {}
         self.described: pb.DescribeResponse | None = None
         """The custodian's latest description. A sealed custodian only reports that it is sealed."""
+        self.listed = pb.DescribeResponse()
+        """Only ``keys`` and ``keys_digest``: :attr:`described` has no keys. It is the same object until they change."""
         self.described_at = 0.0
         self.ledger_size = 0
         """Number of ledger leaves that the custodian had seen at the last probe."""
@@ -413,8 +416,11 @@ class Link:
         try:
             async with asyncio.timeout(_PROBE_TIMEOUT):
                 asked = self._clock()
-                described = await stub.Describe(pb.DescribeRequest(), timeout=_PROBE_TIMEOUT)
+                described = await stub.Describe(
+                    pb.DescribeRequest(keys_digest=self.listed.keys_digest), timeout=_PROBE_TIMEOUT
+                )
                 now = self._clock()
+                self._take_keys(described)
                 self.described, self.described_at = described, now
                 # This call is last because a sealed custodian has no windows, but does describe itself.
                 window = await stub.GetWindow(pb.GetWindowRequest(), timeout=_PROBE_TIMEOUT)
@@ -433,9 +439,15 @@ class Link:
             self.held_at = now
         self.restored, self.unheard = described.restored, frozenset(described.unheard[:256])
         self.revocations = described.revocations_version, described.revocations_digest[:64]
-        self.keys = {(key.key_id, key.epoch): key.state for key in described.keys[:4096]}
         self._remember(window.statement, int(now))
         self.circuit.recovered(time.monotonic())
+
+    def _take_keys(self, described: pb.DescribeResponse) -> None:
+        unchanged = described.keys_digest and described.keys_digest == self.listed.keys_digest
+        if not (unchanged or described.sealed):
+            self.listed = pb.DescribeResponse(keys=described.keys[:_MAX_EPOCHS], keys_digest=described.keys_digest[:64])
+            self.keys = {(key.key_id, key.epoch): key.state for key in self.listed.keys}
+        described.ClearField("keys")
 
     def _remember(self, statement: bytes, now: int) -> None:
         if self._latest is not None and self._windows.get(self._latest.window) == statement:

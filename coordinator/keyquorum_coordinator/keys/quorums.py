@@ -10,6 +10,7 @@ import asyncio
 import hashlib
 from collections import OrderedDict
 from dataclasses import dataclass
+from functools import lru_cache
 
 from sqlalchemy.orm import Session
 
@@ -22,7 +23,7 @@ from keyquorum_core.quorum import Quorum
 
 __all__ = ["Certified", "CertifiedEpochs", "Handed"]
 
-_KEPT = 4096
+_KEPT = 100_000  # the metrics ask for the active epoch of every key, in turn
 _MAX_ROSTERS = 64
 
 
@@ -85,6 +86,12 @@ class CertifiedEpochs:
         return await self._database.read(load)
 
 
+@lru_cache(maxsize=256)
+def _shared(quorum: Quorum) -> Quorum:
+    """One object for all equal rules. Almost all epochs have the same."""
+    return quorum
+
+
 def _read(envelope: bytes) -> Certified:
     payload = peek_payload(envelope, CERTIFICATE_TYPE, "epoch certificate", MAX_CERTIFICATE)
-    return Certified(EpochCertificate.parse(payload).plan.quorum, hashlib.sha256(payload).hexdigest())
+    return Certified(_shared(EpochCertificate.parse(payload).plan.quorum), hashlib.sha256(payload).hexdigest())

@@ -16,6 +16,7 @@ from keyquorum_protos.wire.timestamps import utc
 
 __all__ = ["away", "view"]
 
+_ROWS = 100
 _SOURCES = (
     "This command verified the certificates behind committees, quorum rules and losses. The coordinator reported"
     " everything else; it is not verified."
@@ -51,8 +52,10 @@ def _parts(status: ClusterStatus) -> Iterator[RenderableType]:
     yield _table(("custodian", "", "state", "circuit", "p95", "skew", "epochs"), map(_custodian, status.custodians))
     yield _table(
         ("key", "epoch", "state", "age", "rotates", "serving", "can lose"),
-        [_key(key, status.now) for key in status.keys],
+        [_key(key, status.now) for key in _shown(status.keys)],
     )
+    if len(status.keys) > _ROWS:
+        yield Text(f"{len(status.keys) - _ROWS} more epochs, which can lose at least as many: see --json", style="dim")
     if status.ceremonies:
         rows = [
             (
@@ -74,6 +77,13 @@ def _parts(status: ClusterStatus) -> Iterator[RenderableType]:
         mark = Text("! ", style="bold red") if finding.critical else Text("· ", style="yellow")
         yield Text.assemble(mark, (printable(finding.about), "bold"), f": {printable(finding.text)}")
     yield Text(_SOURCES, style="dim")
+
+
+def _shown(keys: Sequence[KeyHealth]) -> Sequence[KeyHealth]:
+    """All epochs, or the most important ones if there are too many."""
+    if len(keys) <= _ROWS:
+        return keys
+    return sorted(keys, key=lambda key: (key.survival.losses if key.survival else -2, not key.active))[:_ROWS]
 
 
 def _table(
