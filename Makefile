@@ -5,7 +5,7 @@ BIN := $(VENV)/bin
 MEMBERS := core protos custodian coordinator client gpu_worker deploy/local deploy/kubernetes
 STAMP := $(VENV)/.installed
 
-.PHONY: setup demo test bench lint fmt protos lock dist fuzz flips soak explore clean
+.PHONY: setup demo test bench lint fmt protos lock dist fuzz flips soak years explore clean
 
 $(STAMP): requirements.lock $(MEMBERS:%=%/pyproject.toml)
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
@@ -43,6 +43,11 @@ soak: $(STAMP)
 	KEYQUORUM_SOAK=1 $(BIN)/python -m pytest -n 2 tests/adversarial/test_ceremony_deaths.py \
 		tests/adversarial/test_coordinator_ceremony_deaths.py tests/adversarial/test_drill_deaths.py \
 		tests/e2e/test_mixed_releases.py
+
+# 1,000 days of a cluster: restarts, renewals, and the loss of a custodian, the coordinator and an HSM.
+years: $(STAMP)
+	scripts/system_packages.sh
+	KEYQUORUM_YEARS=1 $(BIN)/python -m pytest -s tests/years
 
 # Every order of messages in two ceremonies, a repair and a change of the roster, on the real custodian code; minutes.
 explore: $(STAMP)

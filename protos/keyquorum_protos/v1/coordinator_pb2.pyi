@@ -73,12 +73,17 @@ Global___DescribeClusterResponse: _TypeAlias = DescribeClusterResponse  # noqa: 
 class ClusterStatusRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    KEYS_DIGEST_FIELD_NUMBER: _builtins.int
+    keys_digest: _builtins.str
+    """The keys_digest of an earlier answer. If it has not changed, the answer leaves out epochs and custodians' keys."""
     def __init__(
         self,
+        *,
+        keys_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keys_digest", b"keys_digest"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -87,6 +92,26 @@ Global___ClusterStatusRequest: _TypeAlias = ClusterStatusRequest  # noqa: Y015
 @_typing.final
 class ClusterStatusResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class StorageProblemsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     @_typing.final
     class WorkerCountsEntry(_message.Message):
@@ -117,6 +142,8 @@ class ClusterStatusResponse(_message.Message):
     LEDGER_FIELD_NUMBER: _builtins.int
     DRILLS_FIELD_NUMBER: _builtins.int
     UNCONFIRMED_JOBS_FIELD_NUMBER: _builtins.int
+    KEYS_DIGEST_FIELD_NUMBER: _builtins.int
+    STORAGE_PROBLEMS_FIELD_NUMBER: _builtins.int
     WORKERS_FIELD_NUMBER: _builtins.int
     WORKER_COUNTS_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
@@ -126,6 +153,8 @@ class ClusterStatusResponse(_message.Message):
     """The coordinator's clock, in Unix seconds."""
     unconfirmed_jobs: _builtins.int
     """The number of jobs that have not ended and whose owners report that the key could not be confirmed."""
+    keys_digest: _builtins.str
+    """Changes whenever the epochs or the keys in a custodian's description do. Empty in earlier releases."""
     @_builtins.property
     def custodians(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustodianStatus]: ...
     @_builtins.property
@@ -141,6 +170,10 @@ class ClusterStatusResponse(_message.Message):
     @_builtins.property
     def drills(self) -> _containers.RepeatedCompositeFieldContainer[_drills_pb2.DrillKind]:
         """Empty if the coordinator is not set up for drills."""
+
+    @_builtins.property
+    def storage_problems(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """For each store of the coordinator that does not work, the reason."""
 
     @_builtins.property
     def workers(self) -> _containers.RepeatedCompositeFieldContainer[Global___WorkerStatus]:
@@ -162,12 +195,14 @@ class ClusterStatusResponse(_message.Message):
         ledger: Global___LedgerStatus | None = ...,
         drills: _abc.Iterable[_drills_pb2.DrillKind] | None = ...,
         unconfirmed_jobs: _builtins.int = ...,
+        keys_digest: _builtins.str = ...,
+        storage_problems: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         workers: _abc.Iterable[Global___WorkerStatus] | None = ...,
         worker_counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "custodians", b"custodians", "drills", b"drills", "epochs", b"epochs", "ledger", b"ledger", "now", b"now", "roster", b"roster", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "custodians", b"custodians", "drills", b"drills", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
