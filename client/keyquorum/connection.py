@@ -136,6 +136,11 @@ class Connection:
         finally:
             _until.reset(before)
 
+    @property
+    def until(self) -> float:
+        """The time given to :meth:`waiting`. 0 outside its block."""
+        return _until.get() or 0.0
+
     def backoff(self, *, until: float | None = None) -> Backoff:
         """The pauses between the attempts of one call: for a minute, and beyond that ``until`` a unix time."""
         check_process()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import io
 import os
 import signal
 import threading
@@ -20,16 +19,12 @@ import keyquorum
 from keyquorum.aio import AsyncClient
 from keyquorum.connection import Connection
 from keyquorum.jobs.folder import read_folder
-from keyquorum.jobs.submit import encrypt_folder
-from keyquorum.jobs.transfer import download, upload
 from keyquorum.profile import load_profile
-from keyquorum.progress import Progress, Stage, silent
+from keyquorum.progress import Progress, Stage
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.job.artifact import DecryptingReader, binding
-from keyquorum_core.job.bundle import digests
 from keyquorum_core.job.manifest import Resources, open_opening
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.client_world import PASSPHRASE, World, job_folder, the_world
@@ -175,30 +170,6 @@ async def test_a_broken_upload_goes_on_from_what_is_stored(coordinator: FakeCoor
         assert result.files["out/copy.bin"] == (big / "data/input.bin").read_bytes()
     sent = sum(len(each) for each in coordinator.seen if len(each) > 100_000)
     assert sent < 2 * len(coordinator.jobs[submitted.id].artifacts["bundle"])
-
-
-async def test_an_upload_again_after_it_is_complete_sends_nothing(coordinator: FakeCoordinator, tmp_path: Path) -> None:
-    async with connected(coordinator, tmp_path) as client:
-        submitted = await client.submit(job_folder(tmp_path / "job"), key="demo")
-        data = bytes(coordinator.jobs[submitted.id].artifacts["bundle"])
-        connection = client._connection("owner")
-        before = len(coordinator.seen)
-        digest = hashlib.sha256(data).digest()
-        await upload(connection, submitted.id, "bundle", io.BytesIO(data), len(data), digest, silent)
-        assert len(coordinator.seen) == before
-        out = io.BytesIO()
-        coordinator.break_download_at = 500
-        await download(connection, submitted.id, "bundle", out, len(data), digest, silent)
-        assert out.getvalue() == data
-
-
-async def test_a_file_that_changes_while_it_is_submitted_is_refused(tmp_path: Path) -> None:
-    found = read_folder(job_folder(tmp_path / "job"))
-    subjects = found.subjects()
-    (tmp_path / "job" / "main.py").write_bytes(b"print('HELLO')\n")
-    with pytest.raises(RefusedError, match="changed") as caught:
-        encrypt_folder(found, subjects, "a" * 26, bytes(32), silent)
-    assert caught.value.reason is Reason.BUNDLE
 
 
 @pytest.mark.parametrize("kind", ["link", "pipe", "folder-link"])
@@ -388,15 +359,6 @@ async def test_closing_the_synchronous_client_ends_a_call_in_another_thread(
         await asyncio.to_thread(client.close)
         with pytest.raises(UnavailableError, match="closed during this call"):
             await pending
-
-
-def test_the_bundle_holds_exactly_the_files(tmp_path: Path) -> None:
-    found = read_folder(job_folder(tmp_path / "job"))
-    subjects = found.subjects()
-    sealed = encrypt_folder(found, subjects, "a" * 26, bytes(32), silent)
-    with sealed.file:
-        reader = DecryptingReader(bytes(32), sealed.file, binding("a" * 26, "bundle"))
-        assert {(each.name, each.sha256) for each in digests(reader)} == {(s.name, s.sha256) for s in subjects}
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import resource
-import tempfile
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
@@ -15,10 +14,7 @@ import pytest
 import keyquorum
 from keyquorum.aio import AsyncClient
 from keyquorum.files.keyfiles import create_keys
-from keyquorum.jobs.folder import read_folder
 from keyquorum.jobs.key_cache import RootCache
-from keyquorum.jobs.submit import encrypt_folder
-from keyquorum.progress import silent
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.derivation import DerivedKey, key_check
 from keyquorum_core.errors import Reason, UnavailableError
@@ -53,22 +49,11 @@ def kept() -> tuple[JobBinding, DerivedKey]:
     return job, DerivedKey(job.context(), bytes(32), key_check(bytes(32), job.context()))
 
 
-@pytest.mark.parametrize("room", [0, 100_000, 1_000_000])
-def test_the_bundle_does_not_fit(tmp_path: Path, room: int) -> None:
-    found = read_folder(job_folder(tmp_path / "job", {"main.py": BIG}))
-    subjects = found.subjects()
-    with room_for(room), pytest.raises(UnavailableError) as caught:
-        encrypt_folder(found, subjects, "a" * 26, bytes(32), silent)
-    assert caught.value.reason is Reason.STORAGE
-    assert "free space" in caught.value.next_step
-
-
-def test_there_is_no_folder_for_temporary_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    found = read_folder(job_folder(tmp_path / "job"))
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "gone"))
-    with pytest.raises(UnavailableError) as caught:
-        encrypt_folder(found, found.subjects(), "a" * 26, bytes(32), silent)
-    assert caught.value.reason is Reason.STORAGE
+async def test_a_bundle_needs_no_room_on_the_disk(tmp_path: Path) -> None:
+    folder = job_folder(tmp_path / "job", {"main.py": BIG})
+    async with connected(FakeCoordinator(the_world()), tmp_path) as client:
+        with room_for(100_000):
+            assert (await client.submit(folder, key="demo")).state == "ready"
 
 
 def test_a_jobs_key_does_not_fit_and_the_one_kept_before_stays(tmp_path: Path) -> None:

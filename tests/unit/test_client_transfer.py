@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,16 +20,38 @@ import pytest
 import keyquorum
 import keyquorum.jobs.transfer
 from keyquorum.connection import Connection
+from keyquorum.jobs.bundling import EncryptedFolder
+from keyquorum.jobs.folder import read_folder
 from keyquorum.jobs.transfer import download, upload
 from keyquorum.progress import Progress, silent
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.artifact import HEADER_BYTES, DecryptingReader, binding
+from keyquorum_core.job.bundle import digests
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.support.client_world import PASSPHRASE, the_world
+from tests.support.client_world import PASSPHRASE, job_folder, the_world
+from tests.support.deceit import deceived
 from tests.support.fake_coordinator import FakeCoordinator, serving
 
 DATA = os.urandom(3 << 20)
 SHA256 = hashlib.sha256(DATA).digest()
 STALL = 0.4
+
+
+class Held:
+    size, sha256 = len(DATA), SHA256
+
+    def resume(self, offset):
+        return offset
+
+    def piece(self, offset):
+        return DATA[offset : offset + (1 << 20)]
+
+
+def into(file):
+    async def write(data):
+        file.write(data)
+
+    return write
 
 
 class Store(FakeCoordinator):
@@ -52,7 +75,7 @@ class Store(FakeCoordinator):
 
     async def Upload(self, request_iterator: Any, context: Any) -> pb.ArtifactState:
         mood = self.moods.pop(0) if self.moods else ""
-        async for chunk in request_iterator:
+        for chunk in [each async for each in request_iterator]:  # gRPC can lose an error that crosses a write
             self.whole = chunk.HasField("finish")
             if mood.endswith("at once"):
                 await self.misbehave(mood, context)
@@ -91,7 +114,7 @@ async def test_a_slow_download_that_moves_on_takes_longer_than_the_stall_timer(t
     out = io.BytesIO()
     async with connected(Store("slow"), tmp_path) as connection:
         began = time.monotonic()
-        await download(connection, "j", "result", out, len(DATA), SHA256, silent)
+        await download(connection, "j", "result", into(out), len(DATA), SHA256, silent)
     assert time.monotonic() - began > 2 * STALL
     assert out.getvalue() == DATA
 
@@ -101,7 +124,7 @@ async def test_a_download_that_stood_still_goes_on_from_where_it_was(tmp_path: P
     out = io.BytesIO()
     store = Store(mood, mood, mood)
     async with connected(store, tmp_path) as connection:
-        await download(connection, "j", "result", out, len(DATA), SHA256, silent)
+        await download(connection, "j", "result", into(out), len(DATA), SHA256, silent)
     assert out.getvalue() == DATA
     assert not store.moods
 
@@ -111,7 +134,7 @@ async def test_a_download_that_never_moves_is_given_up(tmp_path: Path, mood: str
     store = Store(*[mood] * 9)
     async with connected(store, tmp_path) as connection:
         with pytest.raises(UnavailableError) as caught:
-            await download(connection, "j", "result", io.BytesIO(), len(DATA), SHA256, silent)
+            await download(connection, "j", "result", into(io.BytesIO()), len(DATA), SHA256, silent)
     assert caught.value.reason is Reason.TIMEOUT
     assert store.moods
 
@@ -120,7 +143,7 @@ async def test_a_download_that_never_moves_is_given_up(tmp_path: Path, mood: str
 async def test_an_upload_that_stood_still_goes_on_from_what_is_stored(tmp_path: Path, mood: str) -> None:
     store = Store(mood, mood)
     async with connected(store, tmp_path) as connection:
-        await upload(connection, "j", "bundle", io.BytesIO(DATA), len(DATA), SHA256, silent)
+        await upload(connection, "j", "bundle", Held(), silent)
     assert bytes(store.held) == DATA
     assert not store.moods
 
@@ -130,21 +153,75 @@ async def test_an_upload_of_which_the_store_takes_nothing_is_given_up(tmp_path: 
     store = Store(*[mood] * 9)
     async with connected(store, tmp_path) as connection:
         with pytest.raises(UnavailableError) as caught:
-            await upload(connection, "j", "bundle", io.BytesIO(DATA), len(DATA), SHA256, silent)
+            await upload(connection, "j", "bundle", Held(), silent)
     assert caught.value.reason is Reason.TIMEOUT
     assert store.moods
 
 
-async def test_a_source_that_ends_early_or_cannot_be_read_is_said_so(tmp_path: Path) -> None:
-    class Broken(io.BytesIO):
-        def read(self, size: int | None = -1, /) -> bytes:
-            raise OSError(5, "Input/output error")
+async def test_a_complete_upload_is_not_sent_again(tmp_path):
+    store = Store("full at once")
+    store.held, store.whole = bytearray(DATA), True
+    async with connected(store, tmp_path) as connection:
+        await upload(connection, "j", "bundle", Held(), silent)
+    assert store.moods
 
-    async with connected(Store(), tmp_path) as connection:
-        for source, text in ((io.BytesIO(DATA[:-1]), "ended early"), (Broken(DATA), "can't be read")):
-            with pytest.raises(UnavailableError, match=text) as caught:
-                await upload(connection, "j", "bundle", source, len(DATA), SHA256, silent)
-            assert caught.value.reason is Reason.STORAGE
+
+@pytest.mark.parametrize("size", [10, 9 << 20])
+@pytest.mark.parametrize("change", ["other bytes", "longer", "shorter", "deleted"])
+async def test_a_file_that_changes_during_the_submit_is_refused(tmp_path, size, change):
+    file = job_folder(tmp_path / "job", {"data": bytes(size)}) / "data"
+
+    class Slow(FakeCoordinator):
+        async def Stat(self, request, context):
+            file.write_bytes(b"x" * (size + (change == "longer") - (change == "shorter")))
+            if change == "deleted":
+                file.unlink()
+            return await super().Stat(request, context)
+
+    async with deceived(Slow(the_world().honest()), tmp_path) as client:
+        with pytest.raises(keyquorum.KeyquorumError, match=r"data (changed|can't be read)") as caught:
+            await client.submit(file.parent, key="demo")
+    assert caught.value.reason is (Reason.STORAGE if change == "deleted" else Reason.BUNDLE)
+
+
+def test_an_old_large_file_that_is_written_while_it_is_read_is_refused(tmp_path):
+    folder = replace(read_folder(job_folder(tmp_path, {"data": bytes(9 << 20)})), read_at=time.time() + 100)
+
+    def touch(report):
+        os.utime(tmp_path / "data", (folder.read_at, folder.read_at))
+
+    def read(progress):
+        bundle, data = EncryptedFolder(folder, folder.subjects(), "j", bytes(32), progress), bytearray()
+        while piece := bundle.piece(len(data)):
+            data += piece
+        return digests(DecryptingReader(bytes(32), io.BytesIO(data), binding("j", "bundle")))
+
+    assert [each.sha256 for each in read(silent)] == [each.sha256 for each in folder.subjects()]
+    with pytest.raises(RefusedError, match="data changed"):
+        read(touch)
+
+
+@pytest.mark.parametrize("lost", [1 << 19, 11 << 20])
+async def test_a_store_that_asks_for_old_bytes_again_never_gets_a_nonce_twice(tmp_path, monkeypatch, lost):
+    monkeypatch.setattr("keyquorum.jobs.bundling.KEPT_BYTES", 8 << 20)
+    monkeypatch.setattr(keyquorum.jobs.transfer, "STALL_SECONDS", 60)
+    attempts = []
+
+    class Forgetful(FakeCoordinator):
+        async def Upload(self, request_iterator, context):
+            state = await super().Upload(request_iterator, context)
+            (job,) = self.jobs.values()
+            attempts.append(bytes(job.artifacts["bundle"]))
+            if len(attempts) == 1:
+                del job.artifacts["bundle"][-lost:], job.complete["bundle"]
+                raise StateError(Reason.STATE, "another offset", details={"committed": str(state.size - lost)})
+            return state
+
+    async with deceived(Forgetful(the_world().honest()), tmp_path) as client:
+        job = await client.submit(job_folder(tmp_path / "job", {"main.py": 4 * DATA}), key="demo")
+        assert await client.wait(job) == "completed"
+    first, second = attempts
+    assert first == second if lost < 8 << 20 else first[:HEADER_BYTES] != second[:HEADER_BYTES]
 
 
 @pytest.mark.parametrize("mood", ["full", "full at once"])
@@ -153,14 +230,14 @@ async def test_a_full_store_is_waited_for_until_the_jobs_time_is_over(tmp_path: 
     store = Store(*[mood] * 3)
     until = time.time() + 60
     async with connected(store, tmp_path) as connection:
-        await upload(connection, "j", "bundle", io.BytesIO(DATA), len(DATA), SHA256, reports.append, until=until)
+        await upload(connection, "j", "bundle", Held(), reports.append, until=until)
         assert bytes(store.held) == DATA
         assert any("STORAGE" in each.detail and "No space left" in each.detail for each in reports)
         store.moods = [mood] * 3
         out = io.BytesIO()
-        await download(connection, "j", "result", out, len(DATA), SHA256, silent, until=until)
+        await download(connection, "j", "result", into(out), len(DATA), SHA256, silent, until=until)
         assert out.getvalue() == DATA
         store.held.clear()
         store.whole, store.moods = False, ["full at once"] * 99
         with pytest.raises(UnavailableError, match="store failed"):
-            await upload(connection, "j", "bundle", io.BytesIO(DATA), len(DATA), SHA256, silent, until=time.time())
+            await upload(connection, "j", "bundle", Held(), silent, until=time.time())

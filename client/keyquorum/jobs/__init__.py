@@ -12,6 +12,8 @@
 - ``verify``: all checks of a result
 - ``results``: fetches and decrypts a result
 - ``telemetry``: verifies a worker's reports
+- ``bundling``: encrypts a folder while it is uploaded
+- ``piping``: decrypts a result while it is downloaded
 - ``transfer``: uploads and downloads that resume
 - ``key_cache``: keys of the owner's jobs, encrypted
 """

@@ -10,8 +10,9 @@ import hashlib
 import io
 import os
 import stat
+import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from keyquorum.jobs.settings import JobSettings, find_settings, read_settings
@@ -44,6 +45,8 @@ class JobFolder:
     root: Path
     files: tuple[FolderFile, ...]
     settings: JobSettings
+    read_at: float = field(default_factory=time.time, kw_only=True)
+    """A time before the digests of the files were computed."""
 
     def subjects(self) -> tuple[Subject, ...]:
         """The manifest's subjects: the name and SHA-256 of each file. Reads every file once."""

@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import io
 import os
 import reprlib
-import shutil
 import tempfile
 import weakref
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO, Self
 
 from keyquorum.connection import Connection
 from keyquorum.files.placing import place
+from keyquorum.jobs.piping import piped
 from keyquorum.jobs.transfer import download
 from keyquorum.jobs.verify import VerifiedOutcome
 from keyquorum.progress import Progress, ProgressCallback, Stage
@@ -45,7 +45,9 @@ class ResultFiles(Mapping[str, bytes]):
 
     def _add(self, name: str, size: int, executable: bool, reader: io.RawIOBase) -> None:
         start = self._file.seek(0, os.SEEK_END)
-        shutil.copyfileobj(reader, self._file, _COPY_BYTES)
+        buffer = memoryview(bytearray(min(size, _COPY_BYTES)))
+        while count := reader.readinto(buffer):
+            self._file.write(buffer[:count])
         self._file.flush()  # raises now if the disk is full
         self._places[name] = (start, size, executable)
 
@@ -262,21 +264,12 @@ async def fetch_result(
                 continue
             limit = outcome.manifest.resources.output_mib << 20
             _check_size(kind, digest, MAX_LOG if kind == "log" else limit)
-            with tempfile.TemporaryFile() as spool:
-                sha256, until = bytes.fromhex(digest.sha256), outcome.manifest.not_after
-                await download(connection, job, kind, spool, digest.size, sha256, progress, until=until)
-                spool.seek(0)
-                total = plaintext_size(digest.size)
-
-                def report(done: int, total: int = total) -> None:
-                    progress(Progress(Stage.DECRYPT, done, total))
-
-                bound = binding(job, kind, outcome.evidence.signing_key)
-                with DecryptingReader(key.purpose_key(purpose), spool, bound, progress=report) as reader:
-                    if kind == "log":
-                        log += await asyncio.to_thread(reader.readall)
-                    else:
-                        await asyncio.to_thread(_unpack, reader, files, limit)
+            bound = binding(job, kind, outcome.evidence.signing_key)
+            take = partial(_keep, log=log) if kind == "log" else partial(_unpack, files=files, limit=limit)
+            decrypt = partial(_decrypt, key.purpose_key(purpose), bound, plaintext_size(digest.size), progress, take)
+            sha256, until = bytes.fromhex(digest.sha256), outcome.manifest.not_after
+            async with piped(decrypt) as write:
+                await download(connection, job, kind, write, digest.size, sha256, progress, until=until)
     except OSError as error:
         if files is not None:
             files.close()
@@ -284,7 +277,7 @@ async def fetch_result(
             Reason.STORAGE,
             "the result can't be stored on this machine",
             actual=error.strerror,
-            next_step=f"Check the free space in {tempfile.gettempdir()}.",
+            next_step=f"Check the free space in {tempfile.gettempdir()}, or set TMPDIR to another folder.",
         ) from None
     except BaseException:
         if files is not None:
@@ -302,6 +295,25 @@ def _check_size(kind: str, digest: ArtifactDigest, limit: int) -> None:
             expected=f"about {limit} bytes",
             actual=f"{digest.size} bytes",
         )
+
+
+def _decrypt(
+    key: bytes,
+    bound: bytes,
+    total: int,
+    progress: ProgressCallback,
+    take: Callable[[DecryptingReader], None],
+    source: io.RawIOBase,
+) -> None:
+    def report(done: int) -> None:
+        progress(Progress(Stage.DECRYPT, done, total))
+
+    with DecryptingReader(key, source, bound, progress=report) as reader:
+        take(reader)
+
+
+def _keep(reader: DecryptingReader, log: bytearray) -> None:
+    log += reader.readall()
 
 
 def _unpack(reader: DecryptingReader, files: ResultFiles, limit: int) -> None:

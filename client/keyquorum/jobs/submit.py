@@ -1,29 +1,24 @@
-"""The steps of submitting a job: sign its manifest, get its key from the custodians, and encrypt its folder.
+"""The steps of submitting a job: sign its manifest, get its key from the custodians, and send its folder.
 
 The owner signs the manifest before the coordinator learns of the job. The job's id and its key depend on this manifest.
-The folder's files are encrypted as they are read. Only ciphertext is written, to an unnamed temporary file, so that an
-interrupted upload can resume.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import hashlib
-import hmac
 import os
 import secrets
-import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from pathlib import Path
-from typing import BinaryIO
 
 import grpc.aio
 
 from keyquorum.arguments import wrong
 from keyquorum.connection import Connection
+from keyquorum.jobs.bundling import EncryptedFolder
 from keyquorum.jobs.folder import JobFolder, JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.provenance import read_statements
@@ -31,9 +26,7 @@ from keyquorum.jobs.transfer import upload, waiting
 from keyquorum.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combination
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.artifact import EncryptingWriter, binding
-from keyquorum_core.job.bundle import write_bundle
+from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.manifest import (
     MAX_LIFETIME,
     Manifest,
@@ -56,8 +49,6 @@ __all__ = [
     "CLOCK_SKEW",
     "DEFAULT_WINDOW",
     "PreparedJob",
-    "SealedBundle",
-    "encrypt_folder",
     "gather",
     "prepare",
     "resources_of",
@@ -244,9 +235,8 @@ async def send(
     """Encrypt and upload the folder, then sign the opening, which lets the job run."""
     job, until = prepared.binding.job_id, prepared.manifest.not_after
     key = opened.key.purpose_key("bundle")
-    bundle = await asyncio.to_thread(encrypt_folder, folder, prepared.manifest.subjects, job, key, progress)
-    with bundle.file:
-        await upload(connection, job, "bundle", bundle.file, bundle.size, bundle.sha256, progress, until=until)
+    with contextlib.closing(EncryptedFolder(folder, prepared.manifest.subjects, job, key, progress)) as bundle:
+        await upload(connection, job, "bundle", bundle, progress, until=until)
     opening = Opening(
         job_id=job,
         key_check=opened.key.key_check.hex(),
@@ -259,83 +249,3 @@ async def send(
         connection.jobs.Commit, commit, waits=waiting(Stage.UPLOAD, bundle.size, progress)
     )
     return job_from_wire(committed, owner.identity.public, job)
-
-
-@dataclass(frozen=True, slots=True)
-class SealedBundle:
-    """The encrypted bundle, in an unnamed file that is positioned at its start. ``size`` is in bytes."""
-
-    file: BinaryIO
-    size: int
-    sha256: bytes
-
-
-class _HashingSink:
-    """Writes ciphertext to a file, and computes its digest and length."""
-
-    def __init__(self, file: BinaryIO) -> None:
-        self._file = file
-        self.digest = hashlib.sha256()
-        self.size = 0
-
-    def write(self, data: memoryview, /) -> int:
-        self._file.write(data)
-        self.digest.update(data)
-        self.size += len(data)
-        return len(data)
-
-
-def encrypt_folder(
-    folder: JobFolder, subjects: tuple[Subject, ...], job: str, key: bytes, progress: ProgressCallback
-) -> SealedBundle:
-    """Bundle and encrypt the folder's files. This blocks the calling thread.
-
-    Raises :class:`RefusedError` (``BUNDLE``) if a file differs from its digest in the manifest, and
-    :class:`UnavailableError` (``STORAGE``).
-    """
-    total = sum(file.size for file in folder.files)
-    spool: BinaryIO | None = None
-    try:
-        spool = tempfile.TemporaryFile()  # noqa: SIM115 - handed on, or closed below
-        sink = _HashingSink(spool)
-        with EncryptingWriter(
-            key,
-            sink,
-            binding(job, "bundle"),
-            progress=lambda done: progress(Progress(Stage.ENCRYPT, min(done, total), total)),
-        ) as writer:
-            written = write_bundle(
-                [(file.name, file.size, file.open) for file in folder.files],
-                writer,
-                executable={file.name for file in folder.files if file.executable},
-            )
-        promised = {each.name: each.sha256 for each in subjects}
-        for entry in written:
-            if not hmac.compare_digest(promised.get(entry.name, ""), entry.sha256):
-                raise RefusedError(
-                    Reason.BUNDLE,
-                    f"{entry.name} changed while the job was submitted",
-                    expected=promised.get(entry.name),
-                    actual=entry.sha256,
-                    next_step="Submit the job again when no program writes to the folder.",
-                )
-        spool.flush()
-        spool.seek(0)
-        return SealedBundle(spool, sink.size, sink.digest.digest())
-    except OSError as error:
-        _drop(spool)
-        raise UnavailableError(
-            Reason.STORAGE,
-            "the bundle can't be read or written",
-            actual=error.strerror,
-            next_step=f"Check the folder, and the free space in {tempfile.gettempdir()}.",
-        ) from None
-    except BaseException:
-        _drop(spool)
-        raise
-
-
-def _drop(spool: BinaryIO | None) -> None:
-    if spool is not None:
-        with contextlib.suppress(OSError):  # closing writes the buffer, and the disk may be full
-            spool.close()

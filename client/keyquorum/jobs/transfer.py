@@ -13,26 +13,46 @@ import asyncio
 import hashlib
 import hmac
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing
-from typing import BinaryIO, TypeVar
+from contextlib import aclosing, suppress
+from typing import Protocol, TypeVar
 
 import grpc
 import grpc.aio
 
 from keyquorum.connection import Connection
 from keyquorum.progress import Progress, ProgressCallback, Stage
-from keyquorum_core.encoding.streams import write_all
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.wire.ahead import ahead
 from keyquorum_protos.wire.retry import Backoff, insist
 
-__all__ = ["CHUNK_BYTES", "download", "patient", "upload", "waiting"]
+__all__ = ["Outgoing", "download", "upload", "waiting"]
 
-CHUNK_BYTES = 1 << 20
+_AHEAD = 4  # pieces that are encrypted while earlier ones are sent
 PATIENCE_SECONDS = 120.0  # how long to try without getting further, even if the job's time window has ended
 STALL_SECONDS = 120.0  # a store may compute the digest of a large upload before it answers
 
 Value = TypeVar("Value")
+
+
+class Outgoing(Protocol):
+    """Ciphertext of ``size`` bytes to upload. The methods block, and are called in a thread."""
+
+    size: int
+
+    @property
+    def sha256(self) -> bytes:
+        """The digest, at the latest when the last piece was read."""
+
+    def resume(self, offset: int) -> int:
+        """Where to continue if the store has ``offset`` bytes: there, or at 0, possibly with other ciphertext."""
+
+    def piece(self, offset: int) -> bytes:
+        """At most 1 MiB from ``offset`` on."""
+
+
+class _SourceError(Exception):
+    """Its cause is an error on this machine, against which no other attempt helps."""
 
 
 class _Stall:
@@ -41,8 +61,6 @@ class _Stall:
     def __init__(self, kind: str) -> None:
         self._kind = kind
         self._last = 0.0
-        self.fault: KeyquorumError | None = None
-        """The error that stopped the source. gRPC itself only cancels the call if the source raises an error."""
 
     def moved(self) -> None:
         """Note that a message was transferred."""
@@ -64,8 +82,6 @@ class _Stall:
                         next_step="Try again. The transfer continues where it stopped.",
                     )
                 await asyncio.wait((pending,), timeout=left)
-            if self.fault is not None:
-                raise self.fault
             return await pending
         finally:
             if not pending.done():
@@ -75,7 +91,7 @@ class _Stall:
 
 def patient(until: float) -> Backoff:
     """Pauses between attempts until the unix time ``until``, the end of the job's time window."""
-    return Backoff(PATIENCE_SECONDS, until=until, longest=30.0)
+    return Backoff(PATIENCE_SECONDS, until=until, longest=10.0)
 
 
 def waiting(stage: Stage, total: int, progress: ProgressCallback) -> Callable[[KeyquorumError], None]:
@@ -91,6 +107,8 @@ def waiting(stage: Stage, total: int, progress: ProgressCallback) -> Callable[[K
 def _fault(connection: Connection, error: grpc.aio.AioRpcError) -> KeyquorumError:
     """The error of a failed call. If the connection failed, it is always one that may pass."""
     meant = connection.error(error)
+    if meant.reason is Reason.STATE and "committed" in meant.details:  # a part arrived late, or was lost
+        return UnavailableError(Reason.UNAVAILABLE, meant.message)
     if connection.transient(error) and not isinstance(meant, UnavailableError):
         return UnavailableError(Reason.UNAVAILABLE, "the connection to the coordinator broke", actual=meant.actual)
     return meant
@@ -100,25 +118,25 @@ async def upload(
     connection: Connection,
     job_id: str,
     kind: str,
-    source: BinaryIO,
-    size: int,
-    sha256: bytes,
+    source: Outgoing,
     progress: ProgressCallback,
     *,
     until: float = 0.0,
 ) -> None:
-    """Upload ``size`` bytes of ``source``, which must be seekable. Calling it again is harmless.
+    """Upload ``source``. Calling it again is harmless.
 
     Raises :class:`RefusedError` (``ARTIFACT``) if the store has or reports other data, and the last error if the
     attempts do not succeed by the unix time ``until``.
     """
     backoff = patient(until)
-    furthest = -1
+    size = source.size
+    furthest = outdated = -1
     stall = _Stall(kind)
 
     async def attempt() -> pb.ArtifactState:
-        nonlocal furthest
-        state = await connection.unary(connection.artifacts.Stat, pb.StatArtifactRequest(job_id=job_id, kind=kind))
+        nonlocal furthest, outdated
+        request = pb.StatArtifactRequest(job_id=job_id, kind=kind)
+        state = await connection.unary(connection.artifacts.Stat, request, waits=waiting(Stage.UPLOAD, size, progress))
         if state.complete:
             return state
         if state.committed > size:
@@ -126,21 +144,37 @@ async def upload(
         if state.committed > furthest:
             furthest = state.committed
             backoff.reset()
-        progress(Progress(Stage.UPLOAD, state.committed, size))
-        chunks = _chunks(job_id, kind, source, state.committed, size, sha256, progress, stall)
+        offset = await asyncio.to_thread(source.resume, 0 if state.committed == outdated else state.committed)
+        outdated = -1 if offset == state.committed else state.committed  # until the store has begun again, too
         try:
-            return await stall.watch(connection.artifacts.Upload(chunks))
+            return await stall.watch(send(offset))
         except grpc.aio.AioRpcError as error:
             raise _fault(connection, error) from None
-        except UnavailableError:
-            if stall.fault is None:
-                raise
-            return state  # this machine can't read the source: no other attempt would help
 
-    state = await insist(attempt, backoff, waiting(Stage.UPLOAD, size, progress))
-    if stall.fault is not None:
-        raise stall.fault
-    if not (state.complete and state.size == size and hmac.compare_digest(state.sha256, sha256)):
+    async def send(offset: int) -> pb.ArtifactState:
+        call = connection.artifacts.Upload()  # type: ignore[call-arg]
+        try:
+            # A failed write only reports an internal error. The coordinator's own error follows as the answer.
+            with suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
+                await call.write(pb.UploadChunk(start=pb.UploadStart(job_id=job_id, kind=kind, offset=offset)))
+                async with ahead(_pieces(source, kind, offset), _AHEAD) as pieces:
+                    async for data in pieces:
+                        progress(Progress(Stage.UPLOAD, offset, size))
+                        await call.write(pb.UploadChunk(data=data))
+                        offset += len(data)
+                        stall.moved()
+                await call.write(pb.UploadChunk(finish=pb.UploadFinish(size=size, sha256=source.sha256)))
+                await call.done_writing()
+            return await call
+        finally:
+            call.cancel()
+
+    try:
+        state = await insist(attempt, backoff, waiting(Stage.UPLOAD, size, progress))
+    except _SourceError as error:
+        raise (error.__cause__ or error) from None
+    sha256 = source.sha256
+    if not (state.complete and state.size == size and sha256 and hmac.compare_digest(state.sha256, sha256)):
         raise RefusedError(
             Reason.ARTIFACT,
             f"the store reports a different {kind} than the one that was uploaded",
@@ -160,53 +194,37 @@ def _other_upload(kind: str, size: int, committed: int) -> RefusedError:
     )
 
 
-async def _chunks(
-    job_id: str,
-    kind: str,
-    source: BinaryIO,
-    offset: int,
-    size: int,
-    sha256: bytes,
-    progress: ProgressCallback,
-    stall: _Stall,
-) -> AsyncIterator[pb.UploadChunk]:
-    yield pb.UploadChunk(start=pb.UploadStart(job_id=job_id, kind=kind, offset=offset))
-    while offset < size:
+async def _pieces(source: Outgoing, kind: str, offset: int) -> AsyncIterator[bytes]:
+    while offset < source.size:
         try:
-            await asyncio.to_thread(source.seek, offset)
-            data = await asyncio.to_thread(source.read, min(CHUNK_BYTES, size - offset))
-        except OSError as error:
-            stall.fault = UnavailableError(Reason.STORAGE, f"the {kind} can't be read", actual=error.strerror)
-            raise stall.fault from None
+            data = await asyncio.to_thread(source.piece, offset)
+        except KeyquorumError as error:
+            raise _SourceError from error
         if not data:
-            stall.fault = UnavailableError(
-                Reason.STORAGE, f"the {kind} ended early", expected=f"{size} bytes", actual=offset
+            raise _SourceError from UnavailableError(
+                Reason.STORAGE, f"the {kind} ended early", expected=f"{source.size} bytes", actual=offset
             )
-            raise stall.fault
         offset += len(data)
-        yield pb.UploadChunk(data=data)
-        stall.moved()
-        progress(Progress(Stage.UPLOAD, offset, size))
-    yield pb.UploadChunk(finish=pb.UploadFinish(size=size, sha256=sha256))
+        yield data
 
 
 async def download(
     connection: Connection,
     job_id: str,
     kind: str,
-    sink: BinaryIO,
+    write: Callable[[bytes], Awaitable[None]],
     size: int,
     sha256: bytes,
     progress: ProgressCallback,
     *,
     until: float = 0.0,
 ) -> None:
-    """Download exactly ``size`` bytes into ``sink``.
+    """Download exactly ``size`` bytes, and pass them to ``write``. They are verified only when this returns.
 
     Raises :class:`RefusedError`: ``ARTIFACT`` for another length, ``DIGEST`` for other bytes. Raises the last error if
     the attempts do not succeed by the unix time ``until``.
     """
-    backoff = patient(until)
+    backoff = patient(max(until, connection.until))
     digest = hashlib.sha256()
     stall = _Stall(kind)
     got = 0
@@ -216,13 +234,12 @@ async def download(
         request = pb.DownloadRequest(job_id=job_id, kind=kind, offset=got)
         try:
             async with aclosing(connection.stream(connection.artifacts.Download, request)) as chunks:
-                while (chunk := await stall.watch(_next(chunks))) is not None:
-                    got += len(chunk.data)
+                while data := await stall.watch(_next(chunks)):
+                    got += len(data)
                     if got > size:
                         raise _wrong_size(kind, size, f"more than {size} bytes")
-                    digest.update(chunk.data)
-                    # Writing to the page cache is fast: a thread would cost more than it saves.
-                    write_all(sink, memoryview(chunk.data))
+                    await write(data)
+                    digest.update(data)
                     backoff.reset()
                     progress(Progress(Stage.DOWNLOAD, got, size))
         except grpc.aio.AioRpcError as error:
@@ -242,12 +259,12 @@ async def download(
         )
 
 
-async def _next(chunks: AsyncIterator[pb.DownloadChunk]) -> pb.DownloadChunk | None:
-    """The next chunk that contains data, or ``None`` at the end."""
+async def _next(chunks: AsyncIterator[pb.DownloadChunk]) -> bytes:
+    """The next data. Empty at the end."""
     async for chunk in chunks:
-        if chunk.data:
-            return chunk
-    return None
+        if data := chunk.data:  # each access copies it
+            return data
+    return b""
 
 
 def _wrong_size(kind: str, size: int, actual: str) -> RefusedError:

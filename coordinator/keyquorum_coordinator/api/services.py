@@ -27,13 +27,14 @@ from keyquorum_coordinator.api.messages import (
 )
 from keyquorum_coordinator.api.worker_messages import worker_messages
 from keyquorum_coordinator.custodians.fanout import Arrival
-from keyquorum_coordinator.jobs.artifacts import CHUNK, Upload
+from keyquorum_coordinator.jobs.artifacts import CHUNK, PART, Upload
 from keyquorum_coordinator.jobs.matching import Machine
 from keyquorum_coordinator.jobs.releases import Shown
 from keyquorum_coordinator.ledger.confirmation import Confirmation
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
+from keyquorum_protos.wire.ahead import ahead
 from keyquorum_protos.wire.errors import from_status
 from keyquorum_protos.wire.guard import ANY_ROLE, peer_of
 
@@ -221,6 +222,10 @@ class ArtifactsService(rpc.ArtifactsServicer):
         return artifact_message(await self._desk.artifacts.state(request.job_id, request.kind))
 
     async def Upload(self, request_iterator: AsyncIterator[pb.UploadChunk], context: Context) -> pb.ArtifactState:
+        async with ahead(request_iterator, PART // CHUNK) as chunks:  # the next part arrives while one is stored
+            return await self._upload(chunks, context)
+
+    async def _upload(self, request_iterator: AsyncIterator[pb.UploadChunk], context: Context) -> pb.ArtifactState:
         peer = peer_of(context)
         upload: Upload | None = None
         try:

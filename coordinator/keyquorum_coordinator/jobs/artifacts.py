@@ -3,7 +3,7 @@
 An upload is stored in parts of 8 MiB (the last one can be shorter), as objects
 ``jobs/<job>/<kind>/<generation>/<number>``. A part is recorded in the database only after it is stored, so every
 recorded part exists. Objects without a record are deleted when the next upload begins. An upload from offset 0 begins a
-new generation. A transfer needs memory for two parts.
+new generation. A transfer needs memory for three parts.
 
 "The store has no such object" and "the store did not answer the question" are different: a record is only changed if
 the store itself says that a part is missing.
@@ -14,8 +14,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections import OrderedDict
+from collections import OrderedDict, deque
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from itertools import islice
 from typing import Any, Final, TypeVar
 
 from sqlalchemy import ColumnElement, delete, update
@@ -26,6 +27,7 @@ from keyquorum_coordinator.jobs.uploads import (
     CHUNK,
     ArtifactState,
     Known,
+    Part,
     Upload,
     WriteRight,
     object_path,
@@ -42,6 +44,7 @@ PART: Final = 8 << 20
 CHECKPOINTS: Final = ("ckpt-a", "ckpt-b")
 KINDS: Final = ("bundle", "result", "log", *CHECKPOINTS)
 _MAX_UPLOADS: Final = 32
+_PARALLEL_READS: Final = 4
 _MAX_KNOWN: Final = 256
 _MAX_TROUBLES: Final = 4096
 _ANSWER_SECONDS: Final = 60.0
@@ -127,23 +130,34 @@ class ArtifactStore:
                 Reason.MALFORMED, "the offset is past the end", expected=f"at most {state.committed}", actual=offset
             )
         generation, parts = await self.database.read(lambda session: parts_of(session, job_id, kind))
-        for part in parts:
-            start = max(offset - part.offset, 0)
-            while start < part.size:
-                size = min(CHUNK, part.size - start)
-                with self.noting(job_id):
-                    data = await self.get(object_path(job_id, kind, generation, part.number), start, size)
-                if data is None or len(data) != size:
-                    raise StateError(
-                        Reason.ARTIFACT,
-                        f"a part of the stored {kind} of job {job_id} is missing or damaged",
-                        expected=f"{size} bytes",
-                        actual="no object" if data is None else f"{len(data)} bytes",
-                        next_step="Restore the artifact store from its backup, or submit the job again",
-                    )
-                start += size
-                self._on_bytes("download", size)
+
+        async def read(part: Part, start: int) -> bytes:
+            size = min(CHUNK, part.size - start)
+            with self.noting(job_id):
+                data = await self.get(object_path(job_id, kind, generation, part.number), start, size)
+            if data is None or len(data) != size:
+                raise StateError(
+                    Reason.ARTIFACT,
+                    f"a part of the stored {kind} of job {job_id} is missing or damaged",
+                    expected=f"{size} bytes",
+                    actual="no object" if data is None else f"{len(data)} bytes",
+                    next_step="Restore the artifact store from its backup, or submit the job again",
+                )
+            return data
+
+        places = ((part, start) for part in parts for start in range(max(offset - part.offset, 0), part.size, CHUNK))
+        reads = (asyncio.create_task(read(*each)) for each in places)
+        running = deque(islice(reads, _PARALLEL_READS))
+        try:
+            while running:
+                data = await running.popleft()
+                running.extend(islice(reads, 1))
+                self._on_bytes("download", len(data))
                 yield data
+        finally:
+            for task in running:
+                task.cancel()
+            await asyncio.gather(*running, return_exceptions=True)
 
     async def remove(self, job_id: str, kind: str = "") -> None:
         """Delete one artifact of a job that has ended, or all of them."""

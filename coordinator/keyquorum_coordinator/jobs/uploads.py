@@ -232,11 +232,10 @@ class Upload:
             await self._sweep(frozenset())
 
     async def _flush(self, size: int) -> None:
-        data, self._buffer = b"".join(self._buffer), []
-        self._buffered = len(data) - size
-        if self._buffered:
-            self._buffer.append(data[size:])
-            data = data[:size]
+        *pieces, last = self._buffer  # the part ends in the last piece
+        self._buffered -= size
+        end = len(last) - self._buffered
+        data, self._buffer = b"".join([*pieces, last[:end]]), [last[end:]]
         # If the sender disconnects now, this part is still committed, and nothing writes it later.
         with self._store.noting(self.job_id):
             await self._store.in_time(self._store_part(data))

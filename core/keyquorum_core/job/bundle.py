@@ -14,7 +14,7 @@ from __future__ import annotations
 import hashlib
 import io
 from collections.abc import Callable, Collection, Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, BinaryIO
 
@@ -25,7 +25,16 @@ from keyquorum_core.job.bundle_names import NameSet, split_name
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = ["BundleFile", "BundleLimits", "FileDigest", "bundle_size", "digests", "read_bundle", "write_bundle"]
+__all__ = [
+    "BundleFile",
+    "BundleLimits",
+    "FileDigest",
+    "bundle_size",
+    "digests",
+    "frames",
+    "read_bundle",
+    "write_bundle",
+]
 
 BLOCK_BYTES = 512
 _COPY_BYTES = 1 << 20
@@ -116,23 +125,29 @@ def write_bundle(
     and :class:`MalformedError` (``BUNDLE``) for a source that does not have the given size.
     """
     guard = _Guard(limits or BundleLimits())
-    ordered = sorted(files, key=lambda item: _sort_key(item[0]))
-    headers = []
-    for name, size, _ in ordered:
+    sources = {}
+    for name, size, source in sorted(files, key=lambda item: _sort_key(item[0])):
         guard.admit(name, size)
-        headers.append(_header(name, size, executable=name in executable))
+        sources[name] = size, source
     out: list[FileDigest] = []
     buffer = memoryview(bytearray(_COPY_BYTES))
-    for header, (name, size, source) in zip(headers, ordered, strict=True):
-        write_all(sink, memoryview(header))
-        if callable(source):
-            with closing(source()) as opened:
+    for frame, name in frames((name, size, name in executable) for name, (size, _) in sources.items()):
+        write_all(sink, memoryview(frame))
+        if name:
+            size, source = sources[name]
+            with closing(source()) if callable(source) else nullcontext(source) as opened:
                 out.append(_copy_in(name, size, opened, sink, buffer))
-        else:
-            out.append(_copy_in(name, size, source, sink, buffer))
-        write_all(sink, memoryview(bytes(_padding(size))))
-    write_all(sink, memoryview(_END))
     return tuple(out)
+
+
+def frames(files: Iterable[tuple[str, int, bool]]) -> list[tuple[bytes, str]]:
+    """The bytes between the contents of ``(name, size, executable)``, each with the name of the file that follows.
+    The last frame ends the bundle, and has no name. Limits are not checked."""
+    out, padding = [], b""
+    for name, size, executable in sorted(files, key=lambda item: _sort_key(item[0])):
+        out.append((padding + _header(name, size, executable=executable), name))
+        padding = bytes(_padding(size))
+    return [*out, (padding + _END, "")]
 
 
 def read_bundle(source: Source, limits: BundleLimits | None = None) -> Iterator[BundleFile]:

@@ -8,6 +8,7 @@
 - ``channels``: a channel whose certificates can change
 - ``tls``: encrypted connections
 - ``retry``: waits between attempts to reach a peer
+- ``ahead``: reads a stream ahead of its consumer
 - ``paging``: divides long lists into several answers
 - ``witness_http``: serves a witness of the ledger over HTTP
 - ``ports``: parses addresses and chooses free ports

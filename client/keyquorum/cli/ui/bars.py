@@ -75,7 +75,7 @@ def _reasons() -> ProgressCallback:
 
     def report(progress: Progress) -> None:
         nonlocal last
-        if str(progress.stage) in _BYTES and progress.detail not in ("", last):
+        if str(progress.stage) in (*_BYTES, "open") and progress.detail not in ("", last):
             last = progress.detail
             note(last)
 
