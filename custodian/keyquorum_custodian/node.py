@@ -227,7 +227,6 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         ("identity", entry.identity.fingerprint, identity.public.fingerprint),
         ("HPKE key", entry.hpke.hex()[-32:], recipient.public.hex()[-32:]),
         ("witness key", entry.witness_key.encode()[:80], cosigner.witness_key.encode()[:80]),
-        ("TLS certificate", entry.tls_certificate, tls_identity.certificate.decode("ascii", "replace")),
     ):
         if expected != actual:
             raise RefusedError(
@@ -237,6 +236,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
                 actual=actual,
                 next_step="Enrol this custodian with its own card, or start it in the folder that was enrolled.",
             )
+    tls_identity.current()  # raises unless the roster names the certificate
     digest = roster.digest
     _accept_roster(config, roster, envelope, store)
     take_over(config, store, entry)

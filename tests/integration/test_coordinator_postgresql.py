@@ -105,7 +105,7 @@ async def test_writes_of_several_coordinators_take_turns(scene: Scene) -> None:
     await scene.jobs.submit(JOB)
     both = scene.jobs, JobStore(scene.direct)
     await scene.jobs.commit(JOB.job_id, b"opening")
-    await scene.jobs.claim("w1")
+    await scene.jobs.claim("w1", JOB.job_id)
     reports = [each.report(JOB.job_id, "w1", "running", f"{n}") for n in range(10) for each in both]
     assert all(await asyncio.gather(*reports))
     events = await scene.jobs.events(JOB.job_id, 0)

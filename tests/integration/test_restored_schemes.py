@@ -135,7 +135,7 @@ def test_a_restore_that_fails_leaves_nothing_in_the_module(
         )  # fmt: skip
     assert not committee.directory(ME).exists()
     token = Token.open(MODULE, PIN, soft.label)
-    assert list(token._session.get_objects({})) == []
+    assert token.session.call(lambda session: list(session.get_objects({}))) == []
     token.close()
 
 

@@ -131,6 +131,7 @@ def test_a_file_that_is_refused_leaves_the_last_good_one_and_a_warning(custodian
     custodian.put(signed(8, version=2))
     assert custodian.value() == 8
     custodian.put(make())
+    custodian.bulletins.refresh_now()  # large files are read in the background
     assert custodian.value() == 8
     (warning,) = custodian.bulletins.warnings()
     assert str(reason) in warning

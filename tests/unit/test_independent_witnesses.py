@@ -36,6 +36,9 @@ class Log:
         self.log.fill(5)
         self.shown = 5
 
+    async def writable(self) -> None:
+        pass
+
     async def published(self) -> SignedCheckpoint:
         return self.log.checkpoint(self.shown)
 

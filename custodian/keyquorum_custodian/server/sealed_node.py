@@ -172,20 +172,15 @@ def open_sealed(
 
 def _check(config: CustodianConfig, store: SealedKeystore, roster: Roster, tls_identity: TlsFiles) -> None:
     newest = store.newest_roster()
-    entry = roster.custodian(config.id)
-    certificate = tls_identity.certificate.decode("ascii", "replace")
-    for what, expected, actual in (
-        ("id of the keystore", config.id, store.custodian_id),
-        ("TLS certificate", entry.tls_certificate, certificate),
-    ):
-        if expected != actual:
-            raise RefusedError(
-                Reason.ROSTER,
-                f"the {what} on disk is not the one in the roster",
-                expected=expected,
-                actual=actual,
-                next_step="Use --dir with the folder whose enrolment card is in the roster.",
-            )
+    if store.custodian_id != config.id:
+        raise RefusedError(
+            Reason.ROSTER,
+            "the id of the keystore on disk is not the one in the roster",
+            expected=config.id,
+            actual=store.custodian_id,
+            next_step="Use --dir with the folder whose enrolment card is in the roster.",
+        )
+    tls_identity.current()  # raises unless the roster names the certificate
     if newest is not None and (
         roster.version < newest[0] or (roster.version == newest[0] and roster.digest != newest[1])
     ):

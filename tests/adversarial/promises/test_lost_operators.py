@@ -25,7 +25,7 @@ from keyquorum_core.operators.roster_entries import IndependentWitness
 from keyquorum_core.operators.succession import approved_by, open_successor, own_signatures
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.server.services import _describe
+from keyquorum_custodian.server.description import Description
 from keyquorum_custodian.trust.roster_files import read_next
 from tests.support.ceremonies import Make
 from tests.support.custodian import PASSPHRASE, THREE, TWO_OF_THREE, Committee, build_committee, new_roster, save_keys
@@ -137,7 +137,7 @@ def test_everybody_sees_the_announcement_while_it_waits(committee: Committee, pe
     assert committee.operator.identity.public.fingerprint in lines
     assert per.identity.public.fingerprint in lines
     assert any("NEW OPERATORS ANNOUNCED" in warning and "per" in warning for warning in node.warnings())
-    assert _describe(node).operator_recovery.roster_digest == found.roster.digest
+    assert Description(node).describe().operator_recovery.roster_digest == found.roster.digest
     committee.close()
     assert committee.open("ch-1").operator_recovery.announced == found  # after a restart, too
     committee.close()
