@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from keyquorum_core.drill_report import FULL, KINDS
+from keyquorum_core.drill_report import NAMES as DRILLS
 from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
@@ -228,11 +228,11 @@ def _drills(fields: Fields) -> DrillSettings:
     if "schedule" in fields:
         table = fields.object("schedule")
         for kind in table.names():
-            if kind not in (*KINDS, FULL):
+            if kind not in DRILLS:
                 raise MalformedError(
                     Reason.MALFORMED,
                     f"{CONFIG_NAME}: unknown kind of drill",
-                    expected=", ".join((*KINDS, FULL)),
+                    expected=", ".join(DRILLS),
                     actual=ascii(kind[:40]),
                 )
             schedule[kind] = _every(table.text(kind, max_length=16), kind)

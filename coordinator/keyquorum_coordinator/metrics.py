@@ -17,7 +17,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.drills.store import KindRecord
 from keyquorum_coordinator.jobs.states import JobState
 from keyquorum_coordinator.ledger.cosignatures import Cosigned
-from keyquorum_core.drill_report import FULL, KINDS
+from keyquorum_core.drill_report import NAMES as DRILLS
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.operators.roster import Roster
@@ -211,7 +211,7 @@ class _Drills(Collector):
         except KeyquorumError:
             return []
         now = self._clock()
-        for kind in (*KINDS, FULL):
+        for kind in DRILLS:
             record = records.get(kind)
             since = record.last_passed if record is not None else 0
             age.add_metric([kind], max(0.0, now - since) if since else math.inf)

@@ -29,6 +29,7 @@ __all__ = [
     "MAX_MOMENTS",
     "MAX_TEXT",
     "MAY_BE_SKIPPED",
+    "NAMES",
     "Check",
     "DrillReport",
     "Moment",
@@ -52,10 +53,14 @@ ABOUT: Final = {
     "forged-evidence": "a worker requests a key with forged evidence",
     "split-view": "a log shows two different histories",
     "coordinator-loss": "a ceremony is interrupted, and a coordinator that starts continues it",
+    "firmware": "a worker shows outdated firmware, a forged measurement and a revoked vendor key",
 }
-"""The kinds of drills and what each one tests, in the order in which ``full`` runs them."""
-KINDS: Final = tuple(ABOUT)
+"""The kinds of drills and what each one tests."""
+KINDS: Final = tuple(each for each in ABOUT if each != "firmware")
+"""The parts of ``full``, in order. The format of reports fixes this list."""
 FULL: Final = "full"
+NAMES: Final = (*KINDS, FULL, "firmware")
+"""Every drill that can be ordered."""
 MAY_BE_SKIPPED: Final = frozenset({"revocation"})
 """Parts that a full drill may skip: they need operators who sign, and these may be absent."""
 MAX_TEXT: Final = 400
@@ -139,7 +144,7 @@ class Part:
 
     def __post_init__(self) -> None:
         if self.kind not in ABOUT:
-            raise _bad("unknown kind of drill", ", ".join(KINDS), self.kind)
+            raise _bad("unknown kind of drill", ", ".join(ABOUT), self.kind)
         for value in (self.at_ms, self.duration_ms, self.detect_ms or 0, self.recover_ms or 0):
             within(value, "a drill's milliseconds", 0, _MAX_MS)
         for name in self.custodians:
@@ -200,8 +205,8 @@ class Moment:
 
     def __post_init__(self) -> None:
         within(self.at_ms, "a drill's milliseconds", 0, _MAX_MS)
-        if self.kind not in (*KINDS, FULL):
-            raise _bad("unknown kind of drill", ", ".join((*KINDS, FULL)), self.kind)
+        if self.kind not in NAMES:
+            raise _bad("unknown kind of drill", ", ".join(NAMES), self.kind)
         check(_STEPS, self.step, "step of a drill")
         if self.custodian:
             check(CUSTODIAN_ID, self.custodian, "custodian id")
@@ -234,7 +239,7 @@ class Moment:
 class DrillReport:
     """The report of a whole drill.
 
-    ``kind`` is one of :data:`KINDS`, or ``full``. ``started_at`` is in Unix seconds. ``roster_sha256`` is the digest of
+    ``kind`` is one of :data:`NAMES`. ``started_at`` is in Unix seconds. ``roster_sha256`` is the digest of
     the roster at that time. A drill passed if every part passed. In a full drill, the parts in :data:`MAY_BE_SKIPPED`
     may be skipped.
 
@@ -262,8 +267,8 @@ class DrillReport:
         check(SHA256_HEX, self.roster_sha256, "roster digest")
         within(self.started_at, "started_at", 1)
         within(self.duration_ms, "duration_ms", 0, _MAX_MS)
-        if self.kind not in (*KINDS, FULL):
-            raise _bad("unknown kind of drill", ", ".join((*KINDS, FULL)), self.kind)
+        if self.kind not in NAMES:
+            raise _bad("unknown kind of drill", ", ".join(NAMES), self.kind)
         if len(self.timeline) > MAX_MOMENTS:
             raise _bad("the timeline is too long", f"at most {MAX_MOMENTS} entries", len(self.timeline))
         if list(self.timeline) != sorted(self.timeline, key=lambda each: each.at_ms):

@@ -136,7 +136,7 @@ class CanaryFaults:
             raise _bad("the duration of the fault is out of range", f"1…{MAX_SECONDS} seconds", seconds)
         if (what is FaultKind.SLOW) != bool(delay_ms) or not 0 <= delay_ms <= MAX_DELAY_MS:
             raise _bad("the delay does not fit the fault", f"1…{MAX_DELAY_MS} ms for slow, 0 otherwise", delay_ms)
-        held = self._canary(key_id)
+        held = self.require_canary(key_id)
         fault = Fault(what, key_id, drill_id, self._clock() + seconds, delay_ms, self._scratch_witness(what, log_key))
         if what in (FaultKind.LOST, FaultKind.RESTORED) and held.state != ACTIVE:  # erased by an earlier fault
             raise StateError(
@@ -203,7 +203,7 @@ class CanaryFaults:
             del self._faults[fault.key_id]
         fault.over.set()
 
-    def _canary(self, key_id: str) -> HeldEpoch:
+    def require_canary(self, key_id: str) -> HeldEpoch:
         """The newest epoch of a canary key. Raises ``UNKNOWN_KEY``, or ``CANARY`` for any other key."""
         held = self._epochs.newest(key_id)
         if held is None:

@@ -82,7 +82,7 @@ def prepare(
 @app.command()
 def run(
     kind: Annotated[
-        str, typer.Argument(metavar="KIND", help="A kind from `keyquorum drill list`, or 'full' to run all of them.")
+        str, typer.Argument(metavar="KIND", help="A kind from `keyquorum drill list`, or 'full' for all but firmware.")
     ],
     key: _Key = "canary",
     operator_key: Annotated[

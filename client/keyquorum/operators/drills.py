@@ -24,7 +24,7 @@ from keyquorum.operators.revocations import fetch, successor
 from keyquorum.profile import Profile
 from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.drill_report import ABOUT, FULL, KINDS, DrillReport, Moment, clip, open_report
+from keyquorum_core.drill_report import ABOUT, FULL, NAMES, DrillReport, Moment, clip, open_report
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.leaves.types import Drill as DrillLeaf
 from keyquorum_core.ledger.log_trust import LogTrust
@@ -151,9 +151,9 @@ class Drills:
         ``UNKNOWN_KEY`` and the coordinator's other errors, and ``SIGNATURE…`` if the drill identity did not sign the
         report.
         """
-        if kind not in (*KINDS, FULL):
+        if kind not in NAMES:
             raise MalformedError(
-                Reason.MALFORMED, "unknown kind of drill", expected=", ".join((*KINDS, FULL)), actual=ascii(kind[:40])
+                Reason.MALFORMED, "unknown kind of drill", expected=", ".join(NAMES), actual=ascii(kind[:40])
             )
         self._profile.drill_identity()  # raises before the drill starts if the profile has none
         request = pb.RunDrillRequest(drill_id=secrets.token_hex(16), kind=kind, key_id=key_id)

@@ -5,6 +5,7 @@
 - ``probing``: asks for the canary's key, as an owner does
 - ``outages``: the drills *custodian-loss*, *slow-custodian* and *lying-custodian*
 - ``ceremonial``: the drills *rotation*, *repair*, *restore* and *coordinator-loss*
+- ``firmware``: the drill *firmware*
 - ``defences``: the drills *revocation*, *forged-evidence* and *split-view*
 - ``documents``: checks the operators' documents for *revocation*
 - ``schedule``: runs drills at the intervals in coordinator.toml

@@ -28,7 +28,7 @@ from keyquorum_protos.v1 import custodian_pb2
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.wire.errors import from_rpc_error, from_status
 
-__all__ = ["forged_evidence", "revocation", "split_view"]
+__all__ = ["current_nonces", "forged_evidence", "revocation", "split_view"]
 
 _SHOWN_SECONDS = 10.0
 _HEARD_SECONDS = 30.0
@@ -151,6 +151,23 @@ def _said(error: KeyquorumError) -> str:
     return f"{error.reason} at {error.details.get('check', '?')}"
 
 
+async def current_nonces(drill: Rehearsal) -> tuple[WindowNonce, ...]:
+    """The custodians' nonces, from their verified window statements."""
+    roster = drill.tools.fanout.roster
+    found = {}
+    for statement in await drill.tools.fanout.windows():
+        claimed = Window.parse(peek_payload(statement, WINDOW_TYPE, "window"))
+        found[claimed.custodian] = open_window(
+            statement,
+            roster.custodian(claimed.custodian).identity,
+            custodian=claimed.custodian,
+            cluster=roster.cluster,
+            now=int(drill.tools.clock()),
+            skew=60,
+        )
+    return tuple(WindowNonce(name, each.window, each.nonce_bytes) for name, each in sorted(found.items()))
+
+
 class _Forger:
     """A worker with forged evidence: its format is right, but its vendor keys were made for this drill."""
 
@@ -185,8 +202,7 @@ class _Forger:
 
     async def forgeries(self) -> list[Forgery]:
         """The forgeries that are possible without hardware. None gets past the check of the vendor's root key."""
-        windows = await self._windows()
-        nonces = tuple(WindowNonce(name, each.window, each.nonce_bytes) for name, each in sorted(windows.items()))
+        nonces = await current_nonces(self._drill)
         old = tuple(WindowNonce(each.custodian, max(0, each.window - 1000), bytes(32)) for each in nonces)
         made_up, unsigned, stale = (
             self._document(nonces),
@@ -219,21 +235,6 @@ class _Forger:
         report = self._chip.sign_report(bound, _MEASUREMENT, flags=flags)
         item = EvidenceItem("sev-snp", report, self._chip.endorsements)
         return EvidenceDocument(draft.nonces, draft.hpke_key, draft.signing_key, (item,))
-
-    async def _windows(self) -> dict[str, Window]:
-        roster = self._drill.tools.fanout.roster
-        found = {}
-        for statement in await self._drill.tools.fanout.windows():
-            claimed = Window.parse(peek_payload(statement, WINDOW_TYPE, "window"))
-            found[claimed.custodian] = open_window(
-                statement,
-                roster.custodian(claimed.custodian).identity,
-                custodian=claimed.custodian,
-                cluster=roster.cluster,
-                now=int(self._drill.tools.clock()),
-                skew=60,
-            )
-        return found
 
     async def ask(self, evidence: bytes, logged: bytes) -> tuple[dict[str, KeyquorumError], list[str]]:
         """Ask all custodians. Returns their refusals, and the custodians that gave a share.

@@ -26,6 +26,7 @@ from keyquorum_coordinator.drills import store
 from keyquorum_coordinator.drills.ceremonial import coordinator_loss, repair, restore, rotation
 from keyquorum_coordinator.drills.defences import forged_evidence, revocation, split_view
 from keyquorum_coordinator.drills.documents import check_documents, missing
+from keyquorum_coordinator.drills.firmware import firmware
 from keyquorum_coordinator.drills.outages import custodian_loss, lying_custodian, slow_custodian
 from keyquorum_coordinator.drills.probing import Prober
 from keyquorum_coordinator.drills.rehearsal import FAULT_SECONDS, Order, Rehearsal, Tools, lift_everywhere
@@ -45,6 +46,7 @@ from keyquorum_core.drill_report import (
     FULL,
     KINDS,
     MAY_BE_SKIPPED,
+    NAMES,
     DrillReport,
     Moment,
     Outcome,
@@ -80,6 +82,7 @@ PLAYS: Final[Mapping[str, Callable[[Rehearsal], Awaitable[None]]]] = {
     "forged-evidence": forged_evidence,
     "split-view": split_view,
     "coordinator-loss": coordinator_loss,
+    "firmware": firmware,
 }
 _DEADLINE: Final = 3.0
 _READY_SECONDS: Final = 10.0
@@ -231,11 +234,11 @@ class Drills:
     async def _checked(self, order: Order, keys: LoadedKeys) -> Order:
         """Check an order and fill in its key. No custodian has been asked yet."""
         key_id = order.key_id or self.settings.key
-        if order.kind not in (*KINDS, FULL) or not DRILL_ID.fullmatch(order.drill_id):
+        if order.kind not in NAMES or not DRILL_ID.fullmatch(order.drill_id):
             raise MalformedError(
                 Reason.MALFORMED,
                 "unknown kind of drill, or invalid drill id",
-                expected=", ".join((*KINDS, FULL)),
+                expected=", ".join(NAMES),
                 actual=ascii(order.kind[:40]),
             )
         if not key_id:

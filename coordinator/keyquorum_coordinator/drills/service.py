@@ -9,7 +9,7 @@ from typing import Any
 from keyquorum_coordinator.drills.engine import Drills, Event
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_coordinator.drills.store import KindRecord
-from keyquorum_core.drill_report import ABOUT, FULL
+from keyquorum_core.drill_report import ABOUT, FULL, NAMES
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.v1 import drills_pb2_grpc as rpc
 
@@ -62,8 +62,8 @@ class DrillsService(rpc.DrillsServicer):
 async def kind_messages(drills: Drills) -> list[pb.DrillKind]:
     """All kinds of drills, with the times of their last success and next scheduled run."""
     records = await drills.kinds()
-    about = {**ABOUT, FULL: "all kinds, one after the other"}
-    return [_kind(drills, kind, text, records.get(kind, KindRecord())) for kind, text in about.items()]
+    about = {**ABOUT, FULL: "all kinds above, one after the other"}
+    return [_kind(drills, kind, about[kind], records.get(kind, KindRecord())) for kind in NAMES]
 
 
 def _kind(drills: Drills, kind: str, about: str, record: KindRecord) -> pb.DrillKind:

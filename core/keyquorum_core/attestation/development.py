@@ -203,6 +203,16 @@ class DevelopmentVendor:
         extensions: dict[str, bytes | None] = {f"{AMD_ARC}.5": _ia5(csp_id)}
         return self._endorse(SigningKey.VLEK, b"", extensions, tcb, now, lifetime)
 
+    def revocation_list(self, *revoked: bytes, now: int, lifetime: int = 30 * 86400) -> bytes:
+        """The root's CRL with these certificates, valid from ``now`` for ``lifetime`` seconds. All are DER."""
+        start = datetime.datetime.fromtimestamp(now, datetime.UTC)
+        builder = x509.CertificateRevocationListBuilder().issuer_name(_name(f"ARK-{self.product}"))
+        builder = builder.last_update(start).next_update(start + datetime.timedelta(seconds=lifetime))
+        for each in revoked:
+            entry = x509.RevokedCertificateBuilder(x509.load_der_x509_certificate(each).serial_number, start)
+            builder = builder.add_revoked_certificate(entry.build())
+        return builder.sign(self.ark_key, hashes.SHA384(), rsa_padding=CHAIN_PADDING).public_bytes(Encoding.DER)
+
     def _endorse(
         self,
         signing_key: SigningKey,

@@ -21,9 +21,9 @@ stored leases afterwards, step by step.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, Protocol
 
 from keyquorum_core.attestation.appraisal import Appraisal, check_continues
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -34,7 +34,6 @@ from keyquorum_core.release.protocol import WINDOW_LIFETIME
 from keyquorum_core.revocations import Revocations, names_of_worker
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.appraisal_codec import decode, encode
-from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.lease_count import LeaseCount
 from keyquorum_custodian.release.quarantine import Quarantine
 
@@ -79,10 +78,17 @@ class Lease:
     revoked: str
 
 
+class Appraiser(Protocol):
+    """The methods of :class:`~keyquorum_custodian.release.appraisals.Appraisals` that leases need."""
+
+    def appraise(self, document: bytes, digest: bytes, required_types: Collection[str], now: int) -> Appraisal: ...
+    def drop(self, hardware: Collection[str]) -> Iterator[None]: ...
+
+
 class Leases:
     """One custodian's leases. Use them from one thread only."""
 
-    def __init__(self, keystore: Keystore, appraisals: Appraisals, quarantine: Quarantine) -> None:
+    def __init__(self, keystore: Keystore, appraisals: Appraiser, quarantine: Quarantine) -> None:
         self._keystore = keystore
         self._appraisals = appraisals
         self._quarantine = quarantine

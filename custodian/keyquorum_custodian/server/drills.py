@@ -1,20 +1,28 @@
 """The ``CanaryFaults`` service: a coordinator's drill asks this custodian to behave wrongly for a canary key
-(docs/drills.md)."""
+(docs/drills.md). ``FirmwareDrill`` judges a simulated worker."""
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
+from google.rpc.status_pb2 import Status
+
+from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.encoding.names import JOB_ID, check, within
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian.drill_faults import Fault
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.release.simulated_worker import SimulatedWorker, oldest_firmware
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.v1 import drills_pb2_grpc as rpc
+from keyquorum_protos.v1 import firmware_drill_pb2 as firmware
+from keyquorum_protos.v1.firmware_drill_pb2_grpc import FirmwareDrillServicer
 from keyquorum_protos.wire.errors import to_status
 from keyquorum_protos.wire.logs import logger
 
-__all__ = ["CanaryService"]
+__all__ = ["CanaryService", "FirmwareService"]
 
 _Context = Any
 
@@ -63,6 +71,34 @@ class CanaryService(rpc.CanaryFaultsServicer):
         if alarm is None:
             return pb.ShowCheckpointResponse()
         return pb.ShowCheckpointResponse(known=alarm.known, shown=alarm.shown)
+
+
+class FirmwareService(FirmwareDrillServicer):
+    """Judges one simulated worker at a time, in a thread, so that releases do not wait."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self._one = asyncio.Lock()
+
+    async def GetOldest(self, request: firmware.GetOldestFirmwareRequest, context: _Context) -> firmware.OldestFirmware:
+        self._node.canary.require_canary(request.key_id)
+        product, levels = oldest_firmware(self._node.bulletins.get(REFERENCE_VALUES).value, int(self._node.clock()))
+        return firmware.OldestFirmware(product=product, tcb=levels)
+
+    async def Judge(self, request: firmware.JudgeWorkerRequest, context: _Context) -> firmware.JudgeWorkerResponse:
+        node = self._node
+        policy = node.canary.require_canary(request.key_id).policy
+        check(JOB_ID, request.job_id, "job id")
+        within(len(request.attestations), "number of attestations", 1, 4)
+        within(request.ByteSize(), "size of the request", 1, 1 << 20)
+        reference, nonces = node.bulletins.get(REFERENCE_VALUES).value, node.windows.current_nonces()
+        worker = SimulatedWorker(request.root, request.chip_id, request.measurement, node.config.id, reference, nonces)
+        shown = [(each.evidence, each.presentation) for each in request.attestations]
+        async with self._one:
+            revoked, now = node.withdrawn.current(), int(node.clock())
+            verdicts = await asyncio.to_thread(worker.judge, request.job_id, shown, policy, revoked, now)
+        logger().info("drill: simulated worker judged", refusals=[str(each.reason) for each in verdicts if each])
+        return firmware.JudgeWorkerResponse(verdicts=[to_status(each) if each else Status() for each in verdicts])
 
 
 def _state(fault: Fault) -> pb.FaultState:

@@ -25,6 +25,7 @@ __all__ = [
     "CEREMONIES",
     "CUSTODIAN",
     "DATA_NOTICES",
+    "FIRMWARE_DRILL",
     "LEDGER_COPIES",
     "OPERATOR_RECOVERY",
     "RENEWALS",
@@ -37,6 +38,7 @@ CUSTODIAN: Final = "keyquorum.v1.Custodian"
 CEREMONIES: Final = "keyquorum.v1.Ceremonies"
 CANARY: Final = "keyquorum.v1.CanaryFaults"
 DATA_NOTICES: Final = "keyquorum.v1.DataNoticeKeeper"
+FIRMWARE_DRILL: Final = "keyquorum.v1.FirmwareDrill"
 RESTORATION: Final = "keyquorum.v1.Restoration"
 LEDGER_COPIES: Final = "keyquorum.v1.LedgerCopies"
 ADMIN: Final = "keyquorum.v1.CustodianAdmin"

@@ -28,7 +28,7 @@ from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Beside
 from keyquorum_custodian.server.certificate_watch import watch_certificates
 from keyquorum_custodian.server.data_notices import DataNoticesService
-from keyquorum_custodian.server.drills import CanaryService
+from keyquorum_custodian.server.drills import CanaryService, FirmwareService
 from keyquorum_custodian.server.ledger_copies import LedgerCopiesService
 from keyquorum_custodian.server.listener import (
     ADMIN,
@@ -37,6 +37,7 @@ from keyquorum_custodian.server.listener import (
     CEREMONIES,
     CUSTODIAN,
     DATA_NOTICES,
+    FIRMWARE_DRILL,
     LEDGER_COPIES,
     OPERATOR_RECOVERY,
     RENEWALS,
@@ -60,6 +61,7 @@ from keyquorum_protos.v1 import (
     renewal_pb2_grpc,
     restoration_pb2_grpc,
 )
+from keyquorum_protos.v1.firmware_drill_pb2_grpc import add_FirmwareDrillServicer_to_server
 from keyquorum_protos.wire.channels import Roots
 from keyquorum_protos.wire.logs import logger, report
 from keyquorum_protos.wire.witness_http import WitnessListener
@@ -101,6 +103,7 @@ class CustodianServer:
             custodian_pb2_grpc.add_CustodianServicer_to_server(self._custodian, server)
             custodian_pb2_grpc.add_CeremoniesServicer_to_server(CeremoniesService(node, self._beside), server)
             drills_pb2_grpc.add_CanaryFaultsServicer_to_server(CanaryService(node), server)
+            add_FirmwareDrillServicer_to_server(FirmwareService(node), server)
             restoration_pb2_grpc.add_RestorationServicer_to_server(RestorationService(node), server)
             ledger_copies_pb2_grpc.add_LedgerCopiesServicer_to_server(self._copies, server)
             data_notices_pb2_grpc.add_DataNoticeKeeperServicer_to_server(DataNoticesService(node), server)
@@ -116,7 +119,9 @@ class CustodianServer:
         self.address = await self._listen(
             node.config.listen,
             coordinators,
-            dict.fromkeys((CUSTODIAN, CEREMONIES, CANARY, RESTORATION, LEDGER_COPIES, DATA_NOTICES), "coordinator"),
+            dict.fromkeys(
+                (CUSTODIAN, CEREMONIES, CANARY, FIRMWARE_DRILL, RESTORATION, LEDGER_COPIES, DATA_NOTICES), "coordinator"
+            ),
             add_services,
         )
         operator = partial(certificates, node.config, ADMIN_CERTIFICATE, "the operator's certificate")
