@@ -7,6 +7,7 @@ that other restarts are faster and need less memory. On PostgreSQL, coordinators
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Final
 
 from sqlalchemy import Connection, Engine, inspect, text
@@ -17,7 +18,7 @@ from keyquorum_core.errors import Reason, StateError, UnavailableError
 
 __all__ = ["HEAD", "REVISIONS", "current_revision", "upgrade"]
 
-REVISIONS: Final = ("0010", "0011", "0012")
+REVISIONS: Final = tuple(sorted(each.name[:4] for each in Path(__file__).parent.glob("versions/[0-9]*.py")))
 """All revisions that this version knows, oldest first. A test compares them with the scripts."""
 HEAD: Final = REVISIONS[-1]
 
