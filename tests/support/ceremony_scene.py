@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -57,6 +58,7 @@ class CeremonyScene:
         await self.running.stop()
         folder = self.folder.with_name(f"{self.folder.name}-b")
         self.running = await Running.start(folder, self.committee, clock=self.committee.clock)
+        await asyncio.wait_for(self.running.server.sequencer.writable(), 30)  # it gets the leaves from custodians
         self.operator = self.running.caller("operator", "olga")
 
     async def stop(self) -> None:

@@ -64,7 +64,7 @@ def request(
     stays here. Existing files are never replaced.
     """
     from keyquorum_core.encoding.names import PRINCIPAL, check
-    from keyquorum_protos.wire.atomic import write_new
+    from keyquorum_protos.wire.atomic import make_folder, write_new
     from keyquorum_protos.wire.certificates import new_request
 
     if role not in ("owner", "operator", "worker"):
@@ -72,6 +72,7 @@ def request(
     check(PRINCIPAL, name, f"{role} name")
     key, asked = new_request(role, name)
     made = {"key": out / f"{name}-key.pem", "request": out / f"{name}.csr"}
+    make_folder(out)
     write_new(made["key"], key)
     write_new(made["request"], asked, mode=0o644)
     if as_json:

@@ -7,6 +7,7 @@ Custodians of earlier releases keep no copies.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -31,6 +32,7 @@ KEPT_LEAVES: Final = 65_536
 """How many of the newest leaves custodians keep."""
 _PAUSE: Final = 0.2
 _ANSWER_SECONDS: Final = 10.0
+_FINISH_SECONDS: Final = 3.0
 _EARLY: Final = 10
 
 _log = structlog.get_logger("ledger")
@@ -53,33 +55,42 @@ class Copies:
         self._sequencer = sequencer
         self._fanout = fanout
         self._accepted = accepted
-        self._name = ""
+        self._name = log_name(sequencer.keys)
         self._progress: dict[str, _Progress] = {}
-        self._waking = asyncio.Event()
+        self._waking = {name: asyncio.Event() for name in fanout.links}
         self._latest: tuple[tuple[int, int, int], Segment] | None = None
 
-    def wake(self) -> None:
-        """Continue soon, because a custodian got a new checkpoint."""
-        self._waking.set()
+    def wake(self, link: Link) -> None:
+        """Continue soon, because this custodian got a new checkpoint."""
+        self._waking[link.id].set()
 
     async def run(self) -> None:
-        """Runs until it is cancelled."""
-        self._name = log_name(self._sequencer.keys)
+        """Runs until it is cancelled. A custodian that does not answer delays only its own copies."""
+        await asyncio.gather(*map(self._follow, self._fanout.links.values()))
+
+    async def finish(self) -> None:
+        """Pass on the last leaves before the coordinator stops."""
+        if self._sequencer.problem is None:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_FINISH_SECONDS):
+                    await asyncio.gather(*map(self._attempt, self._fanout.links.values()))
+
+    async def _follow(self, link: Link) -> None:
         while True:
-            await self._waking.wait()
-            self._waking.clear()
+            await self._waking[link.id].wait()
+            self._waking[link.id].clear()
             await self._sequencer.writable()
-            links = [link for link in self._fanout.links.values() if link.connected]
-            for link, error in zip(
-                links, await asyncio.gather(*map(self._update, links), return_exceptions=True), strict=True
-            ):
-                if isinstance(error, KeyquorumError):
-                    _log.warning(
-                        "ledger.not_copied", custodian=link.id, reason=str(error.reason), message=error.message
-                    )
-                elif isinstance(error, Exception):
-                    _log.error("ledger.internal_error", **failure(error))
+            await self._attempt(link)
             await asyncio.sleep(_PAUSE)
+
+    async def _attempt(self, link: Link) -> None:
+        try:
+            if link.connected:
+                await self._update(link)
+        except KeyquorumError as error:
+            _log.warning("ledger.not_copied", custodian=link.id, reason=str(error.reason), message=error.message)
+        except Exception as error:
+            _log.error("ledger.internal_error", **failure(error))
 
     async def _update(self, link: Link) -> None:
         """Bring a custodian's copies up to the newest checkpoint that it got."""
@@ -104,7 +115,7 @@ class Copies:
             if progress is None or refused.reason is not Reason.LEDGER_CONFLICT or progress.early >= _EARLY:
                 raise refused from None
             progress.early += 1
-            self.wake()
+            self.wake(link)
 
     async def _cut(self, first: int, end: int, size: int) -> Segment:
         """The segment; custodians usually need the same one."""

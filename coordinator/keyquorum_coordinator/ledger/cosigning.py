@@ -154,7 +154,7 @@ class Witnesses:
         self._alarms: set[tuple[str, str]] = set()
         self._prefix = secrets.token_hex(8)
         self._rounds = 0
-        self._copies = Copies(sequencer, fanout, lambda link: self._place(link).size)
+        self.copies = Copies(sequencer, fanout, lambda link: self._place(link).size)
         self._encoded: tuple[SignedCheckpoint | None, bytes, Mapping[str, int]] = (None, b"", {})
 
     def beside(self, fanout: Fanout) -> Witnesses:
@@ -276,7 +276,7 @@ class Witnesses:
         place.vouched = update.vouched
         place.heard |= update.heard
         self._newest = max(self._newest, update.size)
-        self._copies.wake()
+        self.copies.wake(link)
 
     async def _anew(self, link: Link, ledger_size: int, entry: Entry, request: pb.ReleaseRequest) -> bytes:
         """The request again, for a custodian that has seen ``ledger_size`` leaves. Raises ``LEDGER_CONFLICT`` if this
@@ -330,7 +330,7 @@ class Witnesses:
     async def run(self) -> None:
         """Have the log cosigned regularly, and pass copies of its leaves on. Runs until it is cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._copies.run())
+            tasks.create_task(self.copies.run())
             tasks.create_task(self._cosign())
 
     async def _cosign(self) -> None:
