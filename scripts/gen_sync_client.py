@@ -60,6 +60,7 @@ def translate(method: ast.AsyncFunctionDef) -> str:
     """The synchronous method."""
     arguments = method.args
     given = [each.arg for each in arguments.args[1:]] + [f"{each.arg}={each.arg}" for each in arguments.kwonlyargs]
+    given += [f"**{arguments.kwarg.arg}"] if arguments.kwarg else []
     call = f"self._async.{method.name}({', '.join(given)})"
     returned = ast.unparse(method.returns) if method.returns is not None else "None"
     wait = "_run"

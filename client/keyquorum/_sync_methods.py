@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, Coroutine, Generator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Generator, Iterable, Mapping, Sequence
 from typing import Any, TypeVar
 
 from keyquorum.aio import AsyncClient
@@ -22,6 +22,7 @@ from keyquorum.operators.keys import KeyRecord
 from keyquorum.operators.revocations import Held
 from keyquorum.progress import ProgressCallback
 from keyquorum.status.cluster import ClusterStatus
+from keyquorum.status.workers import WorkerInfo
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.datasets.sealing_key import SealingKey
@@ -405,6 +406,8 @@ class SyncMethods(ABC):
         provenance: Sequence[str | os.PathLike[str]] = (),
         entrypoint: str | Sequence[str] | None = None,
         resources: Resources | Mapping[str, int] | None = None,
+        env: Mapping[str, str] | None = None,
+        priority: int = 0,
         not_before: Time | None = None,
         not_after: Time | None = None,
         progress: ProgressCallback | None = None,
@@ -418,7 +421,8 @@ class SyncMethods(ABC):
         ``entrypoint`` is split as a shell does it. :class:`Resources` replace the whole table ``[resources]``; a
         dictionary changes only its members. By default a worker can get the key for a day, or for twice the job's
         ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
-        folder was prepared.
+        folder was prepared. ``env`` adds to ``[env]``. The owner's jobs with a higher ``priority`` (-100 to 100) run
+        first.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
@@ -435,19 +439,44 @@ class SyncMethods(ABC):
                 provenance=provenance,
                 entrypoint=entrypoint,
                 resources=resources,
+                env=env,
+                priority=priority,
                 not_before=not_before,
                 not_after=not_after,
                 progress=progress,
             )
         )
 
+    def submit_array(
+        self, folder: str | os.PathLike[str], array: str | Iterable[int], **options: Any
+    ) -> dict[int, SubmittedJob]:
+        """Submit the folder once for each index in ``array``, such as ``range(100)`` or ``"0-99"``.
+
+        Each job gets ``KEYQUORUM_ARRAY_INDEX`` and ``KEYQUORUM_ARRAY_SIZE``. ``options`` and errors are those of
+        :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before.
+        """
+        return self._run(self._async.submit_array(folder, array, **options))
+
     def job(self, job_id: JobId) -> Job:
         """Return one job. Its manifest is verified; its state is what the coordinator reports."""
         return self._run(self._async.job(job_id))
 
-    def jobs(self, *, limit: int = 100) -> tuple[Job, ...]:
-        """Return the owner's latest jobs, at most ``limit``, the newest first."""
-        return self._run(self._async.jobs(limit=limit))
+    def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
+        """Return at most ``limit`` of the owner's jobs, the newest first. The list continues behind ``after``."""
+        return self._run(self._async.jobs(limit=limit, after=after))
+
+    def workers(self) -> tuple[WorkerInfo, ...]:
+        """Return the connected workers and what they provide, as they report it."""
+        return self._run(self._async.workers())
+
+    def logs(
+        self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None
+    ) -> Generator[bytes, None, None]:
+        """Yield the log of all attempts of a job, in parts. With ``follow``, they come while the job runs.
+
+        Raises the errors of :meth:`result`, but not for a failed or cancelled job that has a log.
+        """
+        return self._iterate(self._async.logs(job_id, follow=follow, timeout=timeout))
 
     def cancel(self, job_id: JobId, *, why: str = "") -> Job:
         """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history."""

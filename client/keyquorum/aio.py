@@ -16,32 +16,45 @@ import asyncio
 import logging
 import os
 import time
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 from keyquorum._operator_methods import CONFIRM_GRACE
 from keyquorum.arguments import Duration, JobId, Time, command, job_id_of, seconds, unix_time, words
 from keyquorum.connection import Connection
 from keyquorum.data.methods import DataClient
 from keyquorum.files.keyfiles import PassphraseSource
+from keyquorum.jobs.arrays import indexes_of, submit_all
 from keyquorum.jobs.folder import JobFolder, read_folder
 from keyquorum.jobs.job import Job, JobEvent, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
+from keyquorum.jobs.logs import read_log
 from keyquorum.jobs.outcome import no_statement, outcome_from_wire
+from keyquorum.jobs.queue import list_jobs, priority_of, require_priority
 from keyquorum.jobs.regions import Regions
 from keyquorum.jobs.results import JobFailedError, Result, fetch_result
 from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, gather, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.telemetry import Telemetry, fetch_batches, verify_telemetry
 from keyquorum.jobs.transfer import waiting
-from keyquorum.jobs.verify import MadeFor, VerifiedOutcome, VerifiedRelease, verify_outcome, verify_release
+from keyquorum.jobs.verify import (
+    MadeFor,
+    OpenedJob,
+    VerifiedOutcome,
+    VerifiedRelease,
+    open_job,
+    verify_outcome,
+    verify_release,
+)
 from keyquorum.jobs.watching import events_of
 from keyquorum.opened import opens
 from keyquorum.operators.keys import KeyRecord
 from keyquorum.profile import Profile, load_profile
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum.status.workers import WorkerInfo, list_workers
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
@@ -96,6 +109,8 @@ class AsyncClient(DataClient):
         provenance: Sequence[str | os.PathLike[str]] = (),
         entrypoint: str | Sequence[str] | None = None,
         resources: Resources | Mapping[str, int] | None = None,
+        env: Mapping[str, str] | None = None,
+        priority: int = 0,
         not_before: Time | None = None,
         not_after: Time | None = None,
         progress: ProgressCallback | None = None,
@@ -109,7 +124,8 @@ class AsyncClient(DataClient):
         ``entrypoint`` is split as a shell does it. :class:`Resources` replace the whole table ``[resources]``; a
         dictionary changes only its members. By default a worker can get the key for a day, or for twice the job's
         ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
-        folder was prepared.
+        folder was prepared. ``env`` adds to ``[env]``. The owner's jobs with a higher ``priority`` (-100 to 100) run
+        first.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
@@ -128,6 +144,7 @@ class AsyncClient(DataClient):
                 evidence_types=words(evidence, "evidence"),
                 purposes=words(purposes, "purposes"),
                 resources=resources_of(resources, found.settings.resources),
+                env=env,
             )
             owner = await self._keys("owner")
             connection = self._connection("owner")
@@ -148,13 +165,24 @@ class AsyncClient(DataClient):
                 not_after=end,
                 provenance=[Path(each) for each in statements],
             )
-            request = pb.SubmitRequest(manifest=prepared.envelope)
+            request = pb.SubmitRequest(manifest=prepared.envelope, priority=priority_of(priority))
             try:
                 with connection.waiting(prepared.manifest.not_after):
                     return await self._hand_in(request, prepared, found, record, report)
             except KeyquorumError as error:
                 error.details.setdefault("job", prepared.binding.job_id)
                 raise
+
+    async def submit_array(
+        self, folder: str | os.PathLike[str], array: str | Iterable[int], **options: Any
+    ) -> dict[int, SubmittedJob]:
+        """Submit the folder once for each index in ``array``, such as ``range(100)`` or ``"0-99"``.
+
+        Each job gets ``KEYQUORUM_ARRAY_INDEX`` and ``KEYQUORUM_ARRAY_SIZE``. ``options`` and errors are those of
+        :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before.
+        """
+        env = options.pop("env", None) or {}
+        return await submit_all(indexes_of(array), lambda own: self.submit(folder, env={**env, **own}, **options))
 
     async def _hand_in(
         self,
@@ -170,6 +198,7 @@ class AsyncClient(DataClient):
         job = prepared.binding
         accepted = await connection.unary(connection.jobs.Submit, request, waits=waiting(Stage.OPEN, 0, report))
         job_from_wire(accepted, owner.identity.public, job.job_id)
+        await require_priority(connection, accepted, request.priority)
         answers = self._answers(job, MadeFor(record.quorum, self.profile.roster), owner.recipient)
         opened = await gather(
             connection, answers, job.job_id, grace=self._grace, progress=report, total=len(answers.committee)
@@ -206,12 +235,36 @@ class AsyncClient(DataClient):
         message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job_id))
         return job_from_wire(message, owner.identity.public, job_id)
 
-    async def jobs(self, *, limit: int = 100) -> tuple[Job, ...]:
-        """Return the owner's latest jobs, at most ``limit``, the newest first."""
-        owner = await self._keys("owner")
-        connection = self._connection("owner")
-        message = await connection.unary(connection.jobs.List, pb.ListJobsRequest(limit=limit))
-        return tuple(job_from_wire(each, owner.identity.public) for each in message.jobs[:limit])
+    async def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
+        """Return at most ``limit`` of the owner's jobs, the newest first. The list continues behind ``after``."""
+        owner = (await self._keys("owner")).identity.public
+        return await list_jobs(self._connection("owner"), owner, limit, job_id_of(after) if after else "")
+
+    async def workers(self) -> tuple[WorkerInfo, ...]:
+        """Return the connected workers and what they provide, as they report it."""
+        return await list_workers(self._connection())
+
+    async def logs(
+        self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None
+    ) -> AsyncGenerator[bytes, None]:
+        """Yield the log of all attempts of a job, in parts. With ``follow``, they come while the job runs.
+
+        Raises the errors of :meth:`result`, but not for a failed or cancelled job that has a log.
+        """
+        job, connection, owner = job_id_of(job_id), self._connection("owner"), await self._keys("owner")
+
+        async def key() -> DerivedKey:
+            message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job))
+            opened = open_job(message.manifest, message.opening, owner.identity.public, job)
+            return (await self._job_key(connection, opened, owner, silent))[0]
+
+        async def result() -> Result:
+            return await self._result(job, silent, only_log=True)
+
+        if not follow:
+            await self.wait(job, timeout=timeout)
+        async for part in read_log(connection, job, key, result, follow=follow, seconds=seconds(timeout, "timeout")):
+            yield part
 
     async def cancel(self, job_id: JobId, *, why: str = "") -> Job:
         """Cancel a job that has not ended. Calling it again is harmless. ``why`` is a reason for the job's history."""
@@ -282,7 +335,7 @@ class AsyncClient(DataClient):
         with Connection.waiting(until):
             return await self._result(job_id_of(job_id), progress or silent)
 
-    async def _result(self, job_id: str, report: ProgressCallback) -> Result:
+    async def _result(self, job_id: str, report: ProgressCallback, *, only_log: bool = False) -> Result:
         owner = await self._keys("owner")
         connection = self._connection("owner")
         message = await self._outcome(connection, job_id)
@@ -309,7 +362,9 @@ class AsyncClient(DataClient):
             )
         key, from_cache = await self._job_key(connection, outcome, owner, report)
         async with self._downloads:
-            result = await fetch_result(connection, outcome, key, from_cache=from_cache, progress=report)
+            result = await fetch_result(
+                connection, outcome, key, from_cache=from_cache, progress=report, only_log=only_log
+            )
         if ran != "completed" or result.exit_code != 0:
             raise JobFailedError(result)
         return result
@@ -377,7 +432,7 @@ class AsyncClient(DataClient):
     async def _job_key(
         self,
         connection: Connection,
-        outcome: VerifiedOutcome | VerifiedRelease,
+        outcome: VerifiedOutcome | VerifiedRelease | OpenedJob,
         owner: LoadedKeys,
         report: ProgressCallback,
     ) -> tuple[DerivedKey, bool]:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
+import threading
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from wsgiref.simple_server import WSGIServer
@@ -15,6 +17,7 @@ from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.drills.store import KindRecord
+from keyquorum_coordinator.jobs.dispatch import Dispatcher
 from keyquorum_coordinator.jobs.states import JobState
 from keyquorum_coordinator.ledger.cosignatures import Cosigned
 from keyquorum_core.drill_report import NAMES as DRILLS
@@ -151,6 +154,10 @@ class Metrics:
             self.reachable.labels(name).set_function(partial(_reachable, link))
         self.registry.register(_Jobs(count_jobs))
 
+    def track_queue(self, dispatcher: Dispatcher) -> None:
+        """Register the waiting jobs and the workers. Call this in the dispatcher's event loop."""
+        self.registry.register(_Queue(dispatcher, asyncio.get_running_loop()))
+
     def track_drills(self, kinds: Callable[[], Mapping[str, KindRecord]], clock: Callable[[], float]) -> None:
         """Register the results of drills. ``kinds`` runs on the metrics server's thread at each request."""
         self.registry.register(_Drills(kinds, clock))
@@ -223,6 +230,37 @@ class _Drills(Collector):
                 if value is not None:
                     seconds.add_metric([kind, what], value / 1000)
         return [age, passed, seconds]
+
+
+class _Queue(Collector):
+    def __init__(self, dispatcher: Dispatcher, loop: asyncio.AbstractEventLoop) -> None:
+        self._dispatcher = dispatcher
+        self._loop = loop
+        self._thread = threading.current_thread()
+
+    def describe(self) -> Iterable[Metric]:
+        return []
+
+    def collect(self) -> Iterable[Metric]:
+        if threading.current_thread() is self._thread:  # the loop cannot wait for itself
+            return []
+        try:
+            return asyncio.run_coroutine_threadsafe(self._measure(), self._loop).result(timeout=5)
+        except (KeyquorumError, TimeoutError):
+            return []  # the database can't be reached; still report the other metrics
+
+    async def _measure(self) -> list[Metric]:
+        prefix = "keyquorum_coordinator"
+        jobs = GaugeMetricFamily(f"{prefix}_jobs_waiting", "Ready jobs by what they wait for", labels=["reason"])
+        longest = GaugeMetricFamily(f"{prefix}_jobs_waiting_seconds", "Age of the oldest ready job", labels=["reason"])
+        workers = GaugeMetricFamily(f"{prefix}_workers", "Connected workers by state", labels=["state"])
+        for kind, ages in (await self._dispatcher.backlog()).items():
+            jobs.add_metric([kind], len(ages))
+            longest.add_metric([kind], max(ages, default=0))
+        counts = self._dispatcher.workers.counts()
+        for state in ("waiting", "working", "draining", "paused"):
+            workers.add_metric([state], counts.get(state, 0))
+        return [jobs, longest, workers]
 
 
 class _Jobs(Collector):

@@ -309,7 +309,7 @@ class CoordinatorServer:
         )
         limits = CallLimits(
             _MAX_CALLS,
-            {"/keyquorum.v1.Workers/Claim": _MAX_WAITING, "/keyquorum.v1.Jobs/Watch": _MAX_WAITING},
+            {f"/keyquorum.v1.{method}": _MAX_WAITING for method in ("Workers/Claim", "Jobs/Watch", "Jobs/ReadLog")},
             require=self._require_newest_ledger,
         )
         server = grpc.aio.server(interceptors=[guard, limits], options=_server_options())
@@ -340,6 +340,7 @@ class CoordinatorServer:
             )
         if self.config.metrics_listen:
             self.metrics_address = self.metrics.serve(self.config.metrics_listen)
+        self.metrics.track_queue(self.desk.dispatcher)
         self.metrics.track_ledger(lambda: self.sequencer.latest)
         self.metrics.track_cosignatures(self.cosignatures.newest, self.fanout.roster)
         self.metrics.track(self.fanout, lambda: self.database.run_read(self.jobs.count_by_state))

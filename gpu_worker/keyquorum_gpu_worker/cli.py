@@ -16,10 +16,11 @@ import typer
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker import tpm_commands
 from keyquorum_protos.wire.help_texts import join_lines
-from keyquorum_protos.wire.refusals import refuse
+from keyquorum_protos.wire.refusals import refuse, show_refusal
 
 if TYPE_CHECKING:
     from keyquorum_gpu_worker.ending import JobEnd
+    from keyquorum_gpu_worker.pool.parent import Pool
     from keyquorum_gpu_worker.worker import Worker
 
 __all__ = ["app", "main"]
@@ -34,6 +35,9 @@ app = typer.Typer(
 
 app.add_typer(tpm_commands.app, name="tpm")
 
+_STOPPED = 75  # EX_TEMPFAIL: a scheduler may start the job again
+_WORKER_FAILED = 125  # as with docker run, env and timeout
+
 Dir = Annotated[Path, typer.Option("--dir", help="The worker's folder, which contains worker.toml.", file_okay=False)]
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON, for scripts.")]
 
@@ -46,6 +50,12 @@ def _print_json(value: object) -> None:
 def run(
     directory: Dir,
     job_id: Annotated[str, typer.Argument(help="Run only this job. Without it: take jobs from the queue.")] = "",
+    job: Annotated[
+        str | None, typer.Option(metavar="ID", help="Run only this job, and end with the job's exit code.")
+    ] = None,
+    jobs: Annotated[
+        int, typer.Option(min=1, max=256, help="Run up to this many jobs at once, each on its own GPUs and CPUs.")
+    ] = 1,
     once: Annotated[bool, typer.Option("--once", help="Stop after one job.")] = False,
     queue: Annotated[bool, typer.Option("--queue", help="Take jobs from the queue (the default).")] = False,
     drain: Annotated[
@@ -56,13 +66,22 @@ def run(
     """Run one job, or take jobs from the queue until the worker is stopped.
 
     First, the worker prints one line of JSON when it is ready. The exit status is
-    0 if the last job completed, and 1 if it failed.
+    0 if the last job completed, and 1 if it failed. With --job it is the job's
+    own, or 128 plus the signal that ended the job. It is 75 if the worker was
+    stopped first, and 125 or 126 if the worker could not run the job.
     """
+    if job is not None and (job_id or not job):
+        raise typer.BadParameter("give exactly one job ID", param_hint="--job")
+    job_id = job or job_id
+    once = once or bool(job_id)
+    if once and jobs > 1:
+        raise typer.BadParameter("cannot be used together with --once or a job ID", param_hint="--jobs")
     if job_id and queue:
         raise typer.BadParameter("cannot be used together with a job ID", param_hint="--queue")
     import asyncio
 
     from keyquorum_gpu_worker.config import load_config
+    from keyquorum_gpu_worker.pool.parent import Pool
     from keyquorum_gpu_worker.worker import Worker
     from keyquorum_protos.wire import logs
     from keyquorum_protos.wire.process import harden
@@ -72,34 +91,44 @@ def run(
         harden()
         worker = Worker(load_config(directory))
         _print_json(worker.prepare())
-        code = asyncio.run(_run(worker, job_id, once or bool(job_id), drain, as_json))
+        server = worker if jobs == 1 else Pool(worker, directory, jobs)
+        end = asyncio.run(_run(worker, server, job_id if once else None, drain, as_json))
     except KeyquorumError as error:
-        refuse(error, as_json)
-    raise typer.Exit(code)
+        show_refusal(error, as_json)
+        raise typer.Exit(_WORKER_FAILED if job else 1) from None
+    status = _exit_status(end) if end is not None else _STOPPED if once else 0
+    raise typer.Exit(status if job else min(status, 1))
 
 
-async def _run(worker: Worker, job_id: str, once: bool, drain: float, as_json: bool) -> int:
+def _exit_status(end: JobEnd) -> int:
+    if end.exit_code < 0:
+        return 128 - end.exit_code
+    return end.exit_code or int(end.outcome != "completed")
+
+
+async def _run(worker: Worker, server: Worker | Pool, only: str | None, drain: float, as_json: bool) -> JobEnd | None:
+    """Returns the end of the last job. ``only`` is the one job to run, or empty for any one job."""
     from keyquorum_gpu_worker.stopping import run_until_stopped
 
-    failed = False
+    last = None
 
     def ended(end: JobEnd) -> None:
-        nonlocal failed
-        failed = end.outcome != "completed"
+        nonlocal last
+        last = end
         if as_json:
             _print_json(end.as_dict())
 
     async def work() -> None:
-        if once:
-            ended(await worker.one(job_id))
+        if only is None:
+            await server.serve(ended)
         else:
-            await worker.serve(ended)
+            ended(await worker.one(only))
 
     try:
-        complete = await run_until_stopped(work(), drain=worker.drain, seconds=drain)
+        await run_until_stopped(work(), drain=server.drain, seconds=drain)
     finally:
         await worker.close()
-    return 1 if failed or (once and not complete) else 0
+    return last
 
 
 @app.command()

@@ -19,16 +19,26 @@ HEARTBEAT_SECONDS = 5.0
 
 class Heartbeat:
     """Sends reports during its ``async with`` block. It calls ``lost(why)`` once if the job is taken from this worker.
+    It calls ``cancel`` if only the job's program must end.
 
     If the coordinator cannot be reached, the reports continue: it may be restarting, and still knows the job then.
     """
 
     def __init__(
-        self, link: Link, job_id: str, lost: Callable[[str], None], *, every: float = HEARTBEAT_SECONDS
+        self,
+        link: Link,
+        job_id: str,
+        lost: Callable[[str], None],
+        cancel: Callable[[], None],
+        *,
+        every: float = HEARTBEAT_SECONDS,
     ) -> None:
         self._link = link
         self._job_id = job_id
         self._lost = lost
+        self._cancel = cancel
+        self.cancelled = False
+        """Whether the owner has cancelled the job, and waits for its log and its output so far."""
         self._every = every
         self._state = "attesting"
         self._detail = ""
@@ -54,7 +64,7 @@ class Heartbeat:
     async def _beat(self) -> None:
         while True:
             self._changed.clear()
-            request = pb.ReportRequest(job_id=self._job_id, state=self._state, detail=self._detail)
+            request = pb.ReportRequest(job_id=self._job_id, state=self._state, detail=self._detail, keeps_output=True)
             try:
                 response = await self._link.once(self._link.workers.Report, request, timeout=self._every)
             except KeyquorumError as error:
@@ -66,6 +76,9 @@ class Heartbeat:
                 if not response.proceed:
                     self._lost("the job was cancelled or given to another worker")
                     return
+                if response.cancelled:
+                    self.cancelled = True
+                    self._cancel()
             try:
                 await asyncio.wait_for(self._changed.wait(), self._every)
             except TimeoutError:

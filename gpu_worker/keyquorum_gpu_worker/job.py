@@ -29,13 +29,14 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import ArtifactDigest
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.attempt.execution import Execution
+from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.documents import JobDocuments, open_documents
 from keyquorum_gpu_worker.ending import LAPSED, NOT_RUN, Ending, JobEnd
 from keyquorum_gpu_worker.heartbeat import Heartbeat
-from keyquorum_gpu_worker.jail.specification import check_gpus
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import Grant, Lease, Stop, keep
+from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed
 from keyquorum_gpu_worker.release import obtain_key
 from keyquorum_gpu_worker.telemetry import Telemetry
@@ -139,11 +140,11 @@ class _Work:
     async def run(self) -> JobEnd:
         """Run the whole job. However this ends, it removes the folder and ends the processes."""
         around = self._with
-        beat = Heartbeat(around.link, self._job.job_id, self._lost, every=around.heartbeat_seconds)
+        beat = Heartbeat(around.link, self._job.job_id, self._lost, self._stop.set, every=around.heartbeat_seconds)
         async with beat:
             try:
                 documents = await asyncio.to_thread(open_documents, self._job, around.roster, int(around.clock()))
-                check_gpus(documents.manifest.resources, around.devices)
+                take_gpus(around.gpus, documents.manifest.resources.gpus)
                 keys = JobKeys.generate(suite_of(documents.manifest.owner_hpke))
                 combination, grant = await self._obtain_key(documents, keys)
             except KeyquorumError as error:
@@ -192,7 +193,9 @@ class _Work:
         lease = self._stop.lease = Lease(grant, self._with.lease_clock)
         keeping = asyncio.create_task(self._keep(lease, documents, keys, key))
         try:
-            execution = Execution(self._with, documents, key, end, beat, self._stop, self._telemetry)
+            signer = keys.identity.public.fingerprint
+            interim = Interim(self._with, self._job, documents, signer, beat, self._telemetry)
+            execution = Execution(self._with, documents, key, end, beat, self._stop, self._telemetry, interim)
             sealed = await execution.run(files)
             self._telemetry.close("ended", {"outcome": end.outcome, "exit_code": end.exit_code})
         finally:
@@ -273,6 +276,11 @@ class _Work:
             try:
                 await link.unary(link.workers.Complete, request)
             except KeyquorumError as error:
+                if error.details.get("sign_as") == "cancelled":
+                    end.outcome, end.reason = "cancelled", "the job was cancelled when its program had already ended"
+                    end.sign(int(self._with.clock()))
+                    request.statement = end.statement
+                    continue
                 if error.reason not in _NOT_ON_RECORD:
                     raise
                 self._with.said(

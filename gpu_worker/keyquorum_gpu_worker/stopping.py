@@ -8,6 +8,7 @@ start does (``scratch.sweep``).
 from __future__ import annotations
 
 import asyncio
+import math
 import signal
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
@@ -28,25 +29,30 @@ _NOT_ENDING: Final = frozenset(
 )
 
 
-async def run_until_stopped(work: Coroutine[Any, Any, None], *, drain: Callable[[], bool], seconds: float) -> bool:
-    """Run ``work`` until it ends, or a signal ends it. Returns whether it ended by itself.
+async def run_until_stopped(work: Coroutine[Any, Any, None], *, drain: Callable[[], bool], seconds: float) -> None:
+    """Run ``work`` until it ends, or a signal ends it.
 
     ``drain`` is called at the first SIGTERM. It makes ``work`` end after the current job, and returns whether there is
-    one. After ``seconds``, ``work`` is cancelled; it then removes the job's data before this returns.
+    one. After ``seconds``, ``work`` is cancelled; it then removes the job's data before this returns. If they are
+    infinite, further SIGTERMs are ignored: a pool passes the signal on, and systemd sends it to all processes as well.
     """
     task = asyncio.ensure_future(work)
     loop = asyncio.get_running_loop()
     log = logger()
     draining = False
 
+    def cancel() -> None:
+        if not task.cancelling():  # a second time would interrupt the removal of the plaintext
+            task.cancel()
+
     def stop(number: int) -> None:
         nonlocal draining
         if number == signal.SIGTERM and not draining and seconds > 0 and drain():
             draining = True
-            log.info("stopping after the current job", seconds=seconds)
-            loop.call_later(seconds, task.cancel)
-        else:
-            task.cancel()
+            log.info("stopping after the current job", seconds=seconds if seconds < math.inf else None)
+            loop.call_later(seconds, cancel)
+        elif seconds < math.inf or number != signal.SIGTERM or not draining:
+            cancel()
 
     for number in signal.valid_signals() - _NOT_ENDING:
         loop.add_signal_handler(number, stop, number)
@@ -55,5 +61,3 @@ async def run_until_stopped(work: Coroutine[Any, Any, None], *, drain: Callable[
         await task
     except asyncio.CancelledError:
         log.info("stopped by a signal; plaintext and keys were removed")
-        return False
-    return True

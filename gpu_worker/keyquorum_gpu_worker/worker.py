@@ -14,9 +14,10 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.ending import JobEnd
 from keyquorum_gpu_worker.jail.runner import probe
-from keyquorum_gpu_worker.jail.specification import count_gpus
 from keyquorum_gpu_worker.job import JobLostError, Surroundings, run_one
 from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.machine.description import describe
+from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_gpu_worker.rosters import RosterInUse
 from keyquorum_gpu_worker.scratch import choose_base, file_system_of, sweep
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -43,6 +44,8 @@ class Worker:
         self._rosters = RosterInUse(config)
         self._coordinator_tls = self._rosters.current.coordinator_tls
         self._warnings = DailyWarnings(self._log.warning)
+        self.share = whole_machine()
+        self._machine = describe(self.share, config.region, self._sources.types, ("env",))
         self._link: Link | None = None
         self._job_id = ""
         self._draining = False
@@ -54,9 +57,7 @@ class Worker:
         This blocks. Raises :class:`RefusedError` (``SANDBOX``) and the errors of the evidence sources. A worker without
         evidence must not claim jobs that another worker could run.
         """
-        swept = sweep(self._scratch)
-        if swept:
-            self._log.warning("removed job folders of killed workers", folders=swept)
+        self.sweep()
         if self._sources.development:
             self._log.warning("DEVELOPMENT EVIDENCE: this worker's evidence does not prove anything about its hardware")
         kind = file_system_of(self._scratch)
@@ -73,6 +74,12 @@ class Worker:
             "confinement": layers,
         }
 
+    def sweep(self) -> None:
+        """Remove the plaintext that killed processes have left. This blocks."""
+        swept = sweep(self._scratch)
+        if swept:
+            self._log.warning("removed job folders of killed workers", folders=swept)
+
     async def close(self) -> None:
         if self._link is not None:
             await self._link.close()
@@ -83,7 +90,13 @@ class Worker:
 
         Raises the coordinator's error if ``job_id`` cannot be claimed, and the errors of :func:`run_one`.
         """
-        return await self._do(await self._claim(job_id))
+        return await self._do(await self.claim(job_id))
+
+    async def take_over(self, job: pb.Job) -> JobEnd:
+        """Run a job that another process of this worker has claimed. Raises the errors of :func:`run_one`."""
+        await self._newest_roster(job.job_id)
+        await self._refresh()
+        return await self._do(job)
 
     async def serve(self, ended: Callable[[JobEnd], None]) -> None:
         """Run jobs from the queue until the worker drains or is cancelled. Errors are logged, and the worker tries
@@ -104,18 +117,18 @@ class Worker:
         """Take no more jobs. Returns whether a job is running, which may end."""
         self._draining = True
         if self._job_id:
-            self._telling = asyncio.create_task(self._report("attesting", draining=True))
+            self._telling = asyncio.create_task(self.report(self._job_id, "attesting", draining=True))
         return bool(self._job_id)
 
-    async def _report(self, state: str, *, draining: bool) -> None:
-        """Tell the coordinator that this worker stops. It would also notice by itself, but later."""
-        request = pb.ReportRequest(job_id=self._job_id, state=state, draining=draining)
+    async def report(self, job_id: str, state: str, *, draining: bool = False) -> None:
+        """Send one report, if the coordinator can be reached. It would also notice the change by itself, but later."""
+        request = pb.ReportRequest(job_id=job_id, state=state, draining=draining, keeps_output=True)
         link = self._connect()
         with contextlib.suppress(KeyquorumError):
             await link.once(link.workers.Report, request, timeout=_TELLING_SECONDS)
 
-    async def _claim(self, job_id: str) -> pb.Job:
-        """Claim a job. Without ``job_id``, this waits for one."""
+    async def claim(self, job_id: str = "", room: pb.Room | None = None) -> pb.Job:
+        """Claim a job. Without ``job_id``, this waits for one, which must fit into ``room``."""
         away = False
         pause = 0.2
         while True:
@@ -125,7 +138,8 @@ class Worker:
                 job_id=job_id,
                 wait_seconds=_CLAIM_SECONDS,
                 certificate=True,
-                machine=pb.Machine(gpus=count_gpus(), evidence_types=self._sources.types),
+                machine=self._machine,
+                room=room,
                 roster_version=self._rosters.seen,
             )
             try:
@@ -157,6 +171,8 @@ class Worker:
             roster=self._rosters.current,
             sources=self._sources,
             scratch=self._scratch,
+            gpus=self.share.gpus,
+            draining=lambda: self._draining,
             said=lambda event, values: log.info(event, **values),
             newest_roster=lambda: self._newest_roster(job.job_id),
         )
@@ -164,7 +180,7 @@ class Worker:
         try:
             end = await run_one(surroundings, job)
         except asyncio.CancelledError:  # the job's data has been removed
-            await self._report("returned", draining=True)
+            await self.report(job.job_id, "returned", draining=True)
             raise
         finally:
             self._job_id = ""

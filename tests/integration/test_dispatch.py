@@ -54,25 +54,32 @@ async def test_one_ready_job_wakes_one_of_many_workers(running: Running, owner: 
     await asyncio.gather(*waiting, return_exceptions=True)
 
 
-async def test_waiting_workers_lock_nobody_out(
-    tmp_path: Path, committee: FakeCommittee, owner: Owner, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+async def limited(tmp_path: Path, committee: FakeCommittee, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("keyquorum_coordinator.server._MAX_CALLS", 2)
     running = await Running.start(tmp_path / "limited", committee)
-    alice, worker = running.caller("owner", "alice"), running.caller("worker", "w1")
-    waiting = [asyncio.create_task(claim(worker, wait=30)) for _ in range(10)]
-    await asyncio.sleep(0.2)
-    assert (await alice.jobs.List(pb.ListJobsRequest())).jobs == []
-    job = await submit(alice, owner)
-    watching = [asyncio.create_task(alice.watch(job)) for _ in range(2)]
-    await asyncio.sleep(0.2)
-    assert (await refusal(alice.jobs.List(pb.ListJobsRequest()))).reason is Reason.QUOTA
-    bob = running.caller("operator", "bob")  # another role has places of its own
-    assert (await bob.cluster.Status(pb.ClusterStatusRequest())).worker_counts == {"waiting": 1}
-    for task in (*waiting, *watching):
-        task.cancel()
-    await asyncio.gather(*waiting, *watching, return_exceptions=True)
+    yield running
     await running.stop()
+
+
+async def test_waiting_workers_lock_nobody_out(limited: Running, owner: Owner) -> None:
+    alice, worker = limited.caller("owner", "alice"), limited.caller("worker", "w1")
+    job = await submit(alice, owner)
+    calls = [worker.workers.Claim(pb.ClaimRequest(wait_seconds=30)) for _ in range(10)]
+    async with asyncio.timeout(20):
+        while len(limited.server.desk.dispatcher._waiting.get("w1", ())) < 10:  # noqa: ASYNC110 - it has no event
+            await asyncio.sleep(0.01)
+    assert not await worker.report(job, "running")
+    assert len((await alice.jobs.List(pb.ListJobsRequest())).jobs) == 1
+    uploads = [alice.artifacts.Upload() for _ in range(3)]  # they send nothing, so two keep their places
+    ends = [asyncio.create_task(call.code()) for call in uploads]
+    await asyncio.wait(ends, timeout=20, return_when=asyncio.FIRST_COMPLETED)
+    assert (await refusal(alice.jobs.List(pb.ListJobsRequest()))).reason is Reason.QUOTA
+    bob = limited.caller("operator", "bob")  # another role has places of its own
+    assert (await bob.cluster.Status(pb.ClusterStatusRequest())).worker_counts == {"waiting": 1}
+    for call in (*calls, *uploads):
+        call.cancel()
+    await asyncio.wait(ends)
 
 
 async def test_a_job_goes_to_the_next_worker_if_the_first_has_left(

@@ -57,6 +57,7 @@ METHODS = [
     "delete",
     "derive_key", "drill_cancel", "drill_report", "drill_run", "drills", "encrypt", "job", "jobs", "key", "key_create",
     "key_destroy", "key_epochs", "key_repair", "key_rotate", "keys", "result", "revocations", "revoke", "rewrap",
+    "logs", "submit_array", "workers",
     "status", "submit", "telemetry", "wait", "watch",
     "key_export",
 ]  # fmt: skip

@@ -160,7 +160,7 @@ class JobStoreMachine(RuleBasedStateMachine):
     def report(self, worker: str, state: str) -> None:
         before = self.job()
         proceed = self.call(self.jobs.report(JOB, worker, state, ""))
-        assert proceed == (before.state in HELD and before.worker == worker)
+        assert (proceed is not None) == (before.state in HELD and before.worker == worker)
 
     @rule(worker=st.sampled_from(["w1", "w2"]), state=st.sampled_from([JobState.COMPLETED, JobState.FAILED]))
     def finish(self, worker: str, state: JobState) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from keyquorum_coordinator.jobs.causes import Cause, cause_of
-from keyquorum_coordinator.jobs.matching import Machine, why_not
+from keyquorum_coordinator.jobs.matching import Machine, Needs, why_not
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources, open_manifest
 from keyquorum_core.quorum import Custodian, Quorum
@@ -27,7 +27,8 @@ QUORUM = Quorum({"at_least": 3}, [Custodian(f"c-{n}", "CH") for n in range(5)])
 def test_only_what_is_known_excludes_a_worker(machine: Machine, why: str) -> None:
     owner = Owner()
     _, envelope = owner.manifest(regions=("eu", "CH"), resources=Resources(1, 256, 2, 60, 16))
-    assert why_not(open_manifest(envelope, owner.identity.public)[0], machine) == why
+    lack = why_not(Needs.of(open_manifest(envelope, owner.identity.public)[0]), machine)
+    assert (lack.text if lack else "") == why
 
 
 def refused(reason: Reason, check: str = "") -> KeyquorumError:

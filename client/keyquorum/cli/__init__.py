@@ -36,6 +36,7 @@ from keyquorum.cli import (
     seal,
     version,
     witness,
+    worker,
 )
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
@@ -63,6 +64,7 @@ def build() -> typer.Typer:
     app.add_typer(_jobs())
     app.add_typer(ceremony.app)  # the group `key`; the module ceremony adds commands to it
     app.add_typer(cluster.app)
+    app.add_typer(worker.app)
     app.add_typer(quorum.app)
     app.add_typer(attest.app)
     app.add_typer(ledger.app)

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import codecs
 import logging
 import sys
 import time
+from collections import defaultdict
+from collections.abc import Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from keyquorum.cli.ui import durations, output
 from keyquorum.cli.ui.bars import bars
-from keyquorum_core.errors import printable
+from keyquorum_core.errors import KeyquorumError, printable
 
 if TYPE_CHECKING:
     from keyquorum.jobs.job import Job
@@ -68,6 +71,14 @@ def submit(
             " day, or more if the job may run longer."
         ),
     ] = None,
+    priority: Annotated[int, typer.Option(min=-100, max=100, help="Your jobs with a higher priority run first.")] = 0,
+    array: Annotated[
+        str | None,
+        typer.Option(
+            metavar="0-99",
+            help="Submit one job for each index: 0-99, 1,5,7 or 0-20:5. Each gets KEYQUORUM_ARRAY_INDEX.",
+        ),
+    ] = None,
     wait: Annotated[bool, typer.Option("--wait", help="Wait until the job ends, and show its result.")] = False,
     out: OutOption = None,
     timeout: TimeoutOption = None,
@@ -84,21 +95,26 @@ def submit(
     if not warnings.handlers:
         warnings.addHandler(logging.NullHandler())  # _warn() prints the same warnings
     now = time.time()
+    options: dict[str, Any] = {
+        "key": key,
+        "classification": classification,
+        "regions": region,
+        "export_control": export_control,
+        "evidence": evidence,
+        "purposes": purpose,
+        "provenance": provenance or (),
+        "not_before": moment(not_before, now),
+        "not_after": moment(not_after, now),
+        "priority": priority,
+    }
     with output.client_of(profile, passphrase_file) as client:
+        if array is not None:
+            with bars() as report:
+                members = client.submit_array(folder, array, progress=report, **options)
+            _show_array(client, members, wait or out is not None, out, timeout, as_json)
+            return
         with bars() as report:
-            submitted = client.submit(
-                folder,
-                key=key,
-                classification=classification,
-                regions=region,
-                export_control=export_control,
-                evidence=evidence,
-                purposes=purpose,
-                provenance=provenance or (),
-                not_before=moment(not_before, now),
-                not_after=moment(not_after, now),
-                progress=report,
-            )
+            submitted = client.submit(folder, progress=report, **options)
         _warn(submitted)
         if not (wait or out is not None):
             output.emit(submitted.as_dict()) if as_json else typer.echo(submitted.id)
@@ -108,6 +124,32 @@ def submit(
         finished = _finish(client, submitted.id, out, timeout, as_json)
     if as_json:
         output.emit({**submitted.as_dict(), "state": "completed", "result": finished})
+
+
+def _show_array(
+    client: Client, members: dict[int, SubmittedJob], wait: bool, out: Path | None, timeout: float | None, as_json: bool
+) -> None:
+    """Prints the jobs of an array. With ``wait``, it fetches each result, also after others have failed."""
+    until = None if timeout is None else time.monotonic() + timeout
+    shown = []
+    for index, job in members.items():
+        _warn(job)
+        entry = job.as_dict()
+        if wait:
+            left = None if until is None else max(1.0, until - time.monotonic())
+            try:
+                finished = _finish(client, job.id, out and out / str(index), left, as_json=True)
+                entry |= {"state": "completed", "result": finished}
+            except KeyquorumError as error:
+                entry |= {"state": client.job(job.id).state, "error": error.as_dict()}
+                output.note(f"index {index}: {error.message}")
+        if not as_json:
+            output.line(f"{index:>5}  {job.id}  {entry['state']}" if wait else job.id)
+        shown.append(entry)
+    if as_json:
+        output.emit({"jobs": shown})
+    if any(entry.get("error") for entry in shown):
+        raise typer.Exit(1)
 
 
 def _warn(submitted: SubmittedJob) -> None:
@@ -149,7 +191,7 @@ def status(
 def _show_job(job: Job) -> None:
     rows = [
         ("job", job.id),
-        ("state", job.state),
+        ("state", _state(job)),
         ("key", f"{job.key_id}, epoch {job.epoch}"),
         ("classification", job.manifest.classification),
         ("regions", ", ".join(job.manifest.regions)),
@@ -167,22 +209,36 @@ def _show_job(job: Job) -> None:
 
 @app.command("list")
 def list_jobs(
-    limit: Annotated[int, typer.Option(min=1, max=1000, help="Show at most this many jobs.")] = 50,
+    limit: Annotated[int, typer.Option(min=1, help="Show at most this many jobs.")] = 50,
+    after: Annotated[str | None, typer.Option(metavar="JOB", help="Continue the list behind this job.")] = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """List your jobs, newest first."""
+    """List your jobs, newest first, and what they wait for."""
     with output.client_of(profile, passphrase_file) as client:
-        found = client.jobs(limit=limit)
+        found = client.jobs(limit=limit, after=after)
     if as_json:
         output.emit({"jobs": [each.as_dict() for each in found]})
         return
     output.table(
         "",
         ("job", "state", "key", "worker", "updated"),
-        [(each.id, each.state, each.key_id, each.worker or "-", output.when(each.updated_at)) for each in found],
+        [(each.id, _state(each), each.key_id, each.worker or "-", output.when(each.updated_at)) for each in found],
     )
+    waiting = defaultdict(list)
+    for each in found:
+        if each.waits_for:
+            waiting[each.waits_for].append(each.id)
+    for what, (first, *others) in waiting.items():
+        output.line(f"{first} {f'and {len(others)} more wait' if others else 'waits'} for {what}")
+    if len(found) == limit:
+        output.note(f"For older jobs: keyquorum job list --after {found[-1].id}")
+
+
+def _state(job: Job) -> str:
+    index = "" if job.array_index is None else f", index {job.array_index}"
+    return job.state + index + (f", priority {job.priority}" if job.priority and not job.final else "")
 
 
 @app.command()
@@ -193,7 +249,7 @@ def cancel(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Stop a job that has not ended yet."""
+    """Stop a job that has not ended yet. Its log and its output so far are kept."""
     with output.client_of(profile, passphrase_file) as client:
         found = client.cancel(job, why=why)
     output.emit(found.as_dict()) if as_json else typer.echo(f"{found.id} {found.state}")
@@ -293,6 +349,7 @@ def _show_result(found: Result, saved: list[str]) -> None:
 @app.command()
 def logs(
     job: JobArgument,
+    follow: Annotated[bool, typer.Option("--follow", "-f", help="Print the log while the job runs.")] = False,
     timeout: TimeoutOption = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -300,21 +357,15 @@ def logs(
 ) -> None:
     """Print the decrypted log of a job.
 
-    Waits until the job has succeeded or failed. On a terminal, control characters are replaced with U+FFFD. A file or
-    pipe gets the log unchanged.
+    Without --follow, waits until the job has ended. On a terminal, control characters are replaced with U+FFFD. A file
+    or pipe gets the log unchanged.
     """
-    from keyquorum.jobs.results import JobFailedError
-
-    with output.client_of(profile, passphrase_file) as client, bars() as report:
-        try:
-            found = client.result(job, timeout=timeout, progress=report)
-        except JobFailedError as error:
-            found = error.result
-    with found:
+    with output.client_of(profile, passphrase_file) as client:
+        parts = client.logs(job, follow=follow, timeout=timeout)
         if as_json:
-            output.emit({"job_id": found.job_id, "log": found.log.decode("utf-8", "replace")})
+            output.emit({"job_id": job, "log": b"".join(parts).decode("utf-8", "replace")})
         else:
-            _print_log(found.log)
+            _print_log(parts)
 
 
 @app.command()
@@ -354,14 +405,18 @@ def telemetry(
         typer.echo(f"The worker erased the key and the data: {found.reason}")
 
 
-def _print_log(log: bytes) -> None:
+def _print_log(parts: Iterable[bytes]) -> None:
     """Writes a log unchanged to a file or pipe, and without control characters to a terminal.
 
     The job's programs wrote the log, so that it could contain escape sequences.
     """
     if not sys.stdout.isatty():
-        sys.stdout.buffer.write(log)
-        sys.stdout.buffer.flush()
+        for part in parts:
+            sys.stdout.buffer.write(part)
+            sys.stdout.buffer.flush()
         return
-    text = log.decode("utf-8", "replace").replace("\r\n", "\n")
-    typer.echo(printable(text), nl=not text.endswith("\n"))
+    text = "\n"
+    for text in codecs.iterdecode(parts, "utf-8", "replace"):
+        typer.echo(printable(text.replace("\r\n", "\n")), nl=False)
+    if not text.endswith("\n"):
+        typer.echo()

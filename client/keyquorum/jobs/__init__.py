@@ -8,6 +8,9 @@
 - ``job``: the state and the history of a job
 - ``regions``: the spelling of a job's regions
 - ``watching``: follows a job's events
+- ``queue``: priorities, and the list of jobs
+- ``arrays``: many jobs from one folder
+- ``logs``: the log of a job, also while it runs
 - ``outcome``: the coordinator's answer for a finished job
 - ``verify``: all checks of a result
 - ``results``: fetches and decrypts a result

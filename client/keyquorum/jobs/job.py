@@ -13,8 +13,18 @@ from keyquorum_core.job.manifest import Manifest, job_id, open_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import from_status
 
-__all__ = ["FINAL_STATES", "STATES", "Job", "JobEvent", "event_from_wire", "job_from_wire", "own_manifest"]
+__all__ = [
+    "ARRAY_INDEX",
+    "FINAL_STATES",
+    "STATES",
+    "Job",
+    "JobEvent",
+    "event_from_wire",
+    "job_from_wire",
+    "own_manifest",
+]
 
+ARRAY_INDEX = "KEYQUORUM_ARRAY_INDEX"
 FINAL_STATES = frozenset({"completed", "failed", "cancelled", "expired"})
 STATES = FINAL_STATES | {"submitted", "opened", "ready", "claimed", "attesting", "running", "uploading"}
 
@@ -25,7 +35,7 @@ class Job:
 
     ``manifest`` is verified: the owner signed it. The state, the times, the worker and the error are what the
     coordinator reports. Times are unix seconds. ``worker`` is empty until a worker claims the job. ``waits_for`` says
-    what a job that does not run is waiting for; only :meth:`Client.job` asks for it.
+    what a job that does not run is waiting for.
     """
 
     id: str
@@ -39,6 +49,7 @@ class Job:
     manifest: Manifest
     error: KeyquorumError | None = None
     waits_for: str = ""
+    priority: int = 0
 
     def __repr__(self) -> str:
         return f"Job({self.id}, {self.state}, key {self.key_id})"
@@ -46,6 +57,12 @@ class Job:
     @property
     def final(self) -> bool:
         return self.state in FINAL_STATES
+
+    @property
+    def array_index(self) -> int | None:
+        """The job's index, if it is part of an array."""
+        index = self.manifest.options.env.get(ARRAY_INDEX, "")
+        return int(index) if index.isdecimal() else None
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
@@ -61,6 +78,8 @@ class Job:
             "classification": self.manifest.classification,
             "regions": list(self.manifest.regions),
             "waits_for": self.waits_for,
+            "priority": self.priority,
+            "array_index": self.array_index,
             "error": None if self.error is None else self.error.as_dict(),
         }
 
@@ -139,6 +158,7 @@ def job_from_wire(message: pb.Job, owner: PublicIdentity, expected_id: str | Non
         manifest=manifest,
         error=from_status(message.error) if message.HasField("error") else None,
         waits_for=message.waits_for[:2048],
+        priority=message.priority,
     )
 
 

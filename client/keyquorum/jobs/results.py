@@ -247,6 +247,7 @@ async def fetch_result(
     *,
     from_cache: bool,
     progress: ProgressCallback,
+    only_log: bool = False,
 ) -> Result:
     """Download and decrypt the artifacts that the worker's statement names.
 
@@ -260,7 +261,7 @@ async def fetch_result(
         files = ResultFiles()
         for kind, purpose in (("log", "telemetry"), ("result", "result")):
             digest = outcome.statement.artifacts.get(kind)
-            if digest is None:
+            if digest is None or (only_log and kind != "log"):
                 continue
             limit = outcome.manifest.resources.output_mib << 20
             _check_size(kind, digest, MAX_LOG if kind == "log" else limit)

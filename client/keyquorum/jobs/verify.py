@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from keyquorum.jobs.job import own_manifest
 from keyquorum_core.attestation.evidence import EvidenceDocument
@@ -43,6 +44,7 @@ from keyquorum_core.release.protocol import Leaf, Receipt, Window, open_window, 
 
 __all__ = [
     "MadeFor",
+    "OpenedJob",
     "OutcomeBytes",
     "VerifiedOutcome",
     "VerifiedRelease",
@@ -112,11 +114,20 @@ class VerifiedRelease:
         return PublicIdentity.from_bytes(self.evidence.signing_key)
 
 
-def open_job(manifest: bytes, opening: bytes, owner: PublicIdentity, job: str) -> tuple[Manifest, JobBinding, Opening]:
+class OpenedJob(NamedTuple):
+    """The verified documents that the owner signed for a job."""
+
+    manifest: Manifest
+    binding: JobBinding
+    opening: Opening
+
+
+def open_job(manifest: bytes, opening: bytes, owner: PublicIdentity, job: str) -> OpenedJob:
     """Verify the two documents that the owner signed for a job. Raises :class:`RefusedError`: ``SIGNATURE…``,
     ``WRONG_JOB``."""
     parsed, data = own_manifest(manifest, owner, job)
-    return parsed, JobBinding(job, subject(data), parsed.key_id, parsed.epoch), open_opening(opening, owner, job)
+    binding = JobBinding(job, subject(data), parsed.key_id, parsed.epoch)
+    return OpenedJob(parsed, binding, open_opening(opening, owner, job))
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
 
+from keyquorum.connection import Connection
 from keyquorum.status.findings import Finding
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import from_status
 from keyquorum_protos.wire.timestamps import utc
 
-__all__ = ["WorkerHealth", "worker_findings", "workers_health"]
+__all__ = ["WorkerHealth", "WorkerInfo", "list_workers", "worker_findings", "workers_health"]
 
 _MAX_WORKERS = 100
+_MAX_LISTED = 20_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +43,54 @@ class WorkerHealth:
             "error": None if self.error is None else self.error.as_dict(),
             "again_at": self.again_at,
         }
+
+
+@dataclass(frozen=True, slots=True)
+class WorkerInfo:
+    """What a worker provides, in its own words. A worker of an earlier release says nothing: ``gpus`` is then None.
+
+    ``features`` are the options of jobs that it supports. ``provides`` describes Python and the machine. ``packages``
+    has the versions of the packages that a job can import without bringing them."""
+
+    name: str
+    state: str
+    jobs: tuple[str, ...]
+    region: str
+    gpus: int | None
+    evidence_types: tuple[str, ...]
+    features: tuple[str, ...]
+    provides: Mapping[str, str]
+    packages: Mapping[str, str]
+
+    def as_dict(self) -> dict[str, object]:
+        """The same data as a dictionary for JSON."""
+        return asdict(self)
+
+
+async def list_workers(connection: Connection) -> tuple[WorkerInfo, ...]:
+    """The workers that are connected to the coordinator, by name."""
+    found: list[WorkerInfo] = []
+    while True:
+        request = pb.ListWorkersRequest(after=found[-1].name if found else "")
+        page = await connection.unary(connection.cluster.ListWorkers, request)
+        found += map(_info, page.workers[:_MAX_WORKERS])
+        if not (page.more and page.workers) or len(found) >= _MAX_LISTED:
+            return tuple(found)
+
+
+def _info(message: pb.WorkerStatus) -> WorkerInfo:
+    machine = message.machine
+    return WorkerInfo(
+        name=message.name,
+        state=message.state,
+        jobs=tuple(message.jobs),
+        region=machine.region,
+        gpus=machine.gpus if message.HasField("machine") else None,
+        evidence_types=tuple(machine.evidence_types),
+        features=tuple(machine.features),
+        provides=dict(sorted(machine.provides.items())),
+        packages=dict(sorted(machine.packages.items())),
+    )
 
 
 def workers_health(message: pb.ClusterStatusResponse) -> tuple[WorkerHealth, ...]:

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
+
+from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout
@@ -26,9 +29,11 @@ from keyquorum_coordinator.jobs.admission import (
 from keyquorum_coordinator.jobs.artifacts import ArtifactStore, WriteRight
 from keyquorum_coordinator.jobs.denials import Denials
 from keyquorum_coordinator.jobs.dispatch import Dispatcher
-from keyquorum_coordinator.jobs.matching import Machine
+from keyquorum_coordinator.jobs.interim import LogPiece, append_piece, pieces_after
+from keyquorum_coordinator.jobs.matching import Machine, Needs, Room, why_not
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.quarantine import Verdicts, WorkerQuarantine
+from keyquorum_coordinator.jobs.queue import check_priority
 from keyquorum_coordinator.jobs.records import Job, JobEvent
 from keyquorum_coordinator.jobs.releases import ReleaseRecord, Releases, Shown
 from keyquorum_coordinator.jobs.retention import Retention
@@ -38,7 +43,10 @@ from keyquorum_coordinator.jobs.store import JobStore
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
+from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.interim import CHECKPOINT_KINDS
+from keyquorum_core.job.statements import RESULT_TYPE, ResultStatement
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
@@ -105,10 +113,11 @@ class Desk:
 
     # -- owners -------------------------------------------------------------------------------------------------------
 
-    async def submit(self, peer: Peer, manifest: bytes) -> Job:
+    async def submit(self, peer: Peer, manifest: bytes, priority: int = 0) -> Job:
         """Admit a job. Its ledger leaf is written before the owner gets the answer; a refusal is recorded there too."""
+        check_priority(priority)
         try:
-            new = await self._admit(peer, manifest, admit)
+            new = replace(await self._admit(peer, manifest, admit), priority=priority)
             await self.retention.refuse_deleted(new.job_id)
             stands = partial(self.withdrawals.require_asker, owner=new.owner_fingerprint, leaf=new.leaf)
             job = await self.jobs.submit(new, stands)
@@ -164,11 +173,15 @@ class Desk:
             raise StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26])
         return job
 
-    def waits_for(self, job: Job) -> str:
-        """What keeps the job from going on at present. Empty if it runs or has ended."""
-        if job.state in FINAL:
-            return ""
-        return self.artifacts.waits_for(job.job_id) or self.dispatcher.waits_for(job)
+    def waits_for(self, jobs: Sequence[Job]) -> dict[str, str]:
+        """What keeps each job from going on at present. Jobs that run or have ended are left out."""
+        out = self.dispatcher.waits_for(jobs)
+        for job in jobs:
+            if job.state not in FINAL and (trouble := self.artifacts.waits_for(job.job_id)):
+                out[job.job_id] = trouble
+            elif job.cancelling:
+                out[job.job_id] = "its worker, which delivers the log and the output so far"
+        return out
 
     async def open(self, peer: Peer, job_id: str) -> AsyncGenerator[tuple[Shown, Arrival]]:
         """The job's key for its owner, as :meth:`Releases.to_owner`."""
@@ -228,6 +241,23 @@ class Desk:
             async for batch in batches:
                 yield batch
 
+    async def read_log(self, peer: Peer, job_id: str, after: int) -> tuple[list[LogPiece], bool]:
+        """The next pieces of the live log, and whether it has ended. If there are none yet, this waits a moment."""
+        changed = self.jobs.changes(job_id)
+        over = (await self.owned(peer, job_id)).state in FINAL
+        pieces = await self.jobs.database.read(lambda session: pieces_after(session, job_id, after))
+        if not pieces and not over:
+            await self._wait(changed, _POLL)
+        return pieces, over and not pieces
+
+    async def append_log(self, peer: Peer, job_id: str, piece: LogPiece) -> None:
+        def work(session: Session) -> None:
+            self.jobs.check_output_write(session, job_id, peer.name)
+            append_piece(session, job_id, piece)
+
+        await self.jobs.database.write(work)
+        self.jobs.notify(job_id)
+
     # -- artifacts ----------------------------------------------------------------------------------------------------
 
     async def may_stat(self, peer: Peer, job_id: str) -> Job:
@@ -239,7 +269,8 @@ class Desk:
         The returned right is checked again in every transaction that changes the artifact, because an upload can take
         longer than the worker holds the job."""
         job = await self.may_stat(peer, job_id)
-        self._check_kind(kind, ("result", "log") if peer.role == "worker" else ("bundle",), peer, "write")
+        allowed = ("result", "log", *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle",)
+        self._check_kind(kind, allowed, peer, "write")
         if peer.role == "worker":
             # The manifest's limit for output, plus room for encryption and packaging.
             output = facts_of(job).manifest.resources.output_mib * _MIB
@@ -249,7 +280,8 @@ class Desk:
 
     async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
         await self.may_stat(peer, job_id)
-        self._check_kind(kind, ("bundle",) if peer.role == "worker" else ("result", "log"), peer, "read")
+        allowed = ("bundle", *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
+        self._check_kind(kind, allowed, peer, "read")
 
     @staticmethod
     def _check_kind(kind: str, allowed: tuple[str, ...], peer: Peer, what: str) -> None:
@@ -263,13 +295,15 @@ class Desk:
 
     # -- workers ------------------------------------------------------------------------------------------------------
 
-    async def claim(self, peer: Peer, job_id: str, wait_seconds: int, machine: Machine | None = None) -> Job:
+    async def claim(
+        self, peer: Peer, job_id: str, wait_seconds: int, machine: Machine | None = None, room: Room | None = None
+    ) -> Job:
         """Wait for a job for this worker. Raises ``NOT_FOUND`` if none is ready in time."""
         wait = min(wait_seconds, _MAX_CLAIM_WAIT)
         if job_id:
-            job = await self._claim_named(peer.name, job_id, wait)
+            job = await self._claim_named(peer.name, job_id, machine, wait)
         else:
-            job = await self.dispatcher.claim(peer.name, machine, wait)
+            job = await self.dispatcher.claim(peer.name, machine, wait, room)
         if job is None:
             raise StateError(
                 Reason.NOT_FOUND,
@@ -278,13 +312,16 @@ class Desk:
             )
         return job
 
-    async def _claim_named(self, worker: str, job_id: str, seconds: int) -> Job | None:
+    async def _claim_named(self, worker: str, job_id: str, machine: Machine | None, seconds: int) -> Job | None:
+        lack = why_not(Needs.of(facts_of(await self.jobs.get(job_id)).manifest), machine or Machine())
+        if lack is not None:
+            raise RefusedError(Reason.UNSUPPORTED, f"worker {worker} cannot run job {job_id}: {lack.text}")
         until = time.monotonic() + seconds
         while True:
             changed = self.jobs.changes(job_id)
             job = await self.jobs.claim(worker, job_id)
             if job is not None:
-                self.dispatcher.workers.begin(worker, job_id)
+                self.dispatcher.workers.begin_named(worker, job_id, machine)
             left = until - time.monotonic()
             if job is not None or left <= 0:
                 return job
@@ -331,9 +368,11 @@ class Desk:
     ) -> AsyncGenerator[tuple[Shown, Arrival]]:
         """The job's key for the worker that holds it, as :meth:`Releases.to_worker`."""
         job = await self.jobs.held(job_id, peer.name)
+        if job.cancelling:  # the lease is not renewed, also if the worker ignores the cancellation
+            raise StateError(Reason.STATE, f"job {job_id} was cancelled")
         await self.withdrawals.check_worker(job, evidence)
         verdicts = Verdicts(job, evidence)
-        heard = self.dispatcher.workers.hear(peer.name).answers
+        heard = self.dispatcher.workers.hear(peer.name).jobs.setdefault(job_id, {})
         heard.clear()
         try:
             async with aclosing(self.releases.to_worker(job, evidence, presentation)) as answers:
@@ -364,20 +403,26 @@ class Desk:
         artifacts = {kind: await self.artifacts.state(job_id, kind) for kind in ("result", "log")}
         evidence = record.evidence if record is not None and record.worker == peer.name else None
         state, failure = await asyncio.to_thread(check_statement, job, statement, evidence, artifacts)
-        ended = await self.jobs.finish(job_id, peer.name, state, statement, failure or error)
-        self.dispatcher.workers.prove(peer.name)
+        signer = ResultStatement.parse(peek_payload(statement, RESULT_TYPE, "result statement")).worker
+        ended = await self.jobs.finish(job_id, peer.name, state, statement, failure or error, signer)
+        self.dispatcher.workers.prove(peer.name, job_id)
         return ended
 
-    async def report(self, peer: Peer, job_id: str, state: str, detail: str, *, draining: bool) -> bool:
-        """Store a worker's report. Returns whether the worker should continue."""
-        record = self.dispatcher.workers.hear(peer.name)
+    async def report(
+        self, peer: Peer, job_id: str, state: str, detail: str, *, draining: bool, keeps_output: bool
+    ) -> Job | None:
+        """Store a worker's report. Returns the job, or None if the worker must give it up."""
+        workers = self.dispatcher.workers
         if state == "returned":
             await self.dispatcher.stopped(peer.name, job_id, detail)
-            return False
-        proceed = await self.jobs.report(job_id, peer.name, state, detail)
-        record.job_id = job_id if proceed else ""
-        record.draining = record.draining or draining
-        return proceed
+            return None
+        job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output)
+        if job is None:
+            workers.end(peer.name, job_id)
+        else:
+            workers.hear(peer.name).jobs.setdefault(job_id, {})
+        workers.hear(peer.name).draining |= draining
+        return job
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 

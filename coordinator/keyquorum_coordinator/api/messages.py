@@ -28,7 +28,8 @@ __all__ = [
 def job_message(job: Job) -> pb.Job:
     message = pb.Job(
         job_id=job.job_id,
-        state=job.state,
+        state="cancelled" if job.cancelling else job.state,
+        priority=job.priority,
         owner=job.owner,
         key_id=job.key_id,
         epoch=job.epoch,

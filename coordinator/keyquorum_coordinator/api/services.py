@@ -25,10 +25,11 @@ from keyquorum_coordinator.api.messages import (
     outcome_message,
     revocations_message,
 )
-from keyquorum_coordinator.api.worker_messages import worker_messages
+from keyquorum_coordinator.api.worker_messages import machine_from, room_from, worker_messages, worker_page
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.jobs.artifacts import CHUNK, PART, Upload
-from keyquorum_coordinator.jobs.matching import Machine
+from keyquorum_coordinator.jobs.interim import LogPiece, checkpoints_of
+from keyquorum_coordinator.jobs.records import Job
 from keyquorum_coordinator.jobs.releases import Shown
 from keyquorum_coordinator.ledger.confirmation import Confirmation
 from keyquorum_core.errors import MalformedError, Reason
@@ -55,6 +56,7 @@ ROLES = {
     f"{_S}Cluster/Status": frozenset({"owner", "operator", "coordinator"}),
     f"{_S}DataNotices/Record": frozenset({"owner"}),
     f"{_S}DataNotices/List": frozenset({"owner", "operator"}),
+    f"{_S}Cluster/ListWorkers": frozenset({"owner", "operator"}),
     f"{_S}Keys/List": frozenset({"owner", "operator"}),
     f"{_S}Keys/Get": frozenset({"owner", "operator"}),
     f"{_S}Keys/ListEpochs": frozenset({"owner", "operator"}),
@@ -76,10 +78,14 @@ READING = frozenset(
         "Cluster/Describe", "Cluster/Status", "Keys/List", "Keys/Get", "Keys/ListEpochs", "Keys/ListCeremonies",
         "Jobs/Get", "Jobs/List", "Jobs/Watch", "Jobs/GetOutcome", "Jobs/GetRelease", "Artifacts/Stat",
         "Artifacts/Download", "Revocations/Get", "Drills/List", "Drills/GetReport",
+        "Cluster/ListWorkers", "Jobs/ReadLog",
     )
 ) | {"/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch", "/grpc.health.v1.Health/List",
      "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"}  # fmt: skip
 """The methods that write nothing."""
+
+_PAGE_BYTES = 2 << 20
+_UNPAGED_BYTES = 48 << 20  # callers accept messages of 64 MiB
 
 # grpc.aio's argument types don't match the unions in the generated signatures, so each method is annotated as used.
 Context = Any
@@ -107,6 +113,9 @@ class ClusterService(rpc.ClusterServicer):
         )
         answer.MergeFrom(await self._standing.status(request.keys_digest))
         return answer
+
+    async def ListWorkers(self, request: pb.ListWorkersRequest, context: Context) -> pb.ListWorkersResponse:
+        return worker_page(self._desk.dispatcher.workers, request.after)
 
 
 class KeysService(rpc.KeysServicer):
@@ -163,7 +172,7 @@ class JobsService(rpc.JobsServicer):
         self._desk = desk
 
     async def Submit(self, request: pb.SubmitRequest, context: Context) -> pb.Job:
-        return job_message(await self._desk.submit(peer_of(context), request.manifest))
+        return job_message(await self._desk.submit(peer_of(context), request.manifest, request.priority))
 
     async def Open(self, request: pb.OpenRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
         async with aclosing(self._desk.open(peer_of(context), request.job_id)) as answers:
@@ -174,14 +183,24 @@ class JobsService(rpc.JobsServicer):
         return job_message(await self._desk.commit(peer_of(context), request.job_id, request.opening))
 
     async def Get(self, request: pb.GetJobRequest, context: Context) -> pb.Job:
-        job = await self._desk.owned(peer_of(context), request.job_id)
-        message = job_message(job)
-        message.waits_for = self._desk.dispatcher.waits_for(job)
-        return message
+        return self._explained([await self._desk.owned(peer_of(context), request.job_id)])[0]
 
     async def List(self, request: pb.ListJobsRequest, context: Context) -> pb.ListJobsResponse:
-        jobs = await self._desk.jobs.of_owner(peer_of(context).name, min(request.limit or 100, 1000))
-        return pb.ListJobsResponse(jobs=[job_message(job) for job in jobs])
+        limit, most_bytes = min(request.limit or 100, 1000), _PAGE_BYTES if request.paged else _UNPAGED_BYTES
+        jobs, more = await self._desk.jobs.of_owner(peer_of(context).name, limit, request.after, most_bytes)
+        return pb.ListJobsResponse(jobs=self._explained(jobs), more=more)
+
+    def _explained(self, jobs: list[Job]) -> list[pb.Job]:
+        waits_for = self._desk.waits_for(jobs)
+        messages = [job_message(job) for job in jobs]
+        for message in messages:
+            message.waits_for = waits_for.get(message.job_id, "")
+        return messages
+
+    async def ReadLog(self, request: pb.ReadLogRequest, context: Context) -> pb.ReadLogResponse:
+        pieces, ended = await self._desk.read_log(peer_of(context), request.job_id, request.after)
+        messages = [pb.LogPiece(signer=each.signer, offset=each.offset, content=each.content) for each in pieces]
+        return pb.ReadLogResponse(pieces=messages, ended=ended)
 
     async def Watch(self, request: pb.WatchRequest, context: Context) -> AsyncIterator[pb.JobEvent]:
         async with aclosing(self._desk.watch(peer_of(context), request.job_id, request.after)) as events:
@@ -272,11 +291,11 @@ class WorkersService(rpc.WorkersServicer):
         roster = self._desk.newer_roster(request.roster_version)
         if roster:  # the worker needs it to verify its next job
             return pb.ClaimResponse(roster=roster)
-        machine = None
-        if request.HasField("machine"):
-            machine = Machine(request.machine.gpus, frozenset(request.machine.evidence_types[:16]))
-        job = await self._desk.claim(peer_of(context), request.job_id, request.wait_seconds, machine)
+        machine, room = machine_from(request), room_from(request)
+        job = await self._desk.claim(peer_of(context), request.job_id, request.wait_seconds, machine, room)
         message = job_message(job)
+        stored = await self._desk.jobs.database.read(lambda session: checkpoints_of(session, job.job_id))
+        message.checkpoints.CopyFrom(pb.Checkpoints(stored=map(artifact_message, stored)))
         handed = await self._desk.handed(job, always=request.certificate)
         if handed is not None:
             message.certificate = handed.certificate
@@ -297,10 +316,20 @@ class WorkersService(rpc.WorkersServicer):
                 yield event
 
     async def Report(self, request: pb.ReportRequest, context: Context) -> pb.ReportResponse:
-        proceed = await self._desk.report(
-            peer_of(context), request.job_id, request.state, request.detail, draining=request.draining
+        job = await self._desk.report(
+            peer_of(context),
+            request.job_id,
+            request.state,
+            request.detail,
+            draining=request.draining,
+            keeps_output=request.keeps_output,
         )
-        return pb.ReportResponse(proceed=proceed)
+        return pb.ReportResponse(proceed=job is not None, cancelled=job is not None and job.cancelling)
+
+    async def AppendLog(self, request: pb.AppendLogRequest, context: Context) -> pb.AppendLogResponse:
+        piece = LogPiece(request.piece.signer, request.piece.offset, request.piece.content)
+        await self._desk.append_log(peer_of(context), request.job_id, piece)
+        return pb.AppendLogResponse()
 
     async def Telemetry(self, request: pb.TelemetryRequest, context: Context) -> pb.TelemetryResponse:
         peer = peer_of(context)

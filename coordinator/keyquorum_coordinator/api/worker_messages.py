@@ -1,12 +1,15 @@
-"""Writes what the coordinator knows about workers as protobuf messages."""
+"""Reads and writes the protobuf messages about workers."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
+from keyquorum_coordinator.jobs.matching import Machine, Room
 from keyquorum_coordinator.jobs.workers import WorkerRecord, Workers
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import to_status
 
-__all__ = ["worker_messages"]
+__all__ = ["machine_from", "room_from", "worker_messages", "worker_page"]
 
 _MAX_SHOWN = 100
 _ORDER = ("paused", "draining", "working", "waiting")
@@ -21,9 +24,62 @@ def worker_messages(workers: Workers) -> list[pb.WorkerStatus]:
     return [_message(record, now) for record in live[:_MAX_SHOWN]]
 
 
+def worker_page(workers: Workers, after: str) -> pb.ListWorkersResponse:
+    """The next live workers by name, with their machines."""
+    rest = sorted((record for record in workers.live() if record.name > after), key=lambda record: record.name)
+    page = pb.ListWorkersResponse(more=len(rest) > _MAX_SHOWN)
+    for record in rest[:_MAX_SHOWN]:
+        message, machine = _message(record, workers.now()), record.machine
+        if machine.gpus is not None:
+            described = pb.Machine(
+                gpus=machine.gpus,
+                evidence_types=sorted(machine.evidence_types or ()),
+                region=machine.region or "",
+                features=sorted(machine.features),
+                provides=machine.provides,
+                packages=machine.packages,
+            )
+            message.machine.CopyFrom(described)
+        page.workers.append(message)
+    return page
+
+
+def machine_from(request: pb.ClaimRequest) -> Machine | None:
+    """What a worker says about its machine, cut to the limits in the message's description."""
+    if not request.HasField("machine"):
+        return None
+    said = request.machine
+    return Machine(
+        gpus=said.gpus,
+        evidence_types=frozenset(map(_word, said.evidence_types[:16])),
+        region=_word(said.region) or None,
+        features=frozenset(map(_word, said.features[:64])),
+        cached=frozenset(map(_word, said.cached[:256])),
+        provides=_table(said.provides, 32),
+        packages=_table(said.packages, 512),
+    )
+
+
+def room_from(request: pb.ClaimRequest) -> Room | None:
+    room = request.room
+    return Room(tuple(map(_word, room.running[:256])), room.gpus, room.cpus, room.memory_mib) if room.running else None
+
+
+def _word(text: str) -> str:
+    return text[:96]
+
+
+def _table(said: Mapping[str, str], most: int) -> dict[str, str]:
+    return {_word(name): _word(said[name]) for name in sorted(said)[:most]}
+
+
 def _message(record: WorkerRecord, now: float) -> pb.WorkerStatus:
     message = pb.WorkerStatus(
-        name=record.name, state=record.state(now), job_id=record.job_id, seen_at=int(record.seen_at)
+        name=record.name,
+        state=record.state(now),
+        job_id=next(iter(record.jobs), ""),
+        jobs=list(record.jobs)[:_MAX_SHOWN],
+        seen_at=int(record.seen_at),
     )
     if record.fault is not None:
         message.error.CopyFrom(to_status(record.fault.error))

@@ -3,6 +3,9 @@
 - ``admission``: checks a new job
 - ``store``: the table of jobs
 - ``moves``: changes to a job's row inside a transaction
+- ``deadlines``: jobs whose time is up
+- ``queue``: the order of ready jobs
+- ``waiting``: what ready jobs wait for
 - ``dispatch``: gives ready jobs to waiting workers
 - ``matching``: whether a worker can run a job
 - ``causes``: whether the job, the worker or the cluster is the reason for a refusal
@@ -14,6 +17,7 @@
 - ``artifacts``: encrypted uploads and results
 - ``openings``: uncommitted jobs, and the limit of unfinished jobs
 - ``retention``: deletes finished jobs, and expires abandoned submits
+- ``interim``: live logs and checkpoints
 - ``uploads``: an upload in progress
 - ``storage_health``: whether database and artifact store work
 - ``telemetry``: encrypted reports of workers

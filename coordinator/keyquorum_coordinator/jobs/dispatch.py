@@ -3,23 +3,30 @@
 Waiting workers cost no transactions: one task matches all of them with the ready jobs, whenever a job gets ready or a
 worker arrives. It hands the jobs over in one transaction and wakes only the chosen workers. If a worker left in the
 meantime, the job goes to the next one.
+
+Of the workers that can run a job, it chooses the one that has cached most of its inputs, then the one with the fewest
+GPUs to spare. If the job fits only when running jobs have ended, one such worker is kept for it. Otherwise small jobs
+could keep a large one waiting permanently.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import aclosing
 from typing import Any
 
 import structlog
 
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.causes import Cause, cause_of
-from keyquorum_coordinator.jobs.matching import Machine, why_not
+from keyquorum_coordinator.jobs.matching import Machine, Needs, Room, Wait, why_not
+from keyquorum_coordinator.jobs.queue import Queue, Queued
 from keyquorum_coordinator.jobs.records import Job
 from keyquorum_coordinator.jobs.states import JobState
 from keyquorum_coordinator.jobs.store import JobStore
+from keyquorum_coordinator.jobs.waiting import Outlook
 from keyquorum_coordinator.jobs.workers import Pause, WorkerRecord, Workers
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
@@ -27,8 +34,6 @@ from keyquorum_core.quorum import Quorum
 __all__ = ["Dispatcher"]
 
 _LOOK_SECONDS = 5.0  # another coordinator on the same database can't wake this one
-_PAGE = 64
-_MAX_NAMED = 5
 
 _log = structlog.get_logger("dispatch")
 
@@ -41,6 +46,7 @@ class Dispatcher:
     ) -> None:
         self.workers = Workers(clock)
         self._jobs = jobs
+        self._queue = Queue(jobs.database)
         self._quorum = quorum
         self._stopping = stopping
         self._clock = clock
@@ -52,16 +58,16 @@ class Dispatcher:
         self._returning: set[asyncio.Task[None]] = set()
         jobs.on_ready(self._woken.set)
 
-    async def claim(self, worker: str, machine: Machine | None, seconds: float) -> Job | None:
+    async def claim(self, worker: str, machine: Machine | None, seconds: float, room: Room | None = None) -> Job | None:
         """A job for this worker: the one that it holds, or the next one that it can run. None if there is none in
         time.
 
         Raises :class:`RefusedError` (``QUARANTINED``), and :class:`UnavailableError` if the coordinator stops."""
-        job = await self._jobs.resume(worker)
+        job = await self._jobs.resume(worker, room.running if room else ())
+        self.workers.arrive(worker, machine, room)
         if job is not None:
             self.workers.begin(worker, job.job_id)
             return job
-        self.workers.arrive(worker, machine)
         future: asyncio.Future[Job] = asyncio.get_running_loop().create_future()
         self._waiting.setdefault(worker, []).append(future)
         matched = asyncio.create_task(self._matched.wait())
@@ -113,41 +119,46 @@ class Dispatcher:
                     future.set_exception(_stopping())
 
     async def _match(self) -> None:
-        """One round: go through the ready jobs, the oldest first, until no worker is free."""
+        """One round: go through the ready jobs in their order, until no worker is free."""
         now = self._clock()
         self._held_up = {job: pause for job, pause in self._held_up.items() if now < pause.until + pause.seconds}
-        free = dict(self._free(now))
-        after = (0, "")
-        while free:
-            page = await self._jobs.ready(after, _PAGE)
-            chosen: dict[str, str] = {}
-            for job in page:
-                worker = self._choose(job, free, now)
-                if worker is not None:
-                    chosen[worker] = job.job_id
-                    del free[worker]
-            if chosen:
-                self._deliver(await self._jobs.hand_over(chosen))
-            if len(page) < _PAGE:
-                return
-            after = page[-1].ready_at, page[-1].job_id
+        records = [self.workers.hear(name) for name in self._waiting]
+        free = {each.name: each for each in records if each.asking and not (each.draining or each.paused(now))}
+        if not free:
+            return
+        chosen: dict[str, str] = {}
+        machines = {each.machine for each in free.values()}  # most workers have the same machine
+        async with aclosing(self._queue.in_turn(int(now))) as jobs:
+            async for job in jobs:
+                if all(why_not(job.needs, machine) for machine in machines):
+                    continue
+                worker = self._choose(job, free.values(), now)
+                if worker is None:
+                    continue
+                if worker.room is None or worker.room.fits(job.needs):
+                    chosen[worker.name] = job.job_id
+                    self._queue.served(job)
+                del free[worker.name]
+                if not free:
+                    break
+        if chosen:
+            handed = await self._jobs.hand_over(chosen)
+            self._deliver(handed)
+            if len(handed) < len(chosen):  # a job was cancelled or taken meanwhile
+                self._woken.set()
 
-    def _free(self, now: float) -> list[tuple[str, WorkerRecord]]:
-        records = [(name, self.workers.hear(name)) for name in self._waiting]
-        return [(name, record) for name, record in records if record.state(now) == "waiting"]
-
-    def _choose(self, job: Job, free: Mapping[str, WorkerRecord], now: float) -> str | None:
+    def _choose(self, job: Queued, free: Iterable[WorkerRecord], now: float) -> WorkerRecord | None:
         held_up = self._held_up.get(job.job_id)
         if held_up is not None and now < held_up.until:
             return None
-        manifest = facts_of(job).manifest
-        suitable: dict[Machine, bool] = {}  # most workers have the same machine
-        for name, record in free.items():
-            if record.machine not in suitable:
-                suitable[record.machine] = not why_not(manifest, record.machine)
-            if suitable[record.machine] and not record.why_not(job.job_id, manifest, now):
-                return name
-        return None
+
+        def cost(record: WorkerRecord) -> tuple[bool, int, int]:
+            room, machine = record.room, record.machine
+            if room is not None and not room.fits(job.needs):
+                return True, 0, -room.gpus
+            return False, -len(job.needs.inputs & machine.cached), room.gpus if room else machine.gpus or 0
+
+        return min((each for each in free if not each.why_not(job.job_id, job.needs, now)), key=cost, default=None)
 
     def _deliver(self, handed: Mapping[str, Job | KeyquorumError]) -> None:
         for worker, job in handed.items():
@@ -168,7 +179,7 @@ class Dispatcher:
         task.add_done_callback(self._returning.discard)
 
     async def _return_untaken(self, job: Job) -> None:
-        self.workers.hear(job.worker).job_id = ""
+        self.workers.end(job.worker, job.job_id)
         try:
             await self._jobs.give_back(job.job_id, job.worker, f"worker {job.worker} left before it got the job")
         except KeyquorumError as error:  # not serious: a silent worker loses its job anyway
@@ -184,14 +195,14 @@ class Dispatcher:
         now = self._clock()
         manifest = facts_of(job).manifest
         record = self.workers.hear(job.worker)
-        record.job_id = ""
         cause, shown = cause_of(
             error,
-            record.refusals(self._quorum),
+            record.refusals(job.job_id, self._quorum),
             self._quorum,
             valid=manifest.not_before <= now < manifest.not_after,
             reachable=self._quorum.is_qualified(reachable),
         )
+        self.workers.end(job.worker, job.job_id)
         if cause is Cause.JOB:
             return await self._jobs.finish(job.job_id, job.worker, JobState.FAILED, b"", error)
         if cause is Cause.WORKER:
@@ -216,24 +227,22 @@ class Dispatcher:
 
     # -- for people ---------------------------------------------------------------------------------------------------
 
-    def waits_for(self, job: Job) -> str:
-        """What a ready job is waiting for. Empty for other jobs."""
-        if job.state is not JobState.READY:
-            return ""
-        now = self._clock()
-        held_up = self._held_up.get(job.job_id)
-        if held_up is not None and now < held_up.until:
-            return f"the custodians: {held_up.error.reason}: {held_up.error.message}"
-        manifest = facts_of(job).manifest
-        reasons = {record.name: record.why_not(job.job_id, manifest, now) for record in self.workers.live()}
-        if not reasons:
-            return "a worker: none is connected to this coordinator"
-        able = sum(not why for why in reasons.values())
-        if able:
-            return f"a free worker: {able} of {len(reasons)} can run it"
-        named = [f"{name}: {why}" for name, why in sorted(reasons.items())[:_MAX_NAMED]]
-        rest = [f"and {len(reasons) - _MAX_NAMED} more"] if len(reasons) > _MAX_NAMED else []
-        return f"a worker that can run it. None can: {'; '.join([*named, *rest])}"
+    def waits_for(self, jobs: Iterable[Job]) -> dict[str, str]:
+        """What the ready ones of these jobs are waiting for, by job."""
+        ready = [job for job in jobs if job.state is JobState.READY]
+        outlook = Outlook(self.workers.live() if ready else (), self._held_up, self._clock())
+        return {job.job_id: outlook.of(job.job_id, Needs.of(facts_of(job).manifest)).text for job in ready}
+
+    async def backlog(self) -> dict[Wait, list[float]]:
+        """For how many seconds each ready job has waited, by what it waits for."""
+        ready, now = await self._queue.everything(), self._clock()
+        outlook = Outlook(self.workers.live(), self._held_up, now)
+        out: dict[Wait, list[float]] = {kind: [] for kind in Wait}
+        for count, job in enumerate(ready):
+            out[outlook.of(job.job_id, job.needs).kind].append(now - job.ready_at)
+            if count % 256 == 0:
+                await asyncio.sleep(0)  # releases go on meanwhile
+        return out
 
 
 def _stopping() -> UnavailableError:

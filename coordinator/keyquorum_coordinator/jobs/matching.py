@@ -1,36 +1,104 @@
-"""Decides whether a worker can run a job. A pure function, without storage or clock.
+"""Decides whether a worker can run a job. Pure functions, without storage or clock.
 
 This only saves time: custodians decide from the worker's evidence. What is unknown therefore excludes nothing.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
 
 from keyquorum_core.job.manifest import Manifest
 
-__all__ = ["Machine", "why_not"]
+__all__ = ["Lack", "Machine", "Needs", "Room", "Wait", "why_not"]
+
+
+class Wait(StrEnum):
+    """What a ready job can wait for. The values are labels of a metric."""
+
+    FREE_WORKER = "free-worker"
+    ANY_WORKER = "any-worker"
+    GPUS = "gpus"
+    EVIDENCE = "evidence"
+    REGION = "region"
+    FEATURE = "feature"
+    ACCEPTED_WORKER = "accepted-worker"
+    CUSTODIANS = "custodians"
+
+
+@dataclass(frozen=True, slots=True)
+class Lack:
+    """Why a job does not run, as a kind and in words."""
+
+    kind: Wait
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Needs:
+    """The part of a manifest that decides where the job runs. ``inputs`` are digests of things that workers cache."""
+
+    gpus: int
+    cpus: int
+    memory_mib: int
+    evidence_types: frozenset[str]
+    regions: tuple[str, ...]
+    features: frozenset[str]
+    inputs: frozenset[str]
+
+    @staticmethod
+    def of(manifest: Manifest) -> Needs:
+        resources, options = manifest.resources, manifest.options
+        return Needs(
+            gpus=resources.gpus,
+            cpus=resources.cpus,
+            memory_mib=resources.memory_mib,
+            evidence_types=frozenset(manifest.evidence_types),
+            regions=manifest.regions,
+            features=options.needs,
+            inputs=frozenset({options.image, *options.data_sets} - {""}),
+        )
 
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """What the coordinator knows about a worker's machine. None means unknown."""
+    """What the coordinator knows about a worker's machine. None means unknown.
+
+    Two machines are equal if they can run the same jobs."""
 
     gpus: int | None = None
     evidence_types: frozenset[str] | None = None
     region: str | None = None
-    """The region in the custodians' inventory. They name it when they refuse the worker because of it."""
+    """The region that the worker names, or the one that custodians named when they refused it."""
+    features: frozenset[str] = frozenset()
+    cached: frozenset[str] = field(default=frozenset(), compare=False)
+    provides: Mapping[str, str] = field(default_factory=dict, compare=False)
+    packages: Mapping[str, str] = field(default_factory=dict, compare=False)
 
 
-def why_not(manifest: Manifest, machine: Machine) -> str:
-    """Why a worker on this machine cannot run the job. Empty if nothing speaks against it."""
-    needed = manifest.resources.gpus
-    if machine.gpus is not None and machine.gpus < needed:
-        return f"it has {machine.gpus} GPUs, and the job needs {needed}"
-    if machine.evidence_types is not None:
-        missing = sorted(set(manifest.evidence_types) - machine.evidence_types)
-        if missing:
-            return f"it has no evidence of type {' and '.join(missing)}"
-    if machine.region is not None and machine.region not in manifest.regions:
-        return f"it is in region {machine.region}, and the job allows {', '.join(manifest.regions)}"
-    return ""
+@dataclass(frozen=True, slots=True)
+class Room:
+    """The jobs that a worker runs, and the resources that they leave free."""
+
+    running: tuple[str, ...]
+    gpus: int
+    cpus: int
+    memory_mib: int
+
+    def fits(self, needs: Needs) -> bool:
+        return needs.gpus <= self.gpus and needs.cpus <= self.cpus and needs.memory_mib <= self.memory_mib
+
+
+def why_not(needs: Needs, machine: Machine) -> Lack | None:
+    """Why a worker on this machine cannot run the job. None if nothing speaks against it."""
+    lacks = {}
+    if machine.region is not None and machine.region not in needs.regions:
+        lacks[Wait.REGION] = f"is in region {machine.region}, and the job allows {', '.join(needs.regions)}"
+    if machine.gpus is not None and machine.gpus < needs.gpus:
+        lacks[Wait.GPUS] = f"has {machine.gpus} GPUs, and the job needs {needs.gpus}"
+    if machine.evidence_types is not None and (missing := needs.evidence_types - machine.evidence_types):
+        lacks[Wait.EVIDENCE] = f"has no evidence of type {' and '.join(sorted(missing))}"
+    if missing := needs.features - machine.features:
+        lacks[Wait.FEATURE] = f"does not support {' and '.join(sorted(missing))}"
+    return Lack(next(iter(lacks)), "it " + ". It ".join(lacks.values())) if lacks else None

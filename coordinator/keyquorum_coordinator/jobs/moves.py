@@ -8,6 +8,7 @@ from __future__ import annotations
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.jobs.interim import distrust_checkpoints, made_progress
 from keyquorum_coordinator.jobs.leaves import result_leaf
 from keyquorum_coordinator.jobs.records import Job, job_of
 from keyquorum_coordinator.jobs.states import FINAL, HELD, MAX_ATTEMPTS, JobState, after_silence, check_move
@@ -19,6 +20,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 __all__ = [
     "MAX_EVENTS_PER_ATTEMPT",
     "append",
+    "cancel",
     "check_quarantine",
     "claim",
     "claim_again",
@@ -76,6 +78,9 @@ def row_of(session: Session, job_id: str) -> JobRow:
 def move(
     session: Session, row: JobRow, to: JobState, now: int, detail: str = "", error: KeyquorumError | None = None
 ) -> None:
+    if row.cancelling is not None and to is not JobState.UPLOADING:  # it ends as cancelled, whatever its worker does
+        to, detail, error = JobState.CANCELLED, row.cancelling, None
+        row.cancelling = None
     check_move(row.job_id, JobState(row.state), to)
     row.state = to
     row.updated_at = now
@@ -84,6 +89,18 @@ def move(
     append(session, row, now, detail, error)
     if to in FINAL:
         enter(session, result_leaf(session, row, now, error), row.job_id)
+
+
+def cancel(session: Session, row: JobRow, now: int, why: str) -> None:
+    """Cancel the job. If its program has started, the job ends when its worker has delivered the output so far."""
+    if row.state == JobState.CANCELLED or row.cancelling is not None:
+        return
+    if row.keeps_output and row.state in (JobState.RUNNING, JobState.UPLOADING):
+        row.cancelling = why[:MAX_DETAIL]
+        row.updated_at = now
+        append(session, row, now, "cancelled: the worker delivers the log and the output so far", None)
+    else:
+        move(session, row, JobState.CANCELLED, now, why)
 
 
 def is_news(session: Session, row: JobRow, detail: str) -> bool:
@@ -139,20 +156,28 @@ def not_held(job_id: str, state: JobState, holder: str, worker: str) -> RefusedE
 
 
 def claim_again(session: Session, row: JobRow, now: int) -> bool:
-    """Whether the worker may continue the job. If not, its attempts are used up and the job has failed."""
+    """Whether the worker may continue the job. If not, the job has ended."""
     row.heartbeat_at = now
     if row.state == JobState.CLAIMED:
         return True
+    _credit_progress(session, row)
     if row.attempts >= MAX_ATTEMPTS:
         move(session, row, JobState.FAILED, now, "", gave_up(row, "was restarted"))
         return False
     row.attempts += 1
     move(session, row, JobState.CLAIMED, now, f"by {row.worker} again, attempt {row.attempts} of {MAX_ATTEMPTS}")
-    return True
+    return row.state == JobState.CLAIMED
+
+
+def _credit_progress(session: Session, row: JobRow) -> None:
+    """Count attempts from the last one that stored a checkpoint, so that a long job survives many preemptions."""
+    if made_progress(session, row.job_id):
+        row.attempts = 1
 
 
 def take_away(session: Session, row: JobRow, now: int, seconds: int) -> None:
     worker = row.worker
+    _credit_progress(session, row)
     to = after_silence(row.attempts, row.not_after <= now)
     if to is JobState.READY:
         row.worker = None
@@ -183,6 +208,7 @@ def take_all(session: Session, worker: str, why: KeyquorumError, now: int) -> li
     held = session.scalars(select(JobRow).where(JobRow.worker == worker, JobRow.state.in_(HELD)))
     out = []
     for row in held:
+        distrust_checkpoints(session, row.job_id)
         to = vacate(row, now)
         move(session, row, to, now, why.message, why if to is JobState.FAILED else None)
         out.append(job_of(row))

@@ -29,7 +29,9 @@ class Job:
     attempts: int
     created_at: int
     updated_at: int
-    ready_at: int = 0
+    priority: int = 0
+    cancelling: bool = False
+    """Whether the owner has cancelled it, and its worker still delivers the log and the output."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +60,8 @@ def job_of(row: JobRow) -> Job:
         attempts=row.attempts,
         created_at=row.created_at,
         updated_at=row.updated_at,
-        ready_at=row.ready_at or 0,
+        priority=-row.niceness,
+        cancelling=row.cancelling is not None,
     )
 
 

@@ -9,20 +9,22 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
+from itertools import accumulate
 from weakref import WeakValueDictionary
 
 from sqlalchemy import func, select, tuple_
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs import moves, openings
+from keyquorum_coordinator.jobs.deadlines import Deadlines
+from keyquorum_coordinator.jobs.interim import drop_pieces
 from keyquorum_coordinator.jobs.records import Job, JobEvent, event_of, job_of
 from keyquorum_coordinator.jobs.states import (
     FINAL,
     HELD,
     UNFINISHED,
-    WAITING,
     JobState,
     illegal,
     is_legal,
@@ -30,15 +32,13 @@ from keyquorum_coordinator.jobs.states import (
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, EventRow, JobRow
 from keyquorum_core.crypto.signing import peek_payload
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import OPENING_TYPE, Opening
 from keyquorum_core.leaves.types import JobSubmitted
 
 __all__ = ["JobStore", "NewJob"]
 
 MAX_EVENTS_PER_READ = 200
-_TAKEN_SECONDS = 10
-"""How long a worker may take to report that it has received a job. Then the next one gets it."""
 _MAX_COUNTED = 10_000
 # The states that a worker reports. "downloading" belongs to the end of attesting and is shown in the event's detail.
 _REPORTED = {
@@ -61,6 +61,7 @@ class NewJob:
     manifest: bytes
     not_after: int
     leaf: JobSubmitted
+    priority: int = 0
 
 
 class JobStore:
@@ -80,12 +81,9 @@ class JobStore:
     ) -> None:
         self.database = database
         self._clock = clock
-        self._timeout = worker_timeout
+        self._deadlines = Deadlines(database, clock, worker_timeout)
         self._max_open = max_open_jobs_per_owner
         self._on_leaf = on_leaf
-        # Workers could not reach this coordinator while it or its database was down, so their silence counts from then.
-        self._started = clock()
-        self._seen: dict[tuple[str, str], float] = {}  # by job and worker: only signs of life from its holder count
         # Weak references: an event disappears with its last waiter, also for a job that never changes again.
         self._changes: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
         self._ready: Callable[[], object] = lambda: None
@@ -101,16 +99,25 @@ class JobStore:
         """The job. Raises :class:`StateError` (``NOT_FOUND``)."""
         return await self.database.read(lambda session: job_of(moves.row_of(session, job_id)))
 
-    async def of_owner(self, owner: str, limit: int, after: str = "") -> list[Job]:
-        """The owner's jobs, newest first. With ``after``, those that follow this job in the list."""
-        query = select(JobRow).where(JobRow.owner == owner).order_by(JobRow.created_at.desc(), JobRow.job_id.desc())
+    async def of_owner(self, owner: str, limit: int, after: str, most_bytes: int) -> tuple[list[Job], bool]:
+        """A page of the owner's jobs, newest first, and whether more follow.
 
-        def work(session: Session) -> list[Job]:
-            wanted = query
+        It begins behind the job ``after``, and ends at ``limit`` jobs or at ``most_bytes`` of their documents."""
+        newest = JobRow.created_at.desc(), JobRow.job_id.desc()
+        size = func.length(JobRow.manifest) + func.coalesce(func.length(JobRow.opening), 0)
+
+        def work(session: Session) -> tuple[list[Job], bool]:
+            query = select(JobRow.job_id, size).where(JobRow.owner == owner).order_by(*newest)
             if after:
-                last = moves.row_of(session, after)
-                wanted = query.where(tuple_(JobRow.created_at, JobRow.job_id) < (last.created_at, last.job_id))
-            return [job_of(row) for row in session.scalars(wanted.limit(limit))]
+                last = session.get(JobRow, after)
+                if last is None or last.owner != owner:
+                    raise StateError(Reason.NOT_FOUND, "no such job", actual=after[:26])
+                query = query.where(tuple_(JobRow.created_at, JobRow.job_id) < (last.created_at, last.job_id))
+            found = session.execute(query.limit(limit + 1)).all()
+            before = accumulate((row[1] for row in found), initial=0)
+            page = [row[0] for row, used in zip(found[:limit], before, strict=False) if used < most_bytes]
+            rows = session.scalars(select(JobRow).where(JobRow.job_id.in_(page)).order_by(*newest))
+            return [job_of(row) for row in rows], len(page) < len(found)
 
         return await self.database.read(work)
 
@@ -177,6 +184,7 @@ class JobStore:
                 updated_at=now,
                 not_after=new.not_after,
                 last_event=0,
+                niceness=-new.priority,
             )
             session.add(row)
             session.flush()
@@ -226,19 +234,18 @@ class JobStore:
 
         def work(session: Session) -> Job:
             row = moves.row_of(session, job_id)
-            if row.state != JobState.CANCELLED:
-                moves.move(session, row, JobState.CANCELLED, self._now(), why)
+            moves.cancel(session, row, self._now(), why)
             return job_of(row)
 
         return await self._changed(job_id, work)
 
     # -- the worker ---------------------------------------------------------------------------------------------------
 
-    async def resume(self, worker: str) -> Job | None:
-        """The job that the worker holds, or None. A worker that asks for it was restarted.
+    async def resume(self, worker: str, running: Collection[str] = ()) -> Job | None:
+        """A job that the worker holds but is not ``running``, or None. A worker that asks for it was restarted.
 
         If it had begun the job, this counts as a new attempt. Raises :class:`RefusedError` (``QUARANTINED``)."""
-        held = (JobRow.worker == worker) & JobRow.state.in_(HELD)
+        held = (JobRow.worker == worker) & JobRow.state.in_(HELD) & JobRow.job_id.not_in(running)
 
         def look(session: Session) -> bool:
             moves.check_quarantine(session, worker)
@@ -258,19 +265,6 @@ class JobStore:
         self._on_leaf()  # a job that the worker held before may have failed
         self._claimed([job] if job is not None else [])
         return job
-
-    async def ready(self, after: tuple[int, str], limit: int) -> list[Job]:
-        """Jobs that wait for a worker, the longest waiting first. ``after`` is the time and id of the last known
-        one."""
-        at, job_id = after
-        query = (
-            select(JobRow)
-            .where(JobRow.state == JobState.READY, JobRow.ready_at >= at, JobRow.not_after > self._now())
-            .where((JobRow.ready_at > at) | (JobRow.job_id > job_id))
-            .order_by(JobRow.ready_at, JobRow.job_id)
-            .limit(limit)
-        )
-        return await self.database.read(lambda session: [job_of(row) for row in session.scalars(query)])
 
     async def hand_over(self, chosen: Mapping[str, str]) -> dict[str, Job | KeyquorumError]:
         """Give each worker the ready job that was chosen for it: worker → job id.
@@ -325,7 +319,7 @@ class JobStore:
     def _claimed(self, jobs: Iterable[Job]) -> None:
         for job in jobs:
             self.touch(job.job_id, job.worker)
-            self._notify(job.job_id)
+            self.notify(job.job_id)
 
     async def give_back(
         self, job_id: str, worker: str, detail: str, *, error: KeyquorumError | None = None, counts: bool = False
@@ -356,7 +350,7 @@ class JobStore:
 
     def touch(self, job_id: str, worker: str) -> None:
         """Note a sign of life from this worker about the job. It counts only if the worker holds the job."""
-        self._seen[job_id, worker] = self._clock()
+        self._deadlines.touch(job_id, worker)
 
     # -- artifacts ----------------------------------------------------------------------------------------------------
 
@@ -377,8 +371,8 @@ class JobStore:
 
     # -- reports ------------------------------------------------------------------------------------------------------
 
-    async def report(self, job_id: str, worker: str, state: str, detail: str) -> bool:
-        """Store a worker's report. Returns whether the worker should continue.
+    async def report(self, job_id: str, worker: str, state: str, detail: str, keeps_output: bool = False) -> Job | None:
+        """Store a worker's report. Returns the job, or None if the worker must give it up.
 
         A report of a state that the job has already passed only counts as a sign of life."""
         reported = _REPORTED.get(state)
@@ -390,29 +384,37 @@ class JobStore:
         now = self._now()
         text = detail if reported == state else f"{state}: {detail}" if detail else state
 
-        def work(session: Session) -> tuple[bool, bool]:
+        def work(session: Session) -> tuple[Job | None, bool]:
             row = moves.row_of(session, job_id)
             if row.worker != worker or row.state not in HELD:
-                return False, False
-            row.heartbeat_at = now
+                return None, False
+            row.heartbeat_at, row.keeps_output = now, keeps_output
             current = JobState(row.state)
             if is_legal(current, reported):
                 moves.move(session, row, reported, now, text)
-                return True, True
+                return job_of(row), True
             if current == reported and text and moves.is_news(session, row, text):
                 moves.append(session, row, now, text, None)
-                return True, True
-            return True, False
+                return job_of(row), True
+            return job_of(row), False
 
-        proceed, changed = await self.database.write(work)
+        job, changed = await self.database.write(work)
         if changed:
-            self._notify(job_id)
-        return proceed
+            self.notify(job_id)
+        return job
 
     async def finish(
-        self, job_id: str, worker: str, state: JobState, statement: bytes, error: KeyquorumError | None
+        self,
+        job_id: str,
+        worker: str,
+        state: JobState,
+        statement: bytes,
+        error: KeyquorumError | None,
+        signer: str = "",
     ) -> Job:
-        """End the job with the worker's checked statement, or with the worker's error. Idempotent."""
+        """End the job with the worker's checked statement, or with the worker's error. Idempotent.
+
+        ``signer`` is the fingerprint of the key that signed the statement."""
         now = self._now()
 
         def work(session: Session) -> Job:
@@ -421,7 +423,10 @@ class JobStore:
                 return job_of(row)
             if row.worker != worker or row.state not in HELD:
                 raise moves.not_held(job_id, JobState(row.state), row.worker or "", worker)
+            if row.cancelling is not None and state is JobState.COMPLETED:  # the owner was told otherwise
+                raise StateError(Reason.STATE, f"job {job_id} was cancelled", details={"sign_as": "cancelled"})
             row.statement = statement or None
+            drop_pieces(session, job_id, signer)
             moves.move(session, row, state, now, "", error)
             return job_of(row)
 
@@ -431,49 +436,10 @@ class JobStore:
 
     async def sweep(self) -> list[Job]:
         """Take jobs from silent workers, and expire jobs whose time window is over. Returns the changed jobs."""
-        now = self._now()
-        self._seen = {each: at for each, at in self._seen.items() if at > now - self._timeout}
-
-        seen = dict(self._seen)
-
-        def overdue(job_id: str, worker: str | None, state: str) -> bool:
-            latest = max(self._started, seen.get((job_id, worker or ""), 0))
-            return latest < now - self._patience(state)
-
-        due = JobRow.state.in_(WAITING) & (JobRow.not_after <= now)
-        silent = (JobRow.state.in_(HELD) & (JobRow.heartbeat_at < now - self._timeout)) | (
-            (JobRow.state == JobState.CLAIMED) & (JobRow.heartbeat_at < now - self._patience(JobState.CLAIMED))
-        )
-
-        def look(session: Session) -> bool:
-            if session.scalar(select(JobRow.job_id).where(due).limit(1)) is not None:
-                return True
-            found = session.execute(select(JobRow.job_id, JobRow.worker, JobRow.state).where(silent))
-            return any(overdue(*row) for row in found)
-
-        def work(session: Session) -> list[Job]:
-            out = []
-            for row in session.scalars(select(JobRow).where(due)):
-                moves.move(session, row, JobState.EXPIRED, now, "", moves.expired(row, now))
-                out.append(job_of(row))
-            for row in session.scalars(select(JobRow).where(silent)):
-                if overdue(row.job_id, row.worker, row.state):
-                    moves.take_away(session, row, now, self._patience(row.state))
-                    out.append(job_of(row))
-            return out
-
-        try:
-            changed = await self.database.write(work) if await self.database.read(look) else []
-        except UnavailableError:
-            self._started = now  # workers could not report either, so their silence counts from now
-            raise
+        changed = await self._deadlines.sweep()
         if changed:
             self.heard(changed)
         return changed
-
-    def _patience(self, state: str) -> int:
-        """How many seconds a worker may be silent."""
-        return min(self._timeout, _TAKEN_SECONDS) if state == JobState.CLAIMED else self._timeout
 
     @staticmethod
     def end_all(session: Session, why_of: Callable[[str, bytes], KeyquorumError | None], now: int) -> list[Job]:
@@ -490,7 +456,7 @@ class JobStore:
     def heard(self, changed: Iterable[Job]) -> None:
         """Wake callers that wait for these jobs, after another module's transaction changed them."""
         for job in changed:
-            self._notify(job.job_id)
+            self.notify(job.job_id)
             if job.state is JobState.READY:
                 self._ready()
         self._on_leaf()
@@ -502,15 +468,15 @@ class JobStore:
 
     async def _changed(self, job_id: str, work: Callable[[Session], Job]) -> Job:
         job = await self.database.write(work)
-        self._notify(job_id)
+        self.notify(job_id)
         if job.state is JobState.READY:
             self._ready()
         if job.state in FINAL:
-            self._seen.pop((job_id, job.worker), None)
             self._on_leaf()
         return job
 
-    def _notify(self, job_id: str) -> None:
+    def notify(self, job_id: str) -> None:
+        """Wake the callers that wait for a change of this job."""
         waiting = self._changes.pop(job_id, None)
         if waiting is not None:
             waiting.set()

@@ -11,9 +11,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from keyquorum_coordinator.jobs.matching import Machine, why_not
+from keyquorum_coordinator.jobs.matching import Lack, Machine, Needs, Room, Wait, why_not
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.quorum import Quorum
 
 __all__ = ["LIVE_SECONDS", "Pause", "WorkerRecord", "Workers"]
@@ -41,6 +40,9 @@ class Pause:
         seconds = _FIRST_PAUSE if before is None else min(_LONGEST_PAUSE, 3 * before.seconds)
         return Pause(error, now + seconds, seconds)
 
+    def __str__(self) -> str:
+        return f"{self.error.reason}: {self.error.message}"
+
 
 @dataclass(slots=True)
 class WorkerRecord:
@@ -49,44 +51,50 @@ class WorkerRecord:
     name: str
     machine: Machine = field(default_factory=Machine)
     seen_at: float = 0.0
-    job_id: str = ""
-    """The job that it works on."""
+    jobs: dict[str, dict[str, KeyquorumError | None]] = field(default_factory=dict)
+    """The jobs that it works on, each with the custodians' last answers: an error, or None for a share."""
+    asking: bool = False
+    """Whether it has asked for a job and has not got one since."""
+    room: Room | None = None
+    named: bool = False
+    """Whether it was started for one job, and takes none from the queue."""
+    refused_region: Pause | None = None
+    """The custodians' refusal that names its region. For a while, this counts instead of the worker's own word."""
     draining: bool = False
     fault: Pause | None = None
     """Its latest fault. It stays until the worker has completed a job."""
     unsuited: dict[str, Pause] = field(default_factory=dict)
     """Jobs that only this worker cannot run."""
-    answers: dict[str, KeyquorumError | None] = field(default_factory=dict)
-    """The custodians' answers to its last request for a key: an error, or None for a share."""
     returned: str = ""
     """The last job that it gave back."""
 
     def state(self, now: float) -> str:
         if self.draining:
             return "draining"
-        if self.job_id:
+        if self.jobs:
             return "working"
         return "paused" if self.paused(now) else "waiting"
 
     def paused(self, now: float) -> bool:
         return self.fault is not None and now < self.fault.until
 
-    def refusals(self, quorum: Quorum) -> dict[str, KeyquorumError]:
+    def refusals(self, job_id: str, quorum: Quorum) -> dict[str, KeyquorumError]:
         """The refusals because of which the worker has no key, by custodian. Empty if it got one."""
-        if quorum.is_qualified(name for name, error in self.answers.items() if error is None):
+        answers = self.jobs.get(job_id, {})
+        if quorum.is_qualified(name for name, error in answers.items() if error is None):
             return {}
-        return {name: error for name, error in self.answers.items() if error is not None}
+        return {name: error for name, error in answers.items() if error is not None}
 
-    def why_not(self, job_id: str, manifest: Manifest, now: float) -> str:
-        """Why it does not get this job, even when it is free. Empty if it can."""
-        if self.draining:
-            return "it is stopping"
+    def why_not(self, job_id: str, needs: Needs, now: float) -> Lack | None:
+        """Why it does not get this job, even when it is free. None if it can."""
+        if self.draining or self.named:
+            return Lack(Wait.ANY_WORKER, "it is stopping" if self.draining else "it takes no jobs from the queue")
         if self.fault is not None and now < self.fault.until:
-            return f"it gets no jobs at present: {self.fault.error.reason}: {self.fault.error.message}"
-        unsuited = self.unsuited.get(job_id)
-        if unsuited is not None and now < unsuited.until:
-            return f"{unsuited.error.reason}: {unsuited.error.message}"
-        return why_not(manifest, self.machine)
+            return Lack(Wait.ACCEPTED_WORKER, f"it gets no jobs at present: {self.fault}")
+        lack, unsuited = why_not(needs, self.machine), self.unsuited.get(job_id)
+        if unsuited is None or now >= unsuited.until:
+            return lack
+        return Lack(lack.kind, f"{lack.text} ({unsuited})") if lack else Lack(Wait.ACCEPTED_WORKER, str(unsuited))
 
 
 class Workers:
@@ -106,20 +114,31 @@ class Workers:
             del self._records[oldest.name]
         return record
 
-    def arrive(self, name: str, machine: Machine | None) -> WorkerRecord:
-        """Note that the worker has no job and waits for one. ``machine`` is what it says about itself, if it does."""
-        known = self._records.get(name)
-        region = None if known is None or self._clock() - known.seen_at > LIVE_SECONDS else known.machine.region
+    def arrive(self, name: str, machine: Machine | None, room: Room | None = None) -> None:
+        """Note that the worker waits for a job. ``machine`` is what it says about itself, if it does."""
         record = self.hear(name)
-        record.job_id, record.draining = "", False
-        record.machine = replace(machine or record.machine, region=region)
-        return record
+        record.jobs = {job: record.jobs.get(job, {}) for job in (room.running if room else ())}
+        record.asking, record.draining, record.named, record.room = True, False, False, room
+        record.machine = machine or Machine()
+        if record.refused_region is not None and self._clock() < record.refused_region.until:
+            record.machine = replace(record.machine, region=record.refused_region.error.actual)
 
     def begin(self, name: str, job_id: str) -> None:
         """Note that the worker got a job."""
         record = self.hear(name)
-        record.job_id, record.draining = job_id, False
-        record.answers.clear()
+        record.jobs[job_id] = {}
+        record.asking = record.draining = False
+
+    def begin_named(self, name: str, job_id: str, machine: Machine | None) -> None:
+        """Note that the worker got the job that it was started for."""
+        record = self.hear(name)
+        record.jobs[job_id] = {}
+        if not record.asking:
+            record.named, record.machine = True, machine or Machine()
+
+    def end(self, name: str, job_id: str) -> None:
+        """Note that the worker no longer has this job."""
+        self.hear(name).jobs.pop(job_id, None)
 
     def leave(self, name: str) -> None:
         """Forget a worker that was stopped."""
@@ -150,12 +169,13 @@ class Workers:
     def part(self, name: str, job_id: str, error: KeyquorumError) -> None:
         """Do not offer the worker this job for a while."""
         record, now = self.hear(name), self._clock()
+        pause = Pause(error, now + _UNSUITED_SECONDS, _UNSUITED_SECONDS)
         if error.reason is Reason.REGION and error.actual:
-            record.machine = replace(record.machine, region=error.actual)
-        record.unsuited = {job: pause for job, pause in record.unsuited.items() if now < pause.until}
-        record.unsuited[job_id] = Pause(error, now + _UNSUITED_SECONDS, _UNSUITED_SECONDS)
+            record.machine, record.refused_region = replace(record.machine, region=error.actual), pause
+        record.unsuited = {job: each for job, each in record.unsuited.items() if now < each.until}
+        record.unsuited[job_id] = pause
 
-    def prove(self, name: str) -> None:
+    def prove(self, name: str, job_id: str) -> None:
         """Note that the worker has completed a job, so its fault is gone."""
-        record = self.hear(name)
-        record.job_id, record.fault = "", None
+        self.end(name, job_id)
+        self.hear(name).fault = None

@@ -63,6 +63,7 @@ __all__ = [
     "EventRow",
     "JobRow",
     "KeyRow",
+    "LogPieceRow",
     "OutboxRow",
     "ReceiptRow",
     "ReleaseRow",
@@ -93,7 +94,7 @@ class JobRow(Base):
 
     __tablename__ = "jobs"
     __table_args__ = (
-        Index("ix_jobs_state_ready_at", "state", "ready_at"),
+        Index("ix_jobs_queue", "state", "owner", "niceness", "ready_at", "job_id"),
         Index("ix_jobs_owner_created_at", "owner", "created_at", "job_id"),
         Index("ix_jobs_owner_state", "owner", "state"),
         Index("ix_jobs_worker_state", "worker", "state"),
@@ -116,6 +117,25 @@ class JobRow(Base):
     heartbeat_at: Mapped[int | None] = mapped_column(BigInteger)
     not_after: Mapped[int] = mapped_column(BigInteger)
     last_event: Mapped[int] = mapped_column(BigInteger, default=0)
+    niceness: Mapped[int] = mapped_column(Integer, default=0, server_default="0")
+    """The negative priority, so that the queue's index has one direction."""
+    keeps_output: Mapped[bool | None] = mapped_column(Boolean)
+    """Whether its worker delivers log and output if the job is cancelled."""
+    cancelling: Mapped[str | None] = mapped_column(Text)
+    """The owner's reason, if the job was cancelled and waits for this delivery."""
+
+
+class LogPieceRow(Base):
+    """An encrypted piece of a live log. ``total`` is the size of the job's pieces up to this one."""
+
+    __tablename__ = "log_pieces"
+
+    job_id: Mapped[str] = mapped_column(ForeignKey("jobs.job_id"), primary_key=True)
+    number: Mapped[int] = mapped_column(Integer, primary_key=True, autoincrement=False)
+    signer: Mapped[str] = mapped_column(String(64))
+    offset: Mapped[int] = mapped_column(BigInteger)
+    total: Mapped[int] = mapped_column(BigInteger)
+    content: Mapped[bytes] = mapped_column(LargeBinary)
 
 
 class EventRow(Base):

@@ -8,5 +8,6 @@
 - ``data_file``: encrypted data that stays with its owner
 - ``provenance``: signed statements about prepared data
 - ``statements``: the owner's and the worker's signed statements about a job
+- ``interim``: checkpoints and live logs
 - ``telemetry``: the worker's encrypted reports
 """

@@ -11,14 +11,16 @@ from typing import BinaryIO, cast
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
+from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.documents import JobDocuments
 from keyquorum_gpu_worker.ending import Ending
 from keyquorum_gpu_worker.heartbeat import Heartbeat
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
-from keyquorum_gpu_worker.jail.specification import choose_user
+from keyquorum_gpu_worker.jail.specification import Setup, choose_user
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
+from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed, collect_output, room_for_files, seal_log, seal_output, unpack
 from keyquorum_gpu_worker.scratch import JobFolder
 from keyquorum_gpu_worker.telemetry import Telemetry
@@ -43,6 +45,7 @@ class Execution:
         beat: Heartbeat,
         stop: Stop,
         telemetry: Telemetry,
+        interim: Interim,
     ) -> None:
         self._with = around
         self._documents = documents
@@ -51,6 +54,7 @@ class Execution:
         self._beat = beat
         self._stop = stop
         self._telemetry = telemetry
+        self._interim = interim
 
     async def run(self, files: ExitStack) -> dict[str, Sealed]:
         """Returns the encrypted artifacts; ``files`` closes them. Afterwards, there is no plaintext any more."""
@@ -65,7 +69,8 @@ class Execution:
                 self._enter("downloading")
                 await self._unpack(folder, user)
                 self._enter("running")
-                end.take(await self._run(folder, user))
+                async with self._interim.during(self._key, folder, user):
+                    end.take(await self._run(folder, user))
                 self._enter("uploading")
                 sealed["result"] = await self._seal_output(folder, files)
             except JobLostError:
@@ -125,6 +130,8 @@ class Execution:
                 log_bytes=min(self._with.log_bytes, (manifest.resources.output_mib + 3) << 20),
                 confined=lambda layers: self._with.said("job confined", {"layers": layers}),
                 using=self._telemetry.usage,
+                printed=self._interim.printed,
+                setup=Setup(variables=manifest.options.env, gpus=take_gpus(self._with.gpus, manifest.resources.gpus)),
             ),
         )
         try:
@@ -136,7 +143,10 @@ class Execution:
                 wipe(running.result().log)
             raise
         self._with.said("job ended", {"outcome": run.outcome, "exit_code": run.exit_code, "seconds": run.seconds})
-        if run.outcome == "cancelled":
+        lapsed = self._stop.lease is not None and self._stop.lease.over
+        if run.outcome == "cancelled" and self._beat.cancelled and not lapsed:
+            run.reason = "the job was cancelled while it ran"
+        elif run.outcome == "cancelled":
             wipe(run.log)
             raise JobLostError(Reason.STATE, run.reason)
         return run

@@ -14,6 +14,7 @@ from keyquorum_gpu_worker.heartbeat import HEARTBEAT_SECONDS, Heartbeat
 from keyquorum_gpu_worker.jail.runner import LOG_BYTES
 from keyquorum_gpu_worker.lease import boottime
 from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.machine.gpus import Gpu
 from keyquorum_gpu_worker.telemetry import TELEMETRY_SECONDS
 from keyquorum_gpu_worker.transfer import Waits
 
@@ -41,7 +42,9 @@ class Surroundings:
     telling_seconds: float = 30.0
     """How many seconds the worker tries to tell the coordinator that a lease has ended. The job was stopped before."""
     log_bytes: int = LOG_BYTES
-    devices: Path = Path("/dev")
+    gpus: tuple[Gpu, ...] = ()
+    draining: Callable[[], bool] = lambda: False
+    """Whether the worker will be stopped soon."""
     newest_roster: Callable[[], Awaitable[Roster]] | None = None
     """Returns the cluster's newest roster for the renewal of a lease: the committee can change while a job runs."""
 

@@ -45,6 +45,11 @@ class ClusterStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ClusterStatusRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ClusterStatusResponse.FromString,
                 _registered_method=True)
+        self.ListWorkers = channel.unary_unary(
+                '/keyquorum.v1.Cluster/ListWorkers',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ListWorkersRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ListWorkersResponse.FromString,
+                _registered_method=True)
 
 
 class ClusterServicer:
@@ -65,6 +70,13 @@ class ClusterServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ListWorkers(self, request, context):
+        """The connected workers and what they provide, by name. Caller roles: owner, operator.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ClusterServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -77,6 +89,11 @@ def add_ClusterServicer_to_server(servicer, server):
                     servicer.Status,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ClusterStatusRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ClusterStatusResponse.SerializeToString,
+            ),
+            'ListWorkers': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListWorkers,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ListWorkersRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ListWorkersResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -134,6 +151,33 @@ class Cluster:
             '/keyquorum.v1.Cluster/Status',
             keyquorum__protos_dot_v1_dot_coordinator__pb2.ClusterStatusRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.ClusterStatusResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListWorkers(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Cluster/ListWorkers',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.ListWorkersRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.ListWorkersResponse.FromString,
             options,
             channel_credentials,
             insecure,
@@ -675,6 +719,11 @@ class JobsStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetTelemetryRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.TelemetryBatch.FromString,
                 _registered_method=True)
+        self.ReadLog = channel.unary_unary(
+                '/keyquorum.v1.Jobs/ReadLog',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ReadLogRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ReadLogResponse.FromString,
+                _registered_method=True)
 
 
 class JobsServicer:
@@ -723,7 +772,9 @@ class JobsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def Cancel(self, request, context):
-        """Missing associated documentation comment in .proto file."""
+        """A job that runs is reported as cancelled at once. Its last event follows when its worker has delivered the log and
+        the output so far.
+        """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
@@ -751,6 +802,13 @@ class JobsServicer:
 
     def GetTelemetry(self, request, context):
         """The telemetry that workers have sent so far, ordered by worker and sequence.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadLog(self, request, context):
+        """The next pieces of the job's live log. If there are none, it waits some seconds for them.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -813,6 +871,11 @@ def add_JobsServicer_to_server(servicer, server):
                     servicer.GetTelemetry,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetTelemetryRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.TelemetryBatch.SerializeToString,
+            ),
+            'ReadLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadLog,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ReadLogRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.ReadLogResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1123,10 +1186,37 @@ class Jobs:
             metadata,
             _registered_method=True)
 
+    @staticmethod
+    def ReadLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Jobs/ReadLog',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.ReadLogRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.ReadLogResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
 
 class ArtifactsStub:
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
 
     def __init__(self, channel):
@@ -1154,7 +1244,7 @@ class ArtifactsStub:
 
 class ArtifactsServicer:
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
 
     def Stat(self, request, context):
@@ -1205,7 +1295,7 @@ def add_ArtifactsServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class Artifacts:
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
 
     @staticmethod
@@ -1325,6 +1415,11 @@ class WorkersStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.TelemetryRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.TelemetryResponse.FromString,
                 _registered_method=True)
+        self.AppendLog = channel.unary_unary(
+                '/keyquorum.v1.Workers/AppendLog',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogResponse.FromString,
+                _registered_method=True)
         self.Complete = channel.unary_unary(
                 '/keyquorum.v1.Workers/Complete',
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.CompleteRequest.SerializeToString,
@@ -1372,6 +1467,13 @@ class WorkersServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def AppendLog(self, request, context):
+        """Stores the next piece of the job's live log. Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Complete(self, request, context):
         """Ends the job with the worker's signed statement about the result. Idempotent.
         """
@@ -1406,6 +1508,11 @@ def add_WorkersServicer_to_server(servicer, server):
                     servicer.Telemetry,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.TelemetryRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.TelemetryResponse.SerializeToString,
+            ),
+            'AppendLog': grpc.unary_unary_rpc_method_handler(
+                    servicer.AppendLog,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogResponse.SerializeToString,
             ),
             'Complete': grpc.unary_unary_rpc_method_handler(
                     servicer.Complete,
@@ -1549,6 +1656,33 @@ class Workers:
             '/keyquorum.v1.Workers/Telemetry',
             keyquorum__protos_dot_v1_dot_coordinator__pb2.TelemetryRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.TelemetryResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AppendLog(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Workers/AppendLog',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -37,6 +37,8 @@ class ClusterStub:
     """The roster, and the state of the custodians. For every authenticated caller."""
     Status: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.ClusterStatusRequest, _coordinator_pb2.ClusterStatusResponse]
     """The state of custodians, keys, ceremonies, ledger and drills. Caller roles: owner, operator, coordinator."""
+    ListWorkers: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.ListWorkersRequest, _coordinator_pb2.ListWorkersResponse]
+    """The connected workers and what they provide, by name. Caller roles: owner, operator."""
 
 @_typing.type_check_only
 class ClusterAsyncStub(ClusterStub):
@@ -47,6 +49,8 @@ class ClusterAsyncStub(ClusterStub):
     """The roster, and the state of the custodians. For every authenticated caller."""
     Status: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.ClusterStatusRequest, _coordinator_pb2.ClusterStatusResponse]  # type: ignore[assignment]
     """The state of custodians, keys, ceremonies, ledger and drills. Caller roles: owner, operator, coordinator."""
+    ListWorkers: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.ListWorkersRequest, _coordinator_pb2.ListWorkersResponse]  # type: ignore[assignment]
+    """The connected workers and what they provide, by name. Caller roles: owner, operator."""
 
 class ClusterServicer(metaclass=_abc_1.ABCMeta):
     """Information about the cluster."""
@@ -66,6 +70,14 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.ClusterStatusResponse, _abc.Awaitable[_coordinator_pb2.ClusterStatusResponse]]:
         """The state of custodians, keys, ceremonies, ledger and drills. Caller roles: owner, operator, coordinator."""
+
+    @_abc_1.abstractmethod
+    def ListWorkers(
+        self,
+        request: _coordinator_pb2.ListWorkersRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.ListWorkersResponse, _abc.Awaitable[_coordinator_pb2.ListWorkersResponse]]:
+        """The connected workers and what they provide, by name. Caller roles: owner, operator."""
 
 def add_ClusterServicer_to_server(servicer: ClusterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
@@ -256,6 +268,9 @@ class JobsStub:
     Watch: _grpc.UnaryStreamMultiCallable[_coordinator_pb2.WatchRequest, _coordinator_pb2.JobEvent]
     """The events of the job after a sequence number, beginning with past events, until the job reaches a final state."""
     Cancel: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.CancelJobRequest, _coordinator_pb2.Job]
+    """A job that runs is reported as cancelled at once. Its last event follows when its worker has delivered the log and
+    the output so far.
+    """
     Delete: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetJobRequest, _coordinator_pb2.DeleteJobResponse]
     """Deletes a job that has ended, with its artifacts and history. Idempotent."""
     GetOutcome: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]
@@ -264,6 +279,8 @@ class JobsStub:
     """The latest release to a worker, as an Outcome without a statement. It is available before the job has ended."""
     GetTelemetry: _grpc.UnaryStreamMultiCallable[_coordinator_pb2.GetTelemetryRequest, _coordinator_pb2.TelemetryBatch]
     """The telemetry that workers have sent so far, ordered by worker and sequence."""
+    ReadLog: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.ReadLogRequest, _coordinator_pb2.ReadLogResponse]
+    """The next pieces of the job's live log. If there are none, it waits some seconds for them."""
 
 @_typing.type_check_only
 class JobsAsyncStub(JobsStub):
@@ -283,6 +300,9 @@ class JobsAsyncStub(JobsStub):
     Watch: _aio.UnaryStreamMultiCallable[_coordinator_pb2.WatchRequest, _coordinator_pb2.JobEvent]  # type: ignore[assignment]
     """The events of the job after a sequence number, beginning with past events, until the job reaches a final state."""
     Cancel: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.CancelJobRequest, _coordinator_pb2.Job]  # type: ignore[assignment]
+    """A job that runs is reported as cancelled at once. Its last event follows when its worker has delivered the log and
+    the output so far.
+    """
     Delete: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetJobRequest, _coordinator_pb2.DeleteJobResponse]  # type: ignore[assignment]
     """Deletes a job that has ended, with its artifacts and history. Idempotent."""
     GetOutcome: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]  # type: ignore[assignment]
@@ -291,6 +311,8 @@ class JobsAsyncStub(JobsStub):
     """The latest release to a worker, as an Outcome without a statement. It is available before the job has ended."""
     GetTelemetry: _aio.UnaryStreamMultiCallable[_coordinator_pb2.GetTelemetryRequest, _coordinator_pb2.TelemetryBatch]  # type: ignore[assignment]
     """The telemetry that workers have sent so far, ordered by worker and sequence."""
+    ReadLog: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.ReadLogRequest, _coordinator_pb2.ReadLogResponse]  # type: ignore[assignment]
+    """The next pieces of the job's live log. If there are none, it waits some seconds for them."""
 
 class JobsServicer(metaclass=_abc_1.ABCMeta):
     """Jobs. Caller role: owner. An owner only sees the jobs whose manifest names it."""
@@ -348,7 +370,10 @@ class JobsServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _coordinator_pb2.CancelJobRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_coordinator_pb2.Job, _abc.Awaitable[_coordinator_pb2.Job]]: ...
+    ) -> _typing.Union[_coordinator_pb2.Job, _abc.Awaitable[_coordinator_pb2.Job]]:
+        """A job that runs is reported as cancelled at once. Its last event follows when its worker has delivered the log and
+        the output so far.
+        """
 
     @_abc_1.abstractmethod
     def Delete(
@@ -382,11 +407,19 @@ class JobsServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_coordinator_pb2.TelemetryBatch], _abc.AsyncIterator[_coordinator_pb2.TelemetryBatch]]:
         """The telemetry that workers have sent so far, ordered by worker and sequence."""
 
+    @_abc_1.abstractmethod
+    def ReadLog(
+        self,
+        request: _coordinator_pb2.ReadLogRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.ReadLogResponse, _abc.Awaitable[_coordinator_pb2.ReadLogResponse]]:
+        """The next pieces of the job's live log. If there are none, it waits some seconds for them."""
+
 def add_JobsServicer_to_server(servicer: JobsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 
 class ArtifactsStub:
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
 
     @_typing.overload
@@ -403,7 +436,7 @@ class ArtifactsStub:
 @_typing.type_check_only
 class ArtifactsAsyncStub(ArtifactsStub):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -416,7 +449,7 @@ class ArtifactsAsyncStub(ArtifactsStub):
 
 class ArtifactsServicer(metaclass=_abc_1.ABCMeta):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
-    claimed the job reads the bundle, and writes the result and the log.
+    claimed the job reads the bundle, and writes the result and the log. It also reads and writes checkpoints.
     """
 
     @_abc_1.abstractmethod
@@ -464,6 +497,8 @@ class WorkersStub:
     """Reports that the worker is alive, and what it is doing. The answer says whether to continue."""
     Telemetry: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.TelemetryRequest, _coordinator_pb2.TelemetryResponse]
     """Stores a batch of telemetry. It must be the next one of its chain, or one that is already stored."""
+    AppendLog: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.AppendLogRequest, _coordinator_pb2.AppendLogResponse]
+    """Stores the next piece of the job's live log. Idempotent."""
     Complete: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.CompleteRequest, _coordinator_pb2.Job]
     """Ends the job with the worker's signed statement about the result. Idempotent."""
 
@@ -484,6 +519,8 @@ class WorkersAsyncStub(WorkersStub):
     """Reports that the worker is alive, and what it is doing. The answer says whether to continue."""
     Telemetry: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.TelemetryRequest, _coordinator_pb2.TelemetryResponse]  # type: ignore[assignment]
     """Stores a batch of telemetry. It must be the next one of its chain, or one that is already stored."""
+    AppendLog: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.AppendLogRequest, _coordinator_pb2.AppendLogResponse]  # type: ignore[assignment]
+    """Stores the next piece of the job's live log. Idempotent."""
     Complete: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.CompleteRequest, _coordinator_pb2.Job]  # type: ignore[assignment]
     """Ends the job with the worker's signed statement about the result. Idempotent."""
 
@@ -531,6 +568,14 @@ class WorkersServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.TelemetryResponse, _abc.Awaitable[_coordinator_pb2.TelemetryResponse]]:
         """Stores a batch of telemetry. It must be the next one of its chain, or one that is already stored."""
+
+    @_abc_1.abstractmethod
+    def AppendLog(
+        self,
+        request: _coordinator_pb2.AppendLogRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.AppendLogResponse, _abc.Awaitable[_coordinator_pb2.AppendLogResponse]]:
+        """Stores the next piece of the job's live log. Idempotent."""
 
     @_abc_1.abstractmethod
     def Complete(

@@ -1,0 +1,60 @@
+"""The owner's jobs in the coordinator's queue: priorities, and the list of jobs."""
+
+from __future__ import annotations
+
+import asyncio
+
+from keyquorum.arguments import wrong
+from keyquorum.connection import Connection
+from keyquorum.jobs.job import Job, job_from_wire
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+
+__all__ = ["list_jobs", "priority_of", "require_priority"]
+
+_PAGE = 1000
+
+
+def priority_of(value: int) -> int:
+    """Raises :class:`MalformedError` for an invalid priority."""
+    if value not in range(-100, 101):
+        raise wrong("priority", "a whole number from -100 to 100", value)
+    return int(value)
+
+
+async def require_priority(connection: Connection, accepted: pb.Job, priority: int) -> None:
+    """Cancel the job and raise ``UNSUPPORTED`` if the coordinator has ignored its priority."""
+    if accepted.priority != priority:
+        await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=accepted.job_id))
+        raise _too_old("priorities")
+
+
+async def list_jobs(connection: Connection, owner: PublicIdentity, limit: int, after: str) -> tuple[Job, ...]:
+    """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those behind this job."""
+    if not isinstance(limit, int) or limit < 0:
+        raise wrong("limit", "a whole number, 0 or more", limit)
+    found: dict[str, Job] = {}
+    while wanted := min(_PAGE, limit - len(found)):
+        page = await connection.unary(connection.jobs.List, pb.ListJobsRequest(limit=wanted, after=after, paged=True))
+        if after and not page.HasField("more"):
+            raise _too_old("lists in pages")
+        for job in await asyncio.to_thread(_verified, page.jobs[:wanted], owner):
+            if job.id in found:
+                raise RefusedError(Reason.STATE, "the coordinator lists a job twice", actual=job.id)
+            found[job.id], after = job, job.id
+        if not (page.more and page.jobs):
+            break
+    return tuple(found.values())
+
+
+def _verified(messages: list[pb.Job], owner: PublicIdentity) -> list[Job]:
+    return [job_from_wire(each, owner) for each in messages]
+
+
+def _too_old(what: str) -> UnavailableError:
+    return UnavailableError(
+        Reason.UNSUPPORTED,
+        f"the coordinator runs an older release that does not support {what}",
+        next_step="Ask its operator to upgrade it.",
+    )

@@ -1,0 +1,114 @@
+"""Everything of a job's data that leaves the worker before the job has ended: its live log and its checkpoints."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import Final
+
+from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.interim import MAX_PIECE, checkpoint_binding, seal_piece
+from keyquorum_gpu_worker.attempt.checkpoints import Checkpoints
+from keyquorum_gpu_worker.attempt.snapshot import Snapshots
+from keyquorum_gpu_worker.attempt.surroundings import Surroundings
+from keyquorum_gpu_worker.documents import JobDocuments
+from keyquorum_gpu_worker.heartbeat import Heartbeat
+from keyquorum_gpu_worker.keys import wipe
+from keyquorum_gpu_worker.scratch import JobFolder
+from keyquorum_gpu_worker.telemetry import Telemetry
+from keyquorum_gpu_worker.transfer import patient
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.wire.retry import insist
+
+__all__ = ["Interim"]
+
+_LOG_SECONDS: Final = 0.5
+_SLOWING: Final = 0.001  # seconds more after each piece, so that 30 days need less than 100,000 pieces
+
+
+class Interim:
+    """The live log and the checkpoints of one attempt. ``signer`` is the fingerprint of its signing key."""
+
+    def __init__(
+        self,
+        around: Surroundings,
+        job: pb.Job,
+        documents: JobDocuments,
+        signer: str,
+        beat: Heartbeat,
+        telemetry: Telemetry,
+    ) -> None:
+        self._with = around
+        self._job = job
+        self._documents = documents
+        self._signer = signer
+        self._beat = beat
+        self._telemetry = telemetry
+        self._unsent = bytearray()
+        self._lock = threading.Lock()
+
+    def printed(self, data: bytes) -> None:
+        """Take the next part of the job's log. Any thread may call this."""
+        with self._lock:
+            self._unsent += data
+
+    @asynccontextmanager
+    async def during(
+        self, key: DerivedKey, folder: JobFolder, user: int | None, *, log: bool = True, checkpoints: bool = True
+    ) -> AsyncIterator[None]:
+        """Restore the newest checkpoint, then send log and checkpoints until the block ends.
+
+        The job's owner has ``key``, so it can read both, and can make a checkpoint. Turn off what it must not."""
+        tasks = []
+        try:
+            if self._job.HasField("checkpoints"):
+                if checkpoints:
+                    restored = await self._restored(key, folder, user)
+                    tasks.append(asyncio.create_task(restored.keep_saving(folder.path)))
+                if log:
+                    tasks.append(asyncio.create_task(self._send_log(key.purpose_key("telemetry"))))
+            yield
+        finally:
+            for task in tasks:
+                task.cancel()
+            wipe(self._unsent)
+            if tasks:
+                await asyncio.wait(tasks)
+
+    async def _restored(self, key: DerivedKey, folder: JobFolder, user: int | None) -> Checkpoints:
+        documents = self._documents
+        most_bytes = documents.manifest.resources.output_mib << 20
+        snapshots = Snapshots(folder, key.purpose_key("result"), checkpoint_binding(documents.job_id), most_bytes)
+        checkpoints = Checkpoints(self._with, documents, snapshots, self._tell)
+        if await checkpoints.restore(self._job.checkpoints.stored, user):
+            self._telemetry.note("progress", {"step": "restored"})
+        return checkpoints
+
+    def _tell(self, text: str) -> None:
+        self._with.said(text, {})
+        self._beat.enter("running", text)
+
+    async def _send_log(self, key: bytes) -> None:
+        link, job_id = self._with.link, self._documents.job_id
+        offset = pieces = 0
+        while True:
+            if len(self._unsent) < MAX_PIECE:
+                await asyncio.sleep(_LOG_SECONDS + (0 if self._with.draining() else pieces * _SLOWING))
+            with self._lock:
+                text = bytes(self._unsent[:MAX_PIECE])
+                del self._unsent[:MAX_PIECE]
+            if not text:
+                continue
+            content = seal_piece(key, job_id, self._signer, offset, text)
+            piece = pb.LogPiece(signer=self._signer, offset=offset, content=content)
+            send = partial(link.once, link.workers.AppendLog, pb.AppendLogRequest(job_id=job_id, piece=piece))
+            try:
+                await insist(send, patient(self._documents.manifest.not_after), lambda error: None)
+            except KeyquorumError as error:
+                self._tell(f"the rest of the log comes when the job ends: {error.reason}")
+                return
+            offset, pieces = offset + len(text), pieces + 1

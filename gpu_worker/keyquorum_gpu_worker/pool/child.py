@@ -1,0 +1,58 @@
+"""Runs one job that the pool has claimed: ``python -m keyquorum_gpu_worker.pool.child FOLDER CPU…``.
+
+The job comes as one line of hex on standard input. Its end goes to standard output as JSON. When standard input is
+closed, the job is stopped and given back, so it never outlives the pool.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import math
+import os
+import signal
+import sys
+from pathlib import Path
+
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_gpu_worker.config import load_config
+from keyquorum_gpu_worker.stopping import run_until_stopped
+from keyquorum_gpu_worker.worker import Worker
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.wire import logs
+from keyquorum_protos.wire.process import harden
+
+
+async def _run(worker: Worker, job: pb.Job) -> None:
+    loop = asyncio.get_running_loop()
+
+    def closed() -> None:
+        loop.remove_reader(sys.stdin)
+        signal.raise_signal(signal.SIGINT)
+
+    async def work() -> None:
+        loop.add_reader(sys.stdin, closed)
+        print(json.dumps((await worker.take_over(job)).as_dict()), flush=True)
+
+    try:
+        await run_until_stopped(work(), drain=worker.drain, seconds=math.inf)
+    finally:
+        await worker.close()
+
+
+def main() -> None:
+    directory, *cpus = sys.argv[1:]
+    logs.configure()
+    try:
+        harden()
+        if cpus:
+            os.sched_setaffinity(0, map(int, cpus))
+        job = pb.Job.FromString(bytes.fromhex(sys.stdin.readline()))
+        asyncio.run(_run(Worker(load_config(Path(directory))), job))
+    except KeyquorumError as error:
+        logs.logger().warning("job lost", **error.as_dict())
+        sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()
