@@ -1,4 +1,4 @@
-"""The library in programs that fork, and the deletion of a job that really ran."""
+"""The library on a real cluster: in programs that fork, deleting a job, and during a rotation."""
 
 from __future__ import annotations
 
@@ -51,3 +51,16 @@ def test_a_job_runs_with_its_region_in_capitals_and_is_deleted(running, job):
             client.job(submitted)
         for folder in (running.layout.coordinator, client.profile.state_dir):
             assert not list(folder.rglob(f"{submitted.id}*"))
+
+
+def test_a_client_that_knows_an_older_epoch_gets_the_key_of_the_newest(running):
+    with running.connect() as client:
+
+        def check(epoch=None):
+            return client.derive_key("data", "a", key="library", classification="research", epoch=epoch).key_check
+
+        client.key_create("library")
+        first = check()
+        assert check() == first
+        rotated = client.key_rotate("library")
+        assert check() == check(rotated.epoch) != first == check(1)

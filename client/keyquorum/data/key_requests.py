@@ -13,11 +13,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from typing import Any
 
 from keyquorum._operator_methods import ClusterClient
 from keyquorum.files.known_keys import KnownKeys, OwnKey
 from keyquorum.jobs.submit import CLOCK_SKEW, gather
+from keyquorum.operators.keys import KeyRecord
 from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -25,7 +27,7 @@ from keyquorum_core.derivation import Combination
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.release.key_request import Asked, KeyRequest, sign_key_request
 
-__all__ = ["derive", "make_request", "require_confirmed"]
+__all__ = ["derive", "make_request", "require_confirmed", "with_epoch"]
 
 _LOG = logging.getLogger("keyquorum")
 _LIFETIME = 600  # seconds, enough to repeat the request after the coordinator has restarted
@@ -81,20 +83,23 @@ async def derive(
     record = await client._certified(connection, key, epoch)
     which = OwnKey(record.certificate_sha256, owner.name, purpose, name, key, epoch)
     remembered = KnownKeys(client.profile.state_dir)
-    known = await asyncio.to_thread(remembered.confirmed, which)
-    recipient = await asyncio.to_thread(RecipientKey.generate, record.suite)
-    request = make_request(
-        owner,
-        recipient,
-        key_id=key,
-        epoch=epoch,
-        purpose=purpose,
-        name=name,
-        classification=classification,
-        export_control=export_control,
-        now=int(client._clock()),
-    )
-    envelope = await asyncio.to_thread(sign_key_request, request, owner.identity)
+
+    def prepare() -> tuple[bytes | None, RecipientKey, KeyRequest, bytes]:
+        recipient = RecipientKey.generate(record.suite)
+        request = make_request(
+            owner,
+            recipient,
+            key_id=key,
+            epoch=epoch,
+            purpose=purpose,
+            name=name,
+            classification=classification,
+            export_control=export_control,
+            now=int(client._clock()),
+        )
+        return remembered.confirmed(which), recipient, request, sign_key_request(request, owner.identity)
+
+    known, recipient, request, envelope = await asyncio.to_thread(prepare)
     binding = Asked(request, request.payload()).binding()
     check = key_check or known
     answers = client._answers(
@@ -119,6 +124,33 @@ async def derive(
     if opened.confirmed and known is None:
         await asyncio.to_thread(remembered.confirm, which, opened.key.key_check)
     return opened
+
+
+async def with_epoch(
+    client: ClusterClient,
+    key: str,
+    epoch: int | None,
+    look_up: Awaitable[KeyRecord],
+    ask: Callable[..., Coroutine[Any, Any, Combination]],
+) -> tuple[KeyRecord, Combination]:
+    """Look up an epoch, by default the newest, and ``ask`` for a key under it, usually in one round trip.
+
+    If the client knows a likely epoch, it asks at once. It uses the answer only if the look-up names the same epoch.
+    """
+    known = [each.epoch for each in client._certificates.values() if each.key_id == key and epoch in (None, each.epoch)]
+    early = asyncio.create_task(ask(epoch=max(known))) if known else None
+    try:
+        found = await look_up
+        client._certificates[found.certificate_sha256] = found
+        if epoch is None:
+            await client._check_usable(found)
+        if early is not None and found.epoch == max(known):
+            return found, await early
+    finally:
+        if early is not None:
+            early.cancel()
+            await asyncio.gather(early, return_exceptions=True)
+    return found, await ask(epoch=found.epoch)
 
 
 def require_confirmed(opened: Combination, purpose: str, committee: Iterable[str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from functools import partial
 from pathlib import Path
 
 from keyquorum.data import key_requests, notices, sessions
@@ -41,24 +42,21 @@ class DataClient(KeepingClient, SealingClient):
         enough custodians must answer to confirm the key; otherwise this raises :class:`UnavailableError`
         (``NO_QUORUM``). Once a key was confirmed, the profile's ``state_dir`` remembers it, and any quorum is enough.
         """
-        if epoch is None:
-            record = await self._newest(self._connection("owner"), key)
-            await self._check_usable(record)
-            epoch = record.epoch
-        opened = await key_requests.derive(
+        ask = partial(
+            key_requests.derive,
             self,
             purpose,
             name,
             key=key,
             classification=classification,
             export_control=export_control,
-            epoch=epoch,
             key_check=key_check,
             progress=progress,
         )
+        look_up = self.key(key) if epoch is None else self._certified(self._connection("owner"), key, epoch)
+        record, opened = await key_requests.with_epoch(self, key, epoch, look_up, ask)
         if key_check is None:
-            committee = await self._certified(self._connection("owner"), key, epoch)
-            key_requests.require_confirmed(opened, purpose, committee.quorum.ids)
+            key_requests.require_confirmed(opened, purpose, record.quorum.ids)
         return opened.key
 
     @opens

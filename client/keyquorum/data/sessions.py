@@ -7,11 +7,12 @@ import os
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from keyquorum._operator_methods import ClusterClient
-from keyquorum.data.key_requests import derive
+from keyquorum.data.key_requests import derive, with_epoch
 from keyquorum.data.keys import DataFile, DataKey, DataSink, DataSource, read_header
 from keyquorum.data.sealed.file import decrypt_sealed, replace_header
 from keyquorum.data.sealed.opening import fetch_sealing_key, open_header, rewrap_header
@@ -61,21 +62,19 @@ async def open_key(
     progress: ProgressCallback | None = None,
 ) -> DataKey:
     """Request the owner's data key, by default of the newest epoch. The key may be unconfirmed."""
-    found = await _kept(client, key, epoch)
-    if epoch is None:
-        await client._check_usable(found)
-    opened = await derive(
+    ask = partial(
+        derive,
         client,
         PURPOSE,
         name,
         key=key,
         classification=classification,
         export_control=export_control,
-        epoch=found.epoch,  # a number, because there may be a newer epoch by now
         key_check=key_check,
-        other_checks=other_checks,
+        other_checks=tuple(other_checks),
         progress=progress,
     )
+    found, opened = await with_epoch(client, key, epoch, _kept(client, key, epoch), ask)
     return DataKey(
         opened.key,
         cluster=client.profile.cluster,
