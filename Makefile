@@ -42,7 +42,7 @@ flips: $(STAMP)
 soak: $(STAMP)
 	KEYQUORUM_SOAK=1 $(BIN)/python -m pytest -n 2 tests/adversarial/test_ceremony_deaths.py \
 		tests/adversarial/test_coordinator_ceremony_deaths.py tests/adversarial/test_drill_deaths.py \
-		tests/e2e/test_mixed_releases.py
+		tests/unit/test_portability.py tests/e2e/test_mixed_releases.py
 
 # 1,000 days of a cluster: restarts, renewals, and the loss of a custodian, the coordinator and an HSM.
 years: $(STAMP)

@@ -136,7 +136,7 @@ def _whole(path: Path) -> Iterator[TextIO]:
             with os.fdopen(handle, "w", encoding="utf-8") as file:
                 yield file
                 file.flush()
-                os.fchmod(file.fileno(), 0o644)
+                os.chmod(temporary, 0o644)
                 os.fsync(file.fileno())
             os.replace(temporary, path)
         except BaseException:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import signal
 import sys
 import time
 from pathlib import Path
@@ -14,6 +13,7 @@ import typer
 
 from keyquorum.cli.ui import auditor, output
 from keyquorum.cli.ui.bars import bars
+from keyquorum.cli.ui.signals import stop_event
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
@@ -243,9 +243,7 @@ class _Voice:
 
 async def _follow(monitor: Monitor, voice: _Voice, interval: float | None) -> None:
     """Checks the log again and again until a signal stops it. Without an interval, checks it once."""
-    stop = asyncio.Event()
-    for name in (signal.SIGINT, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(name, stop.set)
+    stop = stop_event()
     first = True
     while not stop.is_set():
         voice.begin_round()

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum.cli.ui import output
+from keyquorum.cli.ui.signals import stop_event
 from keyquorum_core.errors import Reason, UnavailableError
 
 if TYPE_CHECKING:
@@ -89,10 +90,9 @@ async def _serve(witness: OwnWitness, listen: str) -> None:
             actual=error,
             next_step="Install them with: python -m pip install 'keyquorum[witness]'",
         ) from None
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
-    asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, lambda: None)  # there are no files to read again
+    stop = stop_event()
+    if sys.platform != "win32":
+        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, lambda: None)  # there are no files to read again
     listener = WitnessListener(witness, _report)
     address = await listener.start(listen)
     ready = {"ready": True, "name": witness.witness_key.name, "address": address, "logs": witness.sizes}

@@ -340,6 +340,7 @@ def _replace(place: Path, preamble: Preamble, source: FileIO, payload: int, prog
             write_all(file, memoryview(preamble.to_bytes()))
             _copy(source, file, payload, progress)
             os.fsync(handle)
+        source.close()  # Windows replaces no open file
         os.replace(temporary, place)
         temporary = ""
         sync_file(place.parent)
@@ -358,7 +359,7 @@ def _copy(source: FileIO, target: FileIO, total: int, progress: ProgressCallback
         size = min(_COPY_BYTES, total - done)
         try:
             count = os.copy_file_range(source.fileno(), target.fileno(), size)
-        except OSError:  # not supported by this file system, or between these two
+        except (OSError, AttributeError):  # only Linux has it, and not for all file systems
             data = source.read(size) or b""
             write_all(target, memoryview(data))
             count = len(data)

@@ -18,18 +18,17 @@ from keyquorum_core.errors import Reason, UnavailableError
 
 __all__ = ["open_unfollowed", "place"]
 
+_FOLDER = os.O_RDONLY | getattr(os, "O_DIRECTORY", 0)
+_NO_LINK: int = getattr(os, "O_NOFOLLOW", 0)
 # On Windows, these name a drive, a stream, a device or another file.
 _SPECIAL = re.compile(r'[<>:"\\|?*]|[. ]$|^(CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(COM|LPT)[0-9¹²³]) *(\.|$)', re.IGNORECASE)
 
 
 def open_unfollowed(path: str, flags: int) -> int:
     """An ``opener`` for :func:`open` that refuses a symbolic link."""
-    if sys.platform == "win32":
-        if os.path.islink(path):
-            raise OSError(errno.ELOOP, "it is a symbolic link")
-    else:
-        flags |= os.O_NOFOLLOW
-    return os.open(path, flags)
+    if not _NO_LINK and os.path.islink(path):
+        raise OSError(errno.ELOOP, "it is a symbolic link")
+    return os.open(path, flags | _NO_LINK)
 
 
 @contextmanager
@@ -55,13 +54,13 @@ def place(root: Path, name: str, *, executable: bool) -> Iterator[BinaryIO]:
 def _by_handle(root: Path, name: str) -> Iterator[tuple[Path, int | None]]:
     """Opens each folder relative to the one above it, so that even a link made at this moment is not followed."""
     *folders, last = name.split("/")
-    folder = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
+    folder = os.open(root, _FOLDER)
     try:
         for each in folders:
             with contextlib.suppress(FileExistsError):
                 os.mkdir(each, 0o700, dir_fd=folder)
             try:
-                inner = os.open(each, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=folder)
+                inner = os.open(each, _FOLDER | _NO_LINK, dir_fd=folder)
             except OSError as error:
                 if error.errno not in (errno.ELOOP, errno.ENOTDIR):
                     raise

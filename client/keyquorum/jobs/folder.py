@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from keyquorum.files.placing import open_unfollowed
 from keyquorum.jobs.settings import JobSettings, find_settings, read_settings
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.bundle import BundleLimits
@@ -35,7 +36,7 @@ class FolderFile:
 
     def open(self) -> io.BufferedReader:
         """Open the file. Fails if a link has replaced the file since the folder was read."""
-        return os.fdopen(os.open(self.path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC), "rb")
+        return open(self.path, "rb", opener=open_unfollowed)
 
 
 @dataclass(frozen=True, slots=True)

@@ -49,7 +49,7 @@ async def piped(consume: Callable[[io.RawIOBase], None]) -> AsyncIterator[Callab
     pipe = _Pipe(lambda: loop.call_soon_threadsafe(room.release))
     thread = ThreadPoolExecutor(1, "keyquorum-result")  # it can wait for long, so it must not occupy the loop's pool
     consumed = loop.run_in_executor(thread, consume, pipe)
-    consumed.add_done_callback(lambda done: (done.exception(), room.release()))
+    consumed.add_done_callback(lambda done: room.release())
     thread.shutdown(wait=False)
 
     async def write(data: bytes) -> None:
@@ -63,5 +63,5 @@ async def piped(consume: Callable[[io.RawIOBase], None]) -> AsyncIterator[Callab
         yield write
     finally:
         pipe.pieces.put(b"")
-        await asyncio.wait([consumed])
+        await asyncio.shield(asyncio.gather(consumed, return_exceptions=True))
     consumed.result()

@@ -135,7 +135,7 @@ def _check_window(start: int, end: int, now: int) -> None:
         )
 
 
-def resources_of(given: Resources | Mapping[str, int] | None, base: Resources) -> Resources | None:
+def resources_of(given: object, base: Resources) -> Resources | None:
     """The argument ``resources``. A mapping changes only the members of ``base`` that it names."""
     if given is None or isinstance(given, Resources):
         return given

@@ -152,7 +152,7 @@ async def upload(
             raise _fault(connection, error) from None
 
     async def send(offset: int) -> pb.ArtifactState:
-        call = connection.artifacts.Upload()  # type: ignore[call-arg]
+        call = connection.artifacts.Upload()
         try:
             # A failed write only reports an internal error. The coordinator's own error follows as the answer.
             with suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):

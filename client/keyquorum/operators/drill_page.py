@@ -26,7 +26,8 @@ def render(report: DrillReport) -> str:
         '<!doctype html><html lang="en"><head><meta charset="utf-8">'
         '<meta name="viewport" content="width=device-width, initial-scale=1">'
         "<meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">"
-        f"<title>{escape(title)}</title><style>{STYLE.read_text()}{_EXTRA.read_text()}</style></head><body>"
+        f"<title>{escape(title)}</title>"
+        f"<style>{STYLE.read_text('utf-8')}{_EXTRA.read_text('utf-8')}</style></head><body>"
         f'<header><p class="brand">keyquorum, cluster {escape(report.cluster)}</p><h1>{escape(title)}</h1>'
         f'<p class="period">{escape(_about(report.kind))}. Key {escape(report.key_id)}, started'
         f" {time_of(report.started_at)} UTC.</p>{_verdict(report)}</header><main>"

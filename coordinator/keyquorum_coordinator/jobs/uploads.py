@@ -10,20 +10,19 @@ import contextlib
 import hashlib
 import hmac
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final, Protocol, TypeVar
 
 from sqlalchemy import ColumnElement, and_, delete, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow
+from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, Database
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 
-if TYPE_CHECKING:
-    from keyquorum_coordinator.jobs.artifacts import ArtifactStore
-
 __all__ = ["CHUNK", "ArtifactState", "Known", "Part", "Upload", "WriteRight", "object_path", "parts_of", "state_of"]
+
+T = TypeVar("T")
 
 CHUNK: Final = 1 << 20
 """Most bytes in one message, for uploads and downloads."""
@@ -81,12 +80,29 @@ class Known:
         return Known(self.generation, self.number + 1, self.size + size, following)
 
 
+class _Store(Protocol):
+    """The part of :class:`ArtifactStore` that an upload uses."""
+
+    database: Database
+    part_size: int
+
+    async def get(self, path: str, offset: int, size: int) -> bytes | None: ...
+    async def put(self, path: str, data: bytes) -> None: ...
+    async def delete(self, path: str) -> None: ...
+    async def paths(self, job_id: str, kind: str) -> list[str]: ...
+    async def sweep(self, job_id: str, kind: str, keep: frozenset[str]) -> None: ...
+    async def in_time(self, work: Coroutine[Any, Any, T]) -> T: ...
+    def noting(self, job_id: str) -> contextlib.AbstractContextManager[None]: ...
+    def now(self) -> int: ...
+    def is_current(self, upload: Upload) -> bool: ...
+    def known(self, job_id: str, kind: str) -> Known | None: ...
+    def forget(self, upload: Upload) -> None: ...
+
+
 class Upload:
     """One upload in progress, from :meth:`ArtifactStore.upload`. Always call :meth:`close` at the end."""
 
-    def __init__(
-        self, store: ArtifactStore, job_id: str, kind: str, right: WriteRight, older: Upload | None = None
-    ) -> None:
+    def __init__(self, store: _Store, job_id: str, kind: str, right: WriteRight, older: Upload | None = None) -> None:
         """``older`` is the upload that this one replaces."""
         self.job_id = job_id
         self.kind = kind

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import sys
 import tempfile
 from pathlib import Path
 
@@ -56,7 +57,12 @@ def write_new(path: Path, data: bytes, *, mode: int = 0o600) -> None:
 
 def sync_file(path: Path) -> None:
     """Wait until a file or folder is stored on the disk. Raises :class:`OSError`."""
-    handle = os.open(path, os.O_RDONLY)
+    flags = os.O_RDONLY
+    if sys.platform == "win32":  # it syncs no folders, and only files that are open for writing
+        if path.is_dir():
+            return
+        flags = os.O_RDWR
+    handle = os.open(path, flags)
     try:
         os.fsync(handle)
     finally:
@@ -78,7 +84,8 @@ def _written(path: Path, data: bytes, mode: int, *, durable: bool) -> str:
         # Without a buffer, closing the file does not write any data, which could fail on a full disk.
         with os.fdopen(handle, "wb", buffering=0) as file:
             write_all(file, memoryview(data))
-            os.fchmod(handle, mode)
+            if sys.platform != "win32":  # there, a file has the permissions of its folder
+                os.fchmod(handle, mode)
             if durable:
                 os.fsync(handle)
     except BaseException:
