@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from keyquorum.aio import AsyncClient
     from keyquorum.data.keys import DataFile, DataKey
     from keyquorum.data.sealed.sealing import seal
+    from keyquorum.data.store import DataSet
     from keyquorum.jobs.job import Job, JobEvent
     from keyquorum.jobs.results import JobFailedError, Result, ResultFiles
     from keyquorum.jobs.submitted import SubmittedJob
@@ -58,6 +59,7 @@ __all__ = [
     "CustodianHealth",
     "DataFile",
     "DataKey",
+    "DataSet",
     "DrillReport",
     "Ended",
     "Finding",
@@ -102,6 +104,7 @@ _HOMES = {
     "keyquorum.aio": ("AsyncClient",),
     "keyquorum.operators.ceremonies": ("CeremonyRecord", "Ended"),
     "keyquorum.status.cluster": ("ClusterStatus",),
+    "keyquorum.data.store": ("DataSet",),
     "keyquorum.data.keys": ("DataFile", "DataKey"),
     "keyquorum.data.sealed.sealing": ("seal",),
     "keyquorum.status.findings": ("Finding",),

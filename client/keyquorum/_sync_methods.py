@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from keyquorum.aio import AsyncClient
 from keyquorum.arguments import Duration, JobId, Time
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
+from keyquorum.data.store import DataSet
 from keyquorum.jobs.job import Job, JobEvent
 from keyquorum.jobs.results import Result
 from keyquorum.jobs.submitted import SubmittedJob
@@ -28,6 +29,7 @@ from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.job.manifest import Resources
+from keyquorum_protos.wire.blocks.transfer import CONNECTIONS
 
 __all__ = ["SyncMethods"]
 
@@ -244,6 +246,56 @@ class SyncMethods(ABC):
         For operators. `keyquorum roster change --certificates` includes them.
         """
         return self._run(self._async.certificate_offers())
+
+    def data_push(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        connections: int = CONNECTIONS,
+        verify: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> DataSet:
+        """Upload a sealed file, so that jobs can use it. Only the blocks that the store lacks are sent.
+
+        With ``verify``, every block is also read back, and changed ones are replaced. Raises ``EXISTS`` if another of
+        the owner's data sets has its name, ``DIGEST`` if the file is damaged, ``QUOTA`` and ``STORAGE``.
+        """
+        return self._run(self._async.data_push(path, connections=connections, verify=verify, progress=progress))
+
+    def data_pull(
+        self,
+        name: str,
+        out: str | os.PathLike[str],
+        *,
+        connections: int = CONNECTIONS,
+        progress: ProgressCallback | None = None,
+    ) -> DataSet:
+        """Download a stored data set into the new sealed file ``out``. A repeated call continues an interrupted one.
+
+        Raises ``NOT_FOUND`` or ``DIGEST`` if the store has lost or changed a block, ``EXISTS`` and ``STORAGE``.
+        """
+        return self._run(self._async.data_pull(name, out, connections=connections, progress=progress))
+
+    def data_sets(self) -> tuple[DataSet, ...]:
+        """Return the owner's stored data sets, by name."""
+        return self._run(self._async.data_sets())
+
+    def data_set(self, name: str) -> DataSet:
+        """Return the owner's stored data set with this name or digest. Raises ``NOT_FOUND``."""
+        return self._run(self._async.data_set(name))
+
+    def data_remove(self, name: str) -> DataSet:
+        """Delete a data set from the store, and return what it was. Raises ``NOT_FOUND``."""
+        return self._run(self._async.data_remove(name))
+
+    def data_rewrap(
+        self, name: str, *, to_epoch: int | None = None, progress: ProgressCallback | None = None
+    ) -> DataSet:
+        """Move a stored data set to a later epoch, by default the newest. Only its header is replaced.
+
+        Its digest stays the same, so grants, jobs and workers' caches stay valid.
+        """
+        return self._run(self._async.data_rewrap(name, to_epoch=to_epoch, progress=progress))
 
     def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:
         """Tell the custodians that files depend on an epoch. Then only the operators can destroy it.

@@ -100,6 +100,7 @@ class CoordinatorConfig:
     max_open_jobs_per_owner: int = 256
     job_retention_days: int = 0
     max_artifact_mib: int = 65536
+    max_data_gib_per_owner: int = 4096
     shutdown_grace: int = 10
     drills: DrillSettings = field(default_factory=DrillSettings)
 
@@ -185,6 +186,7 @@ _LIMITS = (
     ("max_open_jobs_per_owner", 1, 10**6),
     ("job_retention_days", 0, 36500),
     ("max_artifact_mib", 1, 1 << 24),
+    ("max_data_gib_per_owner", 0, 1 << 30),
     ("shutdown_grace", 0, 600),
     ("ledger_batch_ms", 0, 10_000),
     ("cosign_interval", 1, 3600),

@@ -31,6 +31,7 @@ from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
 from keyquorum_coordinator.api.certificates import Callers, CertificatesService
 from keyquorum_coordinator.api.cluster_status import Standing
 from keyquorum_coordinator.api.data import DataNoticesService
+from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
 from keyquorum_coordinator.api.services import (
     READING,
@@ -86,6 +87,7 @@ from keyquorum_core.leaves.types import RosterInUse
 from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to_server
+from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_server
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.guard import Guard
 from keyquorum_protos.wire.logs import report
@@ -145,7 +147,7 @@ class CoordinatorServer:
             engine = make_engine(config.database_url)
             migrations.upgrade(engine)
             self.database = Database(engine)
-            store = objects or open_objects(config.store_place)
+            store = self._objects = objects or open_objects(config.store_place)
             log = open_log(config, clock=clock, unconfirmed=True)
             check_log_key(log.keys, trust.roster.log_key)
             drill_key = load_drill_key(config.directory)
@@ -316,6 +318,7 @@ class CoordinatorServer:
         rpc.add_ClusterServicer_to_server(ClusterService(self.desk, self.standing, self.confirmation), server)
         rpc.add_KeysServicer_to_server(KeysService(self.desk), server)
         add_DataNoticesServicer_to_server(DataNoticesService(self.tending.notices), server)
+        add_DataStoreServicer_to_server(DataStoreService(self.config, self.jobs, self._objects, self._clock), server)
         rpc.add_JobsServicer_to_server(JobsService(self.desk), server)
         rpc.add_ArtifactsServicer_to_server(ArtifactsService(self.desk), server)
         rpc.add_WorkersServicer_to_server(WorkersService(self.desk), server)

@@ -73,6 +73,9 @@ class WorkerConfig:
     scratch: Path | None
     sources: tuple[Callable[[], EvidenceSource], ...]
     """Functions that each create one source of evidence. They raise its error if it cannot work on this machine."""
+    cache: Path = Path("cache")
+    cache_mib: int = 10240
+    """The limit for the ciphertext of data sets in the folder ``cache``."""
     region: str = ""
     """Where this machine is. The coordinator uses it to choose jobs; custodians use their own inventory."""
 
@@ -103,6 +106,8 @@ def load_config(directory: Path) -> WorkerConfig:
         operators=path(fields, "operators"),
         tls_certificate=path(fields, "tls_certificate"),
         tls_key=path(fields, "tls_key"),
+        cache=path(fields, "cache") if "cache" in fields else base / "cache",
+        cache_mib=fields.integer("cache_mib") if "cache_mib" in fields else 10240,
         scratch=path(fields, "scratch") if "scratch" in fields else None,
         sources=tuple(_SECTIONS[name](fields.object(name), base) for name in sections),
         region=fields.text("region", max_length=32) if "region" in fields else "",

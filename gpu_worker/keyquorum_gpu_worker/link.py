@@ -53,6 +53,7 @@ class Link:
             remedy="Put the newest roster into the worker's folder.",
             report=logger().info,
         )
+        self.channel = self._tls.channel
         self.workers = rpc.WorkersStub(self._tls.channel)
         self.artifacts = rpc.ArtifactsStub(self._tls.channel)
 

@@ -19,6 +19,7 @@ NAMES = [
     "CustodianHealth",
     "DataFile",
     "DataKey",
+    "DataSet",
     "DrillReport",
     "Ended",
     "Finding",

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from keyquorum.cli import data_store
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import KeyquorumError
@@ -16,7 +17,8 @@ if TYPE_CHECKING:
 
 __all__ = ["app"]
 
-app = typer.Typer(name="data", help="Encrypt files that you store, and decrypt them.", no_args_is_help=True)
+app = typer.Typer(name="data", help="Encrypt and decrypt files, and store data sets for jobs.", no_args_is_help=True)
+app.add_typer(data_store.app)
 
 OutArgument = Annotated[Path, typer.Argument(metavar="OUT", help="The file to write. It must not exist yet.")]
 DataArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A file that 'seal' or 'data encrypt' made.")]
@@ -75,7 +77,10 @@ def decrypt(
 
 @app.command()
 def rewrap(
-    source: DataArgument,
+    source: Annotated[Path | None, typer.Argument(metavar="FILE", help="A file, or a stored data set's name.")] = None,
+    everything: Annotated[bool, typer.Option("--all", help="All your stored data sets under --key.")] = False,
+    key: Annotated[str, typer.Option(help="With --all: id of the cluster's key.")] = "",
+    epoch: Annotated[int, typer.Option(min=0, help="With --all: only those under this epoch.")] = 0,
     to_epoch: Annotated[
         int | None, typer.Option(min=1, help="The new epoch. It must be later than FILE's. Default: the newest.")
     ] = None,
@@ -87,9 +92,17 @@ def rewrap(
 
     Do this before the old epoch is destroyed. The content is not decrypted.
     """
-    with output.client_of(profile, passphrase_file) as client, bars() as report:
-        made = client.rewrap(source, to_epoch=to_epoch, progress=report)
-    _show(made, as_json, output=str(source))
+    if (everything or key or epoch) if source else not (everything and key):
+        raise typer.BadParameter("give FILE, or --all with --key")
+    with output.client_of(profile, passphrase_file) as client:
+        if source is None:
+            data_store.rewrap_stored(client, key, epoch, to_epoch, as_json)
+        elif data_store.is_stored(source, profile):
+            data_store.show_data_set(client.data_rewrap(str(source), to_epoch=to_epoch), as_json)
+        else:
+            with bars() as report:
+                made = client.rewrap(source, to_epoch=to_epoch, progress=report)
+            _show(made, as_json, output=str(source))
 
 
 @app.command()
@@ -127,14 +140,23 @@ def confirm(
 
 
 @app.command()
-def show(source: DataArgument, as_json: output.JsonOption = False) -> None:
-    """Show the owner and the key of FILE.
+def show(
+    source: DataArgument,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Show FILE, or the stored data set with this name.
 
     Reads only the header of FILE, without a connection. The header is not verified.
     """
     from keyquorum.data.keys import read_header
 
-    _show(read_header(source), as_json, verified=False)
+    if data_store.is_stored(source, profile):
+        with output.client_of(profile, passphrase_file) as client:
+            data_store.show_data_set(client.data_set(str(source)), as_json)
+    else:
+        _show(read_header(source), as_json, verified=False)
 
 
 def _show(found: DataFile, as_json: bool, **more: object) -> None:

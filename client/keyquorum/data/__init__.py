@@ -5,6 +5,7 @@
 - ``sealed``: data sets that are sealed to a quorum
 - ``sessions``: requests the key that a file needs
 - ``keeping``: the client's methods that keep data available
+- ``store``, ``push_pull``: data sets in the coordinator's store, and their transfer
 - ``notices``: tells the custodians which files depend on an epoch
 - ``key_requests``: signed requests to the custodians
 """

@@ -2,17 +2,81 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
+from contextlib import aclosing
+from pathlib import Path
 
 from keyquorum._operator_methods import ClusterClient
 from keyquorum.data.notices import notify
+from keyquorum.data.push_pull import pull, push
+from keyquorum.data.sealed.opening import rewrap_header
+from keyquorum.data.store import DataSet, Store
+from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
+from keyquorum_protos.wire.blocks.transfer import CONNECTIONS
 
 __all__ = ["KeepingClient"]
 
 
 class KeepingClient(ClusterClient):
     """A part of :class:`keyquorum.aio.AsyncClient`."""
+
+    async def data_push(
+        self,
+        path: str | os.PathLike[str],
+        *,
+        connections: int = CONNECTIONS,
+        verify: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> DataSet:
+        """Upload a sealed file, so that jobs can use it. Only the blocks that the store lacks are sent.
+
+        With ``verify``, every block is also read back, and changed ones are replaced. Raises ``EXISTS`` if another of
+        the owner's data sets has its name, ``DIGEST`` if the file is damaged, ``QUOTA`` and ``STORAGE``.
+        """
+        return await push(Store(self), Path(path), connections=connections, verify=verify, progress=progress or silent)
+
+    async def data_pull(
+        self,
+        name: str,
+        out: str | os.PathLike[str],
+        *,
+        connections: int = CONNECTIONS,
+        progress: ProgressCallback | None = None,
+    ) -> DataSet:
+        """Download a stored data set into the new sealed file ``out``. A repeated call continues an interrupted one.
+
+        Raises ``NOT_FOUND`` or ``DIGEST`` if the store has lost or changed a block, ``EXISTS`` and ``STORAGE``.
+        """
+        return await pull(Store(self), name, Path(out), connections=connections, progress=progress or silent)
+
+    async def data_sets(self) -> tuple[DataSet, ...]:
+        """Return the owner's stored data sets, by name."""
+        async with aclosing(Store(self).entries()) as entries:
+            return tuple([each.facts async for each in entries])
+
+    async def data_set(self, name: str) -> DataSet:
+        """Return the owner's stored data set with this name or digest. Raises ``NOT_FOUND``."""
+        return (await Store(self).get(name)).facts
+
+    async def data_remove(self, name: str) -> DataSet:
+        """Delete a data set from the store, and return what it was. Raises ``NOT_FOUND``."""
+        store = Store(self)
+        entry = await store.get(name)
+        await store.remove(entry.header)
+        return entry.facts
+
+    async def data_rewrap(
+        self, name: str, *, to_epoch: int | None = None, progress: ProgressCallback | None = None
+    ) -> DataSet:
+        """Move a stored data set to a later epoch, by default the newest. Only its header is replaced.
+
+        Its digest stays the same, so grants, jobs and workers' caches stay valid.
+        """
+        store = Store(self)
+        header = await rewrap_header(self, (await store.get(name)).header, to_epoch, progress or silent)
+        return (await store.announce(header)).facts
 
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:
         """Tell the custodians that files depend on an epoch. Then only the operators can destroy it.

@@ -22,9 +22,13 @@ class Dependent:
     owner: str
     files: int
     keep_until: int
+    data_sets: tuple[str, ...] = ()
+    """The names of the first 20 of these files that are in the coordinator's store."""
 
     def __str__(self) -> str:
         found = [f"{self.files} file{'s' if self.files != 1 else ''} of {self.owner}"] if self.files else []
+        if self.data_sets:
+            found.append(f"in the store: {', '.join(self.data_sets)}")
         if self.keep_until:
             found.append(f"{self.owner} asks to keep it until {utc(self.keep_until)} UTC")
         return "; ".join(found)
@@ -47,6 +51,7 @@ async def list_dependents(
             each.owner[:256],
             each.files,
             min(each.keep_until, LAST_SECOND) if each.keep_until > now else 0,
+            tuple(name[:64] for name in each.data_sets[:20]),
         )
         for each in answer.dependents
         if each.files or each.keep_until > now

@@ -1,7 +1,7 @@
 """The coordinator's gRPC services for clients and workers.
 
 - ``services``: translates protobuf messages to domain values and back
-- ``data``: the services about owners' data
+- ``data``, ``data_store``: the services about owners' data
 - ``key_lists``: pages of keys, epochs and ceremonies
 - ``messages``: writes domain values as protobuf messages
 - ``worker_messages``: writes the state of workers as protobuf messages

@@ -54,6 +54,9 @@ _S = "/keyquorum.v1."
 ROLES = {
     f"{_S}Cluster/Describe": ANY_ROLE,
     f"{_S}Cluster/Status": frozenset({"owner", "operator", "coordinator"}),
+    f"{_S}DataStore/Locate": frozenset({"owner", "worker"}),
+    f"{_S}DataStore/Read": frozenset({"owner", "worker"}),
+    f"{_S}DataStore/": frozenset({"owner"}),
     f"{_S}DataNotices/Record": frozenset({"owner"}),
     f"{_S}DataNotices/List": frozenset({"owner", "operator"}),
     f"{_S}Cluster/ListWorkers": frozenset({"owner", "operator"}),
@@ -79,6 +82,7 @@ READING = frozenset(
         "Jobs/Get", "Jobs/List", "Jobs/Watch", "Jobs/GetOutcome", "Jobs/GetRelease", "Artifacts/Stat",
         "Artifacts/Download", "Revocations/Get", "Drills/List", "Drills/GetReport",
         "Cluster/ListWorkers", "Jobs/ReadLog",
+        "DataNotices/List", "DataStore/Get", "DataStore/List", "DataStore/Locate", "DataStore/Read",
     )
 ) | {"/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch", "/grpc.health.v1.Health/List",
      "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"}  # fmt: skip

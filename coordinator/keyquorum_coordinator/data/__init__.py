@@ -1,4 +1,6 @@
 """Owners' data, as far as the coordinator knows it.
 
+- ``catalogue``: the names and headers of stored data sets
+- ``blocks``: their ciphertext in the object store
 - ``notices``: passes on to custodians which files depend on an epoch
 """

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final, TypeVar
@@ -18,6 +19,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.background import Shared
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data.catalogue import under_epochs
 from keyquorum_coordinator.storage.data_tables import NoticeCursorRow, NoticeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
@@ -36,6 +38,7 @@ _FRESH: Final = 5.0  # seconds for which the list about all retired epochs is us
 _BATCH: Final = 200  # notices for one custodian in one round
 _MAX_COPIES: Final = 200_000  # of one owner and epoch; further notices reach only the custodians that answer
 _MAX_DEPENDENTS: Final = 10_000  # from one custodian
+_NAMED: Final = 20  # data sets of one owner and epoch
 _LATER: Final = (Reason.SEALED, Reason.RESTORED, Reason.UNKNOWN_KEY, Reason.NOT_YET_VALID, Reason.INTERNAL)
 
 
@@ -109,6 +112,13 @@ class Notices:
                     (key, each.epoch, owner), pb.Dependent(key_id=key, epoch=each.epoch, owner=owner)
                 )
                 most.files, most.keep_until = max(most.files, each.files), max(most.keep_until, each.keep_until)
+        stored: Counter[tuple[str, int, str]] = Counter()
+        for key, epoch, owner, name in await self._database.read(partial(under_epochs, key_id)):
+            most = found.setdefault((key, epoch, owner), pb.Dependent(key_id=key, epoch=epoch, owner=owner))
+            stored[key, epoch, owner] += 1
+            most.files = max(most.files, stored[key, epoch, owner])  # its notice may be missing
+            if len(most.data_sets) < _NAMED:
+                most.data_sets.append(name)
         return [found[where] for where in sorted(found)]
 
     async def _ask_all(self, call: Callable[[Link], Awaitable[T]]) -> tuple[dict[str, T], dict[str, KeyquorumError]]:

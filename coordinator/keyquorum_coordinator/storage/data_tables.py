@@ -2,12 +2,32 @@
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, Index, LargeBinary, String
+from sqlalchemy import BigInteger, Boolean, Index, LargeBinary, String
 from sqlalchemy.orm import Mapped, mapped_column
 
 from keyquorum_coordinator.storage.database import Base
 
-__all__ = ["NoticeCursorRow", "NoticeRow"]
+__all__ = ["DataSetRow", "NoticeCursorRow", "NoticeRow"]
+
+
+class DataSetRow(Base):
+    """A stored data set. It is ``complete`` once the object store has had all its blocks."""
+
+    __tablename__ = "data_sets"
+    __table_args__ = (
+        Index("uq_data_sets_name", "owner", "name", unique=True),
+        Index("ix_data_sets_epoch", "key_id", "epoch", "owner", "name"),
+    )
+
+    digest: Mapped[str] = mapped_column(String(64), primary_key=True)
+    owner: Mapped[str] = mapped_column(String(256))
+    name: Mapped[str] = mapped_column(String(64))
+    key_id: Mapped[str] = mapped_column(String(64))
+    epoch: Mapped[int] = mapped_column(BigInteger)
+    size: Mapped[int] = mapped_column(BigInteger)
+    complete: Mapped[bool] = mapped_column(Boolean)
+    created_at: Mapped[int] = mapped_column(BigInteger)
+    header: Mapped[bytes] = mapped_column(LargeBinary)
 
 
 class NoticeRow(Base):

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import os
 import secrets
+import shutil
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -21,7 +22,7 @@ from typing import Final, ParamSpec, Protocol, TypeVar
 
 import obstore
 from obstore.exceptions import BaseError
-from obstore.store import LocalStore, ObjectStore, from_url
+from obstore.store import AzureStore, GCSStore, LocalStore, ObjectStore, S3Store, from_url
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.wire.files import local_folder
@@ -34,6 +35,7 @@ T = TypeVar("T")
 _RETRIES: Final = 3
 _RETRY_SECONDS: Final = 20
 """When to stop repeating a request. Callers repeat the whole transfer, for much longer."""
+_URL_LIFETIME: Final = timedelta(minutes=15)
 _THREADS: Final = ThreadPoolExecutor(16, thread_name_prefix="artifact-store")
 
 
@@ -47,6 +49,9 @@ class ObjectStorage(Protocol):
     def get(self, path: str, offset: int, size: int) -> bytes: ...
     def paths(self, prefix: str) -> list[str]: ...
     def delete(self, paths: list[str]) -> None: ...
+    def sizes(self, prefix: str) -> dict[str, int]: ...
+    def clear(self, prefix: str) -> None: ...
+    def signed_url(self, path: str, *, write: bool) -> str: ...
 
 
 class Objects:
@@ -114,7 +119,26 @@ class Objects:
                 break
 
     def paths(self, prefix: str) -> list[str]:
-        return [found["path"] for batch in obstore.list(self._store, prefix) for found in batch]
+        return list(self.sizes(prefix))
+
+    def sizes(self, prefix: str) -> dict[str, int]:
+        """The size of each object below ``prefix``."""
+        return {found["path"]: found["size"] for batch in obstore.list(self._store, prefix) for found in batch}
+
+    def clear(self, prefix: str) -> None:
+        """Delete everything below ``prefix``, on local disk also the temporary files that a crash has left."""
+        if self._folder is not None:
+            with contextlib.suppress(FileNotFoundError):
+                shutil.rmtree(self._folder / prefix)
+        elif paths := self.paths(prefix):
+            self.delete(paths)
+
+    def signed_url(self, path: str, *, write: bool) -> str:
+        """A URL that reads or writes this object for a short time. Empty if the store or its credentials can't sign."""
+        if isinstance(self._store, S3Store | GCSStore | AzureStore):
+            with contextlib.suppress(BaseError):
+                return obstore.sign(self._store, "PUT" if write else "GET", path, _URL_LIFETIME)
+        return ""
 
     def delete(self, paths: list[str]) -> None:
         obstore.delete(self._store, paths)

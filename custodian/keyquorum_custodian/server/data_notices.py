@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Any
 
 from keyquorum_custodian.node import Node
@@ -25,7 +26,4 @@ class DataNoticesService(rpc.DataNoticeKeeperServicer):
 
     async def List(self, request: pb.ListDependentsRequest, context: _Context) -> pb.ListDependentsResponse:
         found = dependents(self._node.keystore, request.key_id)
-        members = pb.Dependent.DESCRIPTOR.fields_by_name
-        return pb.ListDependentsResponse(
-            dependents=[pb.Dependent(**{name: getattr(each, name) for name in members}) for each in found]
-        )
+        return pb.ListDependentsResponse(dependents=[pb.Dependent(**asdict(each)) for each in found])

@@ -10,6 +10,7 @@
 - ``retry``: waits between attempts to reach a peer
 - ``ahead``: reads a stream ahead of its consumer
 - ``paging``: divides long lists into several answers
+- ``blocks``: moves the blocks of a stored data set
 - ``witness_http``: serves a witness of the ledger over HTTP
 - ``ports``: parses addresses and chooses free ports
 - ``files``: reads small files, and TOML

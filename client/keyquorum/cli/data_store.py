@@ -1,0 +1,165 @@
+"""``keyquorum data push | list | pull | remove``: sealed data sets in the coordinator's store."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from keyquorum.cli.ui import output
+from keyquorum.cli.ui.bars import bars
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+
+if TYPE_CHECKING:
+    from keyquorum.data.store import DataSet
+    from keyquorum.sync import Client
+
+__all__ = ["app", "is_stored", "rewrap_stored", "show_data_set"]
+
+app = typer.Typer()
+
+_Name = Annotated[str, typer.Argument(metavar="NAME", help="The data set's name or digest.")]
+_Connections = Annotated[int, typer.Option(min=1, max=64, help="How many blocks of 8 MiB to move at the same time.")]
+
+
+@app.command()
+def push(
+    file: Annotated[Path, typer.Argument(help="A file that `keyquorum seal` made.")],
+    verify: Annotated[
+        bool, typer.Option("--verify", help="Also read every block back, and replace those that the store has changed.")
+    ] = False,
+    connections: _Connections = 8,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Upload a sealed file, so that jobs can use it.
+
+    After an interruption, run the command again. It uploads only what the store lacks.
+    """
+    with output.client_of(profile, passphrase_file) as client, bars() as report:
+        found = client.data_push(file, connections=connections, verify=verify, progress=report)
+    show_data_set(found, as_json)
+
+
+@app.command("list")
+def list_data_sets(
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """List your stored data sets."""
+    with output.client_of(profile, passphrase_file) as client:
+        _show_list(client.data_sets(), as_json)
+
+
+@app.command()
+def pull(
+    name: _Name,
+    out: Annotated[Path, typer.Argument(help="The sealed file to write. It must not exist yet.")],
+    connections: _Connections = 8,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Download a stored data set. It stays sealed.
+
+    After an interruption, run the command again. It continues where it stopped.
+    """
+    with output.client_of(profile, passphrase_file) as client, bars() as report:
+        found = client.data_pull(name, out, connections=connections, progress=report)
+    show_data_set(found, as_json)
+
+
+@app.command()
+def remove(
+    name: _Name,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Delete a data set from the store.
+
+    Jobs that still wait for it fail.
+    """
+    if not yes:
+        if not sys.stdin.isatty():
+            raise RefusedError(
+                Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
+            )
+        typer.confirm(f"Delete {name} from the store?", abort=True, err=True)
+    with output.client_of(profile, passphrase_file) as client:
+        found = client.data_remove(name)
+    if as_json:
+        output.emit({"removed": found.as_dict()})
+    else:
+        output.line(f"Removed {found.name}.")
+
+
+def is_stored(argument: Path, profile: Path | None) -> bool:
+    """Whether an argument names a stored data set instead of a file. Data sets are often named after their folders."""
+    if profile is None or len(argument.parts) != 1 or argument.suffix in (".kqs", ".kqd"):
+        return False
+    return not argument.is_file()
+
+
+def rewrap_stored(client: Client, key: str, epoch: int, to_epoch: int | None, as_json: bool) -> None:
+    """Rewraps the stored data sets under one epoch of a key, or with ``epoch`` 0 under all earlier ones."""
+    target = client.key(key, to_epoch).epoch
+    done, failed = [], []
+    for each in client.data_sets():
+        if each.key_id != key or each.epoch >= target or epoch not in (0, each.epoch):
+            continue
+        try:
+            done.append(client.data_rewrap(each.digest, to_epoch=target).as_dict())
+            output.note(f"{each.name} is now under epoch {target}")
+        except KeyquorumError as error:
+            failed.append({"name": each.name, "error": error.as_dict()})
+            output.note(f"{each.name}: {error.for_people()}")
+    if as_json:
+        output.emit({"rewrapped": done, "failed": failed})
+    else:
+        output.line(f"Stored data sets: {len(done)} rewrapped, {len(failed)} failed.")
+    if failed:
+        raise typer.Exit(1)
+
+
+def show_data_set(found: DataSet, as_json: bool) -> None:
+    """Prints one data set, for scripts or people."""
+    if as_json:
+        output.emit(found.as_dict())
+        return
+    rows = (
+        ("name", found.name),
+        ("digest", found.digest),
+        ("sealed to", f"{found.key_id} epoch {found.epoch}"),
+        ("size", f"{found.size:,} bytes"),
+        ("classification", ", ".join(filter(None, (found.classification, found.export_control)))),
+        ("regions", ", ".join(found.regions) or "any"),
+        ("purposes", ", ".join(found.purposes) or "any"),
+        ("pushed", _pushed(found)),
+    )
+    output.table("", ("", ""), rows)
+
+
+def _show_list(found: Sequence[DataSet], as_json: bool) -> None:
+    from rich.filesize import decimal
+
+    if as_json:
+        output.emit({"data_sets": [each.as_dict() for each in found]})
+    elif found:
+        rows = [
+            (each.name, decimal(each.size), each.key_id, each.epoch, each.classification, _pushed(each))
+            for each in found
+        ]
+        output.table("", ("name", "size", "key", "epoch", "classification", "pushed"), rows)
+    else:
+        output.line("No data sets.")
+
+
+def _pushed(found: DataSet) -> str:
+    return output.when(found.created_at) if found.complete else "INCOMPLETE: push it again"

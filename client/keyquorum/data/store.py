@@ -1,0 +1,155 @@
+"""An owner's data sets in the coordinator's store: their headers, and the epochs that they depend on."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Collection
+from dataclasses import asdict, dataclass
+from typing import Final
+
+from keyquorum._operator_methods import ClusterClient
+from keyquorum.data.notices import track
+from keyquorum_core.datasets.header import Header
+from keyquorum_core.encoding.transcript import H
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_protos.v1 import data_store_pb2 as pb
+from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
+from keyquorum_protos.wire.timestamps import LAST_SECOND
+
+__all__ = ["DataSet", "Entry", "Store"]
+
+_LISTING_SECONDS: Final = 1800.0  # for calls that list or delete all objects of a data set
+
+
+@dataclass(frozen=True, slots=True)
+class DataSet:
+    """A stored data set. ``size`` counts bytes of ciphertext. ``complete`` and ``created_at`` (unix seconds) are what
+    the coordinator reports; the owner has signed the rest."""
+
+    name: str
+    digest: str
+    key_id: str
+    epoch: int
+    size: int
+    classification: str
+    export_control: str
+    regions: tuple[str, ...]
+    purposes: tuple[str, ...]
+    complete: bool
+    created_at: int
+
+    def as_dict(self) -> dict[str, object]:
+        """The same data as a dictionary for JSON."""
+        return asdict(self)
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A data set and its verified header."""
+
+    header: Header
+    facts: DataSet
+
+
+class Store:
+    """The calls of one owner. Each header from the coordinator must have this owner's signature."""
+
+    def __init__(self, client: ClusterClient) -> None:
+        self._client = client
+        self.connection = client._connection("owner")
+        self._stub = DataStoreStub(self.connection.channel)
+
+    async def get(self, name: str) -> Entry:
+        """The data set with this name or digest. Raises ``NOT_FOUND``."""
+        name = name.removeprefix("sha256:")
+        return await self._open(await self.connection.unary(self._stub.Get, pb.DataSetName(name=name)), name)
+
+    async def entries(self) -> AsyncGenerator[Entry]:
+        """All data sets, by name."""
+        request, seen = pb.ListDataSetsRequest(), set()
+        while True:
+            page = await self.connection.unary(self._stub.List, request)
+            for message in page.data_sets:
+                entry = await self._open(message)
+                request.after = entry.facts.name
+                if request.after in seen:
+                    raise RefusedError(Reason.STATE, "the coordinator repeats a page of the list of data sets")
+                seen.add(request.after)
+                yield entry
+            if not (page.more and page.data_sets):
+                return
+
+    async def announce(self, header: Header) -> Entry:
+        """Enter a data set or its newer header, and tell the custodians which epoch it needs."""
+        await self._check_own(header)
+        try:
+            before = {(await self.get(header.digest)).header.epoch}
+        except StateError:
+            before = set()
+        answer = await self.connection.unary(self._stub.Announce, pb.AnnounceDataRequest(header=header.encoded))
+        entry = await self._open(answer, header.digest)
+        epoch = entry.header.epoch
+        if epoch < header.epoch:
+            raise RefusedError(
+                Reason.EPOCH, "the coordinator keeps an older header", expected=header.epoch, actual=epoch
+            )
+        await self._track(header, {epoch}, before - {epoch})
+        return entry
+
+    async def blocks(self, header: Header) -> dict[int, bytes]:
+        """The digests of the blocks that the store has, by index."""
+        name = pb.DataSetName(name=header.digest)
+        answer = await self.connection.unary(self._stub.ListBlocks, name, timeout=_LISTING_SECONDS)
+        return {each.index: each.digest for each in answer.blocks}
+
+    async def complete(self, header: Header) -> Entry:
+        name = pb.DataSetName(name=header.digest)
+        return await self._open(
+            await self.connection.unary(self._stub.Complete, name, timeout=_LISTING_SECONDS), name.name
+        )
+
+    async def remove(self, header: Header) -> None:
+        try:
+            await self.connection.unary(self._stub.Remove, pb.DataSetName(name=header.digest), timeout=_LISTING_SECONDS)
+        except StateError as error:
+            if error.reason is not Reason.NOT_FOUND:  # a repeated call, after the first answer was lost
+                raise
+        await self._track(header, (), {header.epoch})
+
+    async def _track(self, header: Header, epochs: Collection[int], before: Collection[int]) -> None:
+        # The stored copy has an id of its own, because the owner's file is rewrapped separately.
+        copy = H("keyquorum/v1/stored-data-set", bytes.fromhex(header.digest)).hex()
+        await track(self._client, header.key_id, copy, epochs, before)
+
+    async def _check_own(self, header: Header) -> None:
+        about, owner = header.description, await self._client._keys("owner")
+        if about.owner_identity != owner.identity.public:
+            raise RefusedError(
+                Reason.UNKNOWN_OWNER,
+                f"another owner has sealed the data set {about.name}",
+                expected=f"{owner.name} ({owner.identity.public.fingerprint[:16]})",
+                actual=f"{about.owner} ({about.owner_identity.fingerprint[:16]})",
+            )
+
+    async def _open(self, message: pb.StoredDataSet, wanted: str | None = None) -> Entry:
+        header = await asyncio.to_thread(Header.open, message.header)
+        await self._check_own(header)
+        about = header.description
+        if wanted not in (None, header.digest, about.name):
+            raise RefusedError(
+                Reason.DIGEST, "the coordinator sent another data set", expected=wanted, actual=about.name
+            )
+        facts = DataSet(
+            name=about.name,
+            digest=header.digest,
+            key_id=header.key_id,
+            epoch=header.epoch,
+            size=about.body_size,
+            classification=about.classification,
+            export_control=about.export_control,
+            regions=about.regions,
+            purposes=about.purposes,
+            complete=message.complete,
+            created_at=min(message.created_at, LAST_SECOND),
+        )
+        return Entry(header, facts)

@@ -1,0 +1,122 @@
+"""The gRPC service ``DataStore``: checks who may read and write which data set."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
+from functools import partial
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from keyquorum_coordinator.config import CoordinatorConfig
+from keyquorum_coordinator.data import catalogue
+from keyquorum_coordinator.data.blocks import Blocks
+from keyquorum_coordinator.jobs.admission import facts_of
+from keyquorum_coordinator.jobs.store import JobStore
+from keyquorum_coordinator.storage.objects import ObjectStorage
+from keyquorum_core.datasets.header import Header
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_protos.v1 import data_store_pb2 as pb
+from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
+from keyquorum_protos.wire.blocks.layout import Layout
+from keyquorum_protos.wire.guard import peer_of
+
+__all__ = ["DataStoreService"]
+
+_WRITES: Final = 8  # blocks of one owner that are in memory at the same time
+_MAX_PIECES: Final = 1024
+
+Context = Any
+
+
+class DataStoreService(rpc.DataStoreServicer):
+    """``clock`` returns unix seconds."""
+
+    def __init__(
+        self, config: CoordinatorConfig, jobs: JobStore, objects: ObjectStorage, clock: Callable[[], float]
+    ) -> None:
+        self._config = config
+        self._jobs = jobs
+        self._database = jobs.database
+        self._objects = objects
+        self._clock = clock
+        self._writing: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+
+    async def Announce(self, request: pb.AnnounceDataRequest, context: Context) -> pb.StoredDataSet:
+        header = await asyncio.to_thread(Header.open, request.header)
+        about = header.description
+        for what, reason, own, named in (
+            ("cluster", Reason.UNKNOWN_KEY, self._config.cluster, about.cluster),
+            ("owner", Reason.UNKNOWN_OWNER, peer_of(context).name, about.owner),
+        ):
+            if own != named:
+                raise RefusedError(reason, f"the data set belongs to another {what}", expected=own, actual=named)
+        Layout(header.digest, about.body_size)  # checks the size
+        quota = self._config.max_data_gib_per_owner << 30
+        return await self._database.write(partial(catalogue.announce, header, quota, int(self._clock())))
+
+    async def Get(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
+        return await self._database.read(partial(catalogue.find, peer_of(context).name, request.name))
+
+    async def List(self, request: pb.ListDataSetsRequest, context: Context) -> pb.ListDataSetsResponse:
+        return await self._database.read(partial(catalogue.page, peer_of(context).name, request.after))
+
+    async def ListBlocks(self, request: pb.DataSetName, context: Context) -> pb.ListBlocksResponse:
+        present = await (await self._own(request.name, context)).present()
+        return pb.ListBlocksResponse(blocks=[pb.BlockName(index=index, digest=digest) for index, digest in present])
+
+    async def Locate(self, request: pb.LocateBlockRequest, context: Context) -> pb.LocateBlockResponse:
+        block = request.block
+        blocks = await (self._own(block.data_set, context) if request.write else self._readable(block, context))
+        return pb.LocateBlockResponse(url=await blocks.url(block.index, block.digest, write=request.write))
+
+    async def Write(self, request_iterator: AsyncIterator[pb.BlockPiece], context: Context) -> pb.WriteBlockResponse:
+        messages = aiter(request_iterator)
+        block = (await anext(messages, pb.BlockPiece())).block
+        blocks = await self._own(block.data_set, context)
+        async with self._writing.setdefault(peer_of(context).name, asyncio.Semaphore(_WRITES)):
+            pieces, left = [], blocks.layout.size(block.index)
+            async for message in messages:
+                pieces.append(message.data)
+                left -= len(pieces[-1])
+                if left < 0 or len(pieces) > _MAX_PIECES:
+                    raise MalformedError(Reason.TOO_LARGE, f"block {block.index} has too many bytes or pieces")
+            await blocks.write(block.index, block.digest, pieces)
+        return pb.WriteBlockResponse()
+
+    async def Read(self, request: pb.BlockName, context: Context) -> AsyncIterator[pb.BlockPiece]:
+        blocks = await self._readable(request, context)
+        async with aclosing(blocks.read(request.index, request.digest)) as pieces:
+            async for piece in pieces:
+                yield pb.BlockPiece(data=piece)
+
+    async def Complete(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
+        header = await asyncio.to_thread(Header.open, (await self.Get(request, context)).header)
+        blocks = await self._own(header.digest, context)
+        await blocks.check_complete(bytes.fromhex(header.description.body_sha256))
+        await self._database.write(partial(catalogue.mark, header.digest, True))
+        return await self.Get(request, context)
+
+    async def Remove(self, request: pb.DataSetName, context: Context) -> pb.RemoveDataSetResponse:
+        blocks = await self._own(request.name, context)
+        # The entry goes last, so that an interrupted removal can be repeated.
+        await self._database.write(partial(catalogue.mark, blocks.layout.data_set, False))
+        await blocks.remove()
+        await self._database.write(partial(catalogue.forget, blocks.layout.data_set))
+        return pb.RemoveDataSetResponse()
+
+    async def _own(self, name: str, context: Context) -> Blocks:
+        peer = peer_of(context)
+        if peer.role != "owner":
+            raise RefusedError(Reason.ROLE, "only its owner may write a data set", expected="owner", actual=peer.role)
+        return Blocks(self._objects, await self._database.read(partial(catalogue.layout_of, peer.name, name)))
+
+    async def _readable(self, block: pb.BlockName, context: Context) -> Blocks:
+        peer = peer_of(context)
+        if peer.role != "worker":
+            return await self._own(block.data_set, context)
+        job = await self._jobs.held(block.job_id, peer.name)
+        if block.data_set not in facts_of(job).manifest.options.data_sets:
+            raise RefusedError(Reason.WRONG_JOB, "the job does not use this data set", actual=block.data_set[:64])
+        return Blocks(self._objects, await self._database.read(partial(catalogue.layout_of, None, block.data_set)))

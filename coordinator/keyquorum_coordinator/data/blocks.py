@@ -1,0 +1,102 @@
+"""The blocks of data sets in the object store (docs/spec/data-store.md).
+
+The store itself is the record of which blocks exist, so an upload writes nothing to the database. Every method raises
+:class:`UnavailableError` (``STORAGE``) if the store fails.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncGenerator, Sequence
+from typing import Final
+
+from keyquorum_coordinator.storage.objects import ObjectStorage, stored
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_protos.wire.blocks.layout import PIECE_BYTES, Layout, split_digests
+
+__all__ = ["Blocks"]
+
+_NAME: Final = re.compile(r"/([0-9]{1,6})/([0-9a-f]{64})\Z")
+
+
+class Blocks:
+    """The blocks of one data set."""
+
+    def __init__(self, objects: ObjectStorage, layout: Layout) -> None:
+        self._objects = objects
+        self.layout = layout
+
+    async def present(self) -> list[tuple[int, bytes]]:
+        """Index and digest of the blocks that have the right size, at most one for each index."""
+        layout = self.layout
+
+        def work() -> list[tuple[int, bytes]]:
+            found = {}
+            for path, size in self._objects.sizes(layout.prefix).items():
+                if (name := _NAME.search(path)) and size == layout.size(int(name[1])):
+                    found[int(name[1])] = bytes.fromhex(name[2])
+            return sorted(found.items())
+
+        return await stored(work)
+
+    async def url(self, index: int, digest: bytes, *, write: bool) -> str:
+        return await stored(self._objects.signed_url, self.layout.path(index, digest), write=write)
+
+    async def write(self, index: int, digest: bytes, pieces: Sequence[bytes]) -> None:
+        """Store a block durably, in place of any other with this index. Raises ``DIGEST``."""
+        path = self.layout.path(index, digest)
+
+        def work() -> None:
+            data = b"".join(pieces)
+            self._check(index, digest, data)
+            self._objects.put(path, data)
+            self._delete([each for each in self._objects.paths(path.rpartition("/")[0]) if each != path])
+
+        await stored(work)
+
+    async def read(self, index: int, digest: bytes) -> AsyncGenerator[bytes]:
+        """The block in pieces, NOT VERIFIED. Raises ``NOT_FOUND`` if the store says that it has no such object."""
+        path, size = self.layout.path(index, digest), self.layout.size(index)
+
+        def piece(at: int) -> bytes:
+            try:
+                return self._objects.get(path, at, min(PIECE_BYTES, size - at))
+            except FileNotFoundError:
+                raise self._lacking(index) from None
+
+        for at in range(0, size, PIECE_BYTES):
+            yield await stored(piece, at)
+
+    async def check_complete(self, root: bytes) -> None:
+        """Check that every block of the list with the digest ``root`` is there, and delete all other objects. Raises
+        ``NOT_FOUND`` and ``DIGEST``."""
+        layout = self.layout
+        listed = b"".join([piece async for piece in self.read(layout.count, root)])
+
+        def work() -> None:
+            self._check(layout.count, root, listed)
+            sizes = self._objects.sizes(layout.prefix)
+            for index, digest in enumerate([*split_digests(listed), root]):
+                if sizes.pop(layout.path(index, digest), None) != layout.size(index):
+                    raise self._lacking(index)
+            self._delete(list(sizes))
+
+        await stored(work)
+
+    async def remove(self) -> None:
+        await stored(self._objects.clear, self.layout.prefix)
+
+    def _delete(self, paths: list[str]) -> None:
+        if paths:
+            self._objects.delete(paths)
+
+    def _check(self, index: int, digest: bytes, data: bytes) -> None:
+        if len(data) != self.layout.size(index) or self.layout.digest(index, data) != digest:
+            raise RefusedError(Reason.DIGEST, f"block {index} has another size or digest", expected=digest.hex())
+
+    def _lacking(self, index: int) -> StateError:
+        return StateError(
+            Reason.NOT_FOUND,
+            f"the store lacks block {index} of data set {self.layout.data_set}",
+            next_step="Its owner runs `keyquorum data push FILE` again, which uploads only the missing blocks.",
+        )

@@ -1,0 +1,132 @@
+"""The names and headers of stored data sets. Each function is one transaction."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from sqlalchemy import ColumnElement, delete, func, select, update
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.storage.database import KeyRow
+from keyquorum_core.datasets.header import Header
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_protos.v1 import data_store_pb2 as pb
+from keyquorum_protos.wire.blocks.layout import Layout
+
+__all__ = ["announce", "find", "forget", "layout_of", "mark", "page", "under_epochs"]
+
+_MAX_SETS: Final = 10_000  # of one owner
+_PAGE: Final = 64  # 16 MiB with the largest headers
+
+
+def announce(header: Header, quota: int, now: int, session: Session) -> pb.StoredDataSet:
+    """Enter a data set, or replace its header by one of a later epoch. ``quota`` is in bytes for each owner.
+
+    Raises ``EXISTS``, ``QUOTA``, ``UNKNOWN_KEY``, ``EPOCH`` and ``KEY_STATE``."""
+    about = header.description
+    row = session.scalar(select(DataSetRow).filter_by(owner=about.owner, name=about.name))
+    if row is not None and (row.digest, row.key_id) != (header.digest, header.key_id):
+        raise StateError(
+            Reason.EXISTS,
+            f"{about.owner} has another data set named {about.name}",
+            actual=row.digest,
+            next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`.",
+        )
+    if row is not None and row.epoch >= header.epoch:
+        return _message(row)
+    _check_epoch(session, header)
+    if row is None:
+        _check_quota(session, about.owner, about.body_size, quota)
+        row = DataSetRow(
+            digest=header.digest,
+            owner=about.owner,
+            name=about.name,
+            size=about.body_size,
+            complete=False,
+            created_at=now,
+        )
+    row.key_id, row.epoch, row.header = header.key_id, header.epoch, header.encoded
+    session.add(row)
+    return _message(row)
+
+
+def _check_epoch(session: Session, header: Header) -> None:
+    of_key = select(KeyRow.state).filter_by(key_id=header.key_id).limit(1)
+    state = session.scalar(of_key.filter_by(epoch=header.epoch))
+    if state in (None, "destroyed"):
+        raise StateError(
+            Reason.KEY_STATE if state else Reason.EPOCH if session.scalar(of_key) else Reason.UNKNOWN_KEY,
+            f"the data set is sealed to key {header.key_id} epoch {header.epoch}, which is {state or 'unknown'}",
+            expected="an epoch that is active or retired",
+            next_step="Seal the data again, with a new file from `keyquorum key export`.",
+        )
+
+
+def _check_quota(session: Session, owner: str, size: int, quota: int) -> None:
+    count, used = session.execute(
+        select(func.count(), func.sum(DataSetRow.size)).where(DataSetRow.owner == owner)
+    ).one()
+    if count >= _MAX_SETS or (used or 0) + size > quota:
+        raise RefusedError(
+            Reason.QUOTA,
+            f"{owner} would store too much data",
+            expected=f"at most {quota} bytes in {_MAX_SETS} data sets",
+            actual=f"{(used or 0) + size} bytes in {count + 1}",
+            next_step="Remove data sets, or ask the coordinator's operator to raise max_data_gib_per_owner.",
+        )
+
+
+def find(owner: str, name: str, session: Session) -> pb.StoredDataSet:
+    """An owner's data set, by name or digest. Raises ``NOT_FOUND``, also for the data set of another owner."""
+    row = session.scalar(select(DataSetRow).where(_named(owner, name)))
+    if row is None:
+        raise _missing(name)
+    return _message(row)
+
+
+def layout_of(owner: str | None, name: str, session: Session) -> Layout:
+    """As :func:`find`. Without an owner, ``name`` is the digest of any data set."""
+    where = DataSetRow.digest == name if owner is None else _named(owner, name)
+    row = session.execute(select(DataSetRow.digest, DataSetRow.size).where(where)).first()
+    if row is None:
+        raise _missing(name)
+    return Layout(row.digest, row.size)
+
+
+def page(owner: str, after: str, session: Session) -> pb.ListDataSetsResponse:
+    later = select(DataSetRow).where(DataSetRow.owner == owner, DataSetRow.name > after)
+    rows = list(session.scalars(later.order_by(DataSetRow.name).limit(_PAGE + 1)))
+    return pb.ListDataSetsResponse(data_sets=map(_message, rows[:_PAGE]), more=len(rows) > _PAGE)
+
+
+def mark(digest: str, complete: bool, session: Session) -> None:
+    session.execute(update(DataSetRow).filter_by(digest=digest).values(complete=complete))
+
+
+def forget(digest: str, session: Session) -> None:
+    session.execute(delete(DataSetRow).filter_by(digest=digest))
+
+
+def under_epochs(key_id: str, session: Session) -> list[tuple[str, int, str, str]]:
+    """Key, epoch, owner and name of the data sets under one key's remaining epochs, or under all retired epochs."""
+    same = (KeyRow.key_id == DataSetRow.key_id) & (KeyRow.epoch == DataSetRow.epoch)
+    wanted = (KeyRow.key_id == key_id) & (KeyRow.state != "destroyed") if key_id else KeyRow.state == "retired"
+    columns = select(DataSetRow.key_id, DataSetRow.epoch, DataSetRow.owner, DataSetRow.name)
+    rows = session.execute(columns.join(KeyRow, same).where(wanted).order_by(DataSetRow.name))
+    return [(row.key_id, row.epoch, row.owner, row.name) for row in rows]
+
+
+def _named(owner: str, name: str) -> ColumnElement[bool]:
+    own = DataSetRow.owner == owner
+    return (own & (DataSetRow.digest == name)) | (own & (DataSetRow.name == name))
+
+
+def _missing(name: str) -> StateError:
+    return StateError(
+        Reason.NOT_FOUND, "no such data set", actual=name[:64], next_step="`keyquorum data list` shows yours."
+    )
+
+
+def _message(row: DataSetRow) -> pb.StoredDataSet:
+    return pb.StoredDataSet(header=row.header, complete=row.complete, created_at=row.created_at)

@@ -1,0 +1,99 @@
+"""Reads and writes objects through signed URLs, on connections that are used again.
+
+The URLs come from the coordinator, which is not trusted. So a URL must end in the object's own name, redirects are not
+followed, and no credentials are sent. Errors contain neither the URL's signature nor anything that the server said.
+"""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from contextlib import suppress
+from functools import cache
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
+from typing import Final
+from urllib.parse import urlsplit
+
+from keyquorum_core.errors import Reason, UnavailableError
+
+__all__ = ["StoreConnection"]
+
+_CONNECT_SECONDS: Final = 10.0
+_STALL_SECONDS: Final = 30.0
+_SEND_BYTES: Final = 256 << 10  # the timeout applies to each of these pieces
+_PUT_HEADERS: Final = {"x-ms-blob-type": "BlockBlob"}  # Azure requires it; other stores ignore it
+_tls = cache(ssl.create_default_context)
+
+
+class StoreConnection:
+    """One connection to an object store, for one thread at a time."""
+
+    def __init__(self) -> None:
+        self._place = ("", "")
+        self._interrupted = False
+        self._http: HTTPConnection | None = None
+
+    def exchange(self, url: str, path: str, size: int, data: bytes | None) -> bytes:
+        """Write ``data`` to the object ``path``, or read at most ``size`` bytes of it.
+
+        Raises :class:`UnavailableError` (``STORAGE``)."""
+        try:
+            if self._http is not None:
+                with suppress(ConnectionError, ssl.SSLEOFError):  # stores close idle connections
+                    return self._exchange(url, path, size, data)
+                self.close()
+            return self._exchange(url, path, size, data)
+        except (OSError, HTTPException, ValueError) as error:
+            self.close()
+            raise _failed(type(error).__name__) from None
+
+    def _exchange(self, url: str, path: str, size: int, data: bytes | None) -> bytes:
+        parts = urlsplit(url)
+        # Google Cloud Storage's URLs encode the slashes in an object's name.
+        if parts.scheme not in ("http", "https") or not parts.path.replace("%2F", "/").endswith(f"/{path}"):
+            raise _failed("a URL of something else")
+        http, target = self._connect(parts.scheme, parts.netloc), f"{parts.path}?{parts.query}"
+        if data is None:
+            http.request("GET", target)
+        else:
+            pieces = (memoryview(data)[at : at + _SEND_BYTES] for at in range(0, size, _SEND_BYTES))
+            http.request("PUT", target, pieces, {**_PUT_HEADERS, "Content-Length": str(size)})
+        with http.getresponse() as response:
+            body = response.read(size)
+            if response.will_close or not response.isclosed():
+                self.close()
+        if response.status not in (200, 201):
+            raise _failed(f"HTTP status {response.status}")
+        return body
+
+    def _connect(self, scheme: str, host: str) -> HTTPConnection:
+        if self._interrupted:
+            raise InterruptedError
+        if self._http is None or self._place != (scheme, host):
+            self.close()
+            http = (
+                HTTPSConnection(host, timeout=_CONNECT_SECONDS, context=_tls())
+                if scheme == "https"
+                else HTTPConnection(host, timeout=_CONNECT_SECONDS)
+            )
+            http.connect()
+            http.sock.settimeout(_STALL_SECONDS)
+            self._place, self._http = (scheme, host), http
+        return self._http
+
+    def interrupt(self) -> None:
+        """Make a running :meth:`exchange` fail. Any thread can call this."""
+        self._interrupted = True
+        connected = getattr(self._http, "sock", None)
+        if connected is not None:
+            with suppress(OSError):
+                socket.socket.shutdown(connected, socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        if self._http is not None:
+            self._http.close()
+            self._http = None
+
+
+def _failed(why: str) -> UnavailableError:
+    return UnavailableError(Reason.STORAGE, "the object store cannot be used directly", actual=why)
