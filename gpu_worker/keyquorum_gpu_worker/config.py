@@ -28,6 +28,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
 
 from keyquorum_core.encoding import names
@@ -78,6 +79,8 @@ class WorkerConfig:
     """The limit for the ciphertext of data sets in the folder ``cache``."""
     region: str = ""
     """Where this machine is. The coordinator uses it to choose jobs; custodians use their own inventory."""
+    egress_networks: tuple[IPv4Network | IPv6Network, ...] = ()
+    """Private networks in which the destinations of jobs may be."""
 
 
 def load_config(directory: Path) -> WorkerConfig:
@@ -111,12 +114,26 @@ def load_config(directory: Path) -> WorkerConfig:
         scratch=path(fields, "scratch") if "scratch" in fields else None,
         sources=tuple(_SECTIONS[name](fields.object(name), base) for name in sections),
         region=fields.text("region", max_length=32) if "region" in fields else "",
+        egress_networks=_networks(fields, "egress_networks"),
     )
     fields.done()
     names.check(names.PRINCIPAL, config.name, "worker name")
     names.check(names.PRINCIPAL, config.coordinator_name, "coordinator name")
     names.check(names.CLUSTER, config.cluster, "cluster name")
     return config
+
+
+def _networks(fields: Fields, name: str) -> tuple[IPv4Network | IPv6Network, ...]:
+    given = fields.texts(name, max_items=64) if name in fields else ()
+    try:
+        return tuple(map(ip_network, given))
+    except ValueError as error:
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{CONFIG_NAME}: bad member {name!r}",
+            expected="networks such as 10.1.0.0/16",
+            actual=str(error),
+        ) from None
 
 
 def load_tls(config: WorkerConfig) -> TlsFiles:

@@ -70,6 +70,12 @@ class Ending:
         self.outcome, self.exit_code, self.reason = run.outcome, run.exit_code, run.reason
         self.layers, self.log = run.layers, run.log
 
+    def take_outputs(self, summary: str, *, too_large: bool) -> None:
+        """Record what the result lacks."""
+        if too_large and self.outcome == "completed":
+            self.outcome = "output-too-large"
+        self.reason = "; ".join(filter(None, (self.reason, summary)))
+
     def refuse(self, error: KeyquorumError) -> None:
         """Record that the job could not be run, or that its output could not be used."""
         if error.reason is Reason.TOO_LARGE:

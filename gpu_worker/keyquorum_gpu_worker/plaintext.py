@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-import stat
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
@@ -13,12 +12,13 @@ from typing import BinaryIO
 from keyquorum_core.encoding.streams import Sink, Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
+from keyquorum_core.job.attachments import FOLDER, MAX_FILES, PACKS, SOFTWARE
 from keyquorum_core.job.bundle import BundleLimits, FileDigest, read_bundle, write_bundle
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.scratch import MAX_DEPTH, JobFolder
+from keyquorum_gpu_worker.scratch import JobFolder
 
-__all__ = ["Sealed", "collect_output", "room_for_files", "seal_log", "seal_output", "unpack"]
+__all__ = ["FileWriter", "Sealed", "room_for_files", "seal_log", "seal_output", "unpack"]
 
 _COPY_BYTES = 1 << 20
 
@@ -38,9 +38,19 @@ def room_for_files(folder: JobFolder, manifest: Manifest) -> int:
 
 
 def unpack(
-    key: bytes, source: Source, associated_data: bytes, folder: JobFolder, manifest: Manifest, user: int | None
+    key: bytes,
+    source: Source,
+    associated_data: bytes,
+    folder: JobFolder,
+    manifest: Manifest,
+    user: int | None,
+    *,
+    skip_software: bool = False,
 ) -> None:
     """Decrypt the bundle and write its files to ``folder.work``. They belong to the job's user, with mode 0600 or 0700.
+
+    Secrets and software are written next to ``folder.work``. With ``skip_software``, this stops after the last other
+    file; the manifest's digests prove that the files are complete.
 
     Raises :class:`RefusedError`: ``ARTIFACT`` if the ciphertext is not this job's bundle, ``BUNDLE`` if it is not safe
     to unpack, and ``DIGEST`` unless its files are exactly the manifest's subjects. Raises :class:`UnavailableError`
@@ -50,12 +60,28 @@ def unpack(
     expected = {each.name: each.sha256 for each in manifest.subjects}
     room = room_for_files(folder, manifest)
     limits = BundleLimits(max_files=len(expected), max_file_bytes=room, max_total_bytes=room)
+    options = manifest.options
+    attached = options.packed or options.secrets or options.packages or options.image
+    skipped = {name for name in expected if skip_software and name.startswith(SOFTWARE)}
+    expected = {name: digest for name, digest in expected.items() if name not in skipped}
+    work, beside = FileWriter(folder.work, user), FileWriter(folder.path, user)
     with DecryptingReader(key, source, associated_data) as reader:
         for file in read_bundle(reader, limits):
-            digest = _write_file(folder.work, file.name, file.executable, file.reader, user)
-            _check_subject(expected, file.name, digest)
-        if not reader.finished:  # read_bundle should read to the verified end; this makes sure of it
+            if file.name in skipped:
+                if expected:
+                    continue
+                break
+            content = _HashedSource(file.reader)
+            if options.packed and file.name.startswith(PACKS):
+                for inner in read_bundle(content, BundleLimits(max_files=MAX_FILES - work.files)):
+                    work.write(inner.name, _pieces(inner.reader, inner.size), executable=inner.executable)
+            else:
+                writer = beside if attached and file.name.startswith(FOLDER) else work
+                writer.write(file.name, _pieces(content, file.size), executable=file.executable)
+            _check_subject(expected, file.name, content.digest.hexdigest())
+        if not reader.finished and not skipped:  # read_bundle should read to the verified end; this makes sure of it
             raise RefusedError(Reason.ARTIFACT, "the end of the bundle is missing")
+    folder.mark_filled()
     if expected:
         raise RefusedError(
             Reason.DIGEST,
@@ -80,92 +106,62 @@ def _check_subject(expected: dict[str, str], name: str, digest: str) -> None:
         )
 
 
-def _write_file(root: Path, name: str, executable: bool, reader: Source, user: int | None) -> str:
-    """Write one file below ``root``. Returns its SHA-256 in hex. The bundle's reader has checked the name."""
-    path = root / name
-    made = []
-    digest = hashlib.sha256()
-    try:
-        for parent in reversed(path.parents):
-            if parent.is_relative_to(root) and not parent.exists():
-                parent.mkdir(mode=0o700)
-                made.append(parent)
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        with os.fdopen(os.open(path, flags, 0o700 if executable else 0o600), "wb") as out:
-            while piece := reader.read(_COPY_BYTES):
-                digest.update(piece)
-                out.write(piece)
-        if user is not None:
-            for each in (*made, path):
-                os.chown(each, user, user)
-    except OSError as error:
-        raise UnavailableError(
-            Reason.STORAGE,
-            "the bundle could not be unpacked",
-            expected=f"enough free space in the scratch folder {root.parent.parent}",
-            actual=error.strerror,
-            next_step="Give the worker more memory, or set another `scratch` folder in worker.toml.",
-        ) from None
-    return digest.hexdigest()
+class _HashedSource:
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self.digest = hashlib.sha256()
+
+    def read(self, size: int, /) -> bytes:
+        data = self._source.read(size) or b""
+        self.digest.update(data)
+        return data
 
 
-def collect_output(output: Path, most_bytes: int) -> dict[str, tuple[Path, int, bool]]:
-    """List the job's output files: relative name → path, bytes, executable. The job has ended and cannot change them.
+def _pieces(source: Source, size: int) -> Iterator[bytes]:
+    while size and (piece := source.read(min(size, _COPY_BYTES))):
+        size -= len(piece)
+        yield piece
 
-    Raises :class:`RefusedError`: ``BUNDLE`` for anything except folders and regular files without hard links, and
-    ``TOO_LARGE`` above the limit.
-    """
-    out: dict[str, tuple[Path, int, bool]] = {}
-    total = 0
-    pending = [(output, 0)]
-    while pending:
-        folder, depth = pending.pop()
+
+class FileWriter:
+    """Writes new files for the job's user below ``root``, before the job runs. The caller has checked their names."""
+
+    def __init__(self, root: Path, user: int | None) -> None:
+        self._root = str(root)
+        self._user = user
+        self._folders = {""}
+        self.files = 0
+
+    def write(self, name: str, pieces: Iterable[bytes], *, executable: bool = False) -> None:
+        """Raises :class:`RefusedError` (``BUNDLE``) if the name is taken, and :class:`UnavailableError`."""
+        path, flags = f"{self._root}/{name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW
+        self.files += 1
         try:
-            entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
+            self._make_folder(os.path.dirname(name))
+            with open(os.open(path, flags, 0o700 if executable else 0o600), "wb") as out:
+                out.writelines(pieces)
+            self._hand_over(path)
+        except FileExistsError:
+            raise RefusedError(Reason.BUNDLE, "the bundle has a file twice") from None
         except OSError as error:
-            raise _not_a_result(folder, output, f"an unreadable folder: {error.strerror}") from None
-        for entry in entries:
-            path = Path(entry.path)
-            found = entry.stat(follow_symlinks=False)
-            if stat.S_ISDIR(found.st_mode) and depth < MAX_DEPTH:
-                pending.append((path, depth + 1))
-            elif stat.S_ISREG(found.st_mode) and found.st_nlink == 1:
-                total += found.st_size
-                name = path.relative_to(output).as_posix()
-                out[name] = (path, found.st_size, bool(found.st_mode & 0o100))
-            else:
-                raise _not_a_result(path, output, _kind(found))
-    if total > most_bytes:
-        raise RefusedError(
-            Reason.TOO_LARGE,
-            "the job's output is too large",
-            expected=f"at most {most_bytes} bytes",
-            actual=f"{total} bytes",
-        )
-    return out
+            raise UnavailableError(
+                Reason.STORAGE,
+                "the bundle could not be unpacked",
+                expected="enough free space in the scratch folder",
+                actual=error.strerror,
+                next_step="Give the worker more memory, or set another `scratch` folder in worker.toml.",
+            ) from None
 
+    def _make_folder(self, name: str) -> None:
+        if name not in self._folders:
+            self._make_folder(os.path.dirname(name))
+            os.mkdir(f"{self._root}/{name}", 0o700)
+            self._hand_over(f"{self._root}/{name}")
+            self._folders.add(name)
 
-def _kind(found: os.stat_result) -> str:
-    for test, what in (
-        (stat.S_ISLNK, "a symbolic link"),
-        (stat.S_ISFIFO, "a FIFO"),
-        (stat.S_ISSOCK, "a socket"),
-        (stat.S_ISCHR, "a device"),
-        (stat.S_ISBLK, "a device"),
-        (stat.S_ISDIR, f"a folder deeper than {MAX_DEPTH} levels"),
-    ):
-        if test(found.st_mode):
-            return what
-    return f"a file with {found.st_nlink} hard links"
-
-
-def _not_a_result(path: Path, output: Path, what: str) -> RefusedError:
-    return RefusedError(
-        Reason.BUNDLE,
-        "the job's output contains something that is not a plain file",
-        expected="regular files and folders",
-        actual=f"{ascii(path.relative_to(output).as_posix())[:80]}: {what}",
-    )
+    def _hand_over(self, path: str) -> None:
+        if self._user is not None:
+            os.chown(path, self._user, self._user)
 
 
 def _open_plain(path: Path) -> BinaryIO:

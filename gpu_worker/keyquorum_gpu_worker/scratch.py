@@ -1,12 +1,13 @@
 """The private folder for a job's plaintext. It is always removed when the job ends.
 
 The folder is named ``keyquorum-job-<pid>-<random>``. Its mode is 0711, so that other users can enter but not list it.
-It contains ``work`` (the bundle, and the job's working and home directory), ``output`` and ``tmp``, which belong to the
-job's user and have mode 0700. It is on a tmpfs if there is one, so that no plaintext is written to a disk. The worker
-keeps the folder locked. A folder whose worker was killed is removed at the next worker's start.
+It contains ``work`` (the bundle, and the job's working and home directory), ``output``, ``tmp`` and ``checkpoint``,
+which belong to the job's user and have mode 0700. The worker keeps the folder locked. A folder whose worker was killed
+is removed at the next worker's start.
 
 Files are unlinked, not overwritten. On an enclave's tmpfs, this returns their pages to encrypted memory. On a disk, the
-data remains until something overwrites it. Therefore the worker logs a warning if the folder is not on a tmpfs.
+folder is encrypted with a key of its own, which is removed with it. If the file system cannot encrypt, the plaintext
+remains until something overwrites it, and the worker logs a warning.
 """
 
 from __future__ import annotations
@@ -24,8 +25,9 @@ from types import TracebackType
 from typing import Self
 
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_gpu_worker.jail import fscrypt
 
-__all__ = ["JobFolder", "choose_base", "file_system_of", "measure", "remove_tree", "sweep"]
+__all__ = ["JobFolder", "choose_base", "file_system_of", "measure", "protection_of", "remove_tree", "sweep"]
 
 _NAME = re.compile(r"keyquorum-job-([0-9]{1,10})-[0-9a-f]{16}")
 _MEMORY = ("tmpfs", "ramfs")
@@ -86,12 +88,15 @@ class JobFolder:
     """A job's private folder. Use it as a context manager, which removes the folder."""
 
     def __init__(self, base: Path, user: int | None) -> None:
-        self.path = base / f"keyquorum-job-{os.getpid()}-{secrets.token_hex(8)}"
-        self.in_memory = file_system_of(base) in _MEMORY
+        self.path = base.resolve() / f"keyquorum-job-{os.getpid()}-{secrets.token_hex(8)}"
+        self.filled_at = 1
+        """A file with a later ctime, in nanoseconds, was written by the job."""
         try:
             self.path.mkdir(mode=0o700)
             self._lock = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if file_system_of(base) not in _MEMORY:
+                fscrypt.encrypt(self._lock)
             self.path.chmod(0o711)
             for folder in self.writable:
                 folder.mkdir(mode=0o700)
@@ -102,6 +107,38 @@ class JobFolder:
             raise UnavailableError(
                 Reason.STORAGE, "cannot create the job's private folder", actual=f"{error.strerror}: {base}"
             ) from None
+
+    def put_aside(self, suffix: str) -> None:
+        """Keep the folder as ``NAME.suffix``, where no job can enter it, until a process calls :meth:`resume`."""
+        self.path.chmod(0o400)
+        self.path.rename(f"{self.path}.{suffix}")
+        os.close(self._lock)
+        self._lock = -1
+
+    @classmethod
+    def resume(cls, aside: Path, user: int | None) -> Self | None:
+        """Take a folder that was put aside, and give its ``work`` to ``user``. None if another process was faster."""
+        self = cls.__new__(cls)
+        self.path, self._lock = aside.with_name(aside.name.partition(".")[0]), -1
+        try:
+            self._lock = os.open(aside, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+            fcntl.flock(self._lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            aside.rename(self.path)
+            self.path.chmod(0o711)
+            if user is not None:
+                os.chown(self.work, user, user)
+        except OSError:
+            if self._lock >= 0:
+                os.close(self._lock)
+            return None
+        return self
+
+    @property
+    def protection(self) -> str:
+        """What keeps the plaintext off the disk: ``memory``, ``encrypted`` or ``none``."""
+        if file_system_of(self.path) in _MEMORY:
+            return "memory"
+        return "encrypted" if _own_key(self.path, self._lock) else "none"
 
     @property
     def work(self) -> Path:
@@ -123,6 +160,11 @@ class JobFolder:
     def writable(self) -> tuple[Path, ...]:
         return (self.work, self.output, self.tmp, self.checkpoint)
 
+    def mark_filled(self) -> None:
+        """Call this when the bundle's files are in place. It reads the file system's own clock."""
+        os.utime(self.path)
+        self.filled_at = self.path.stat().st_ctime_ns
+
     def free_bytes(self) -> int:
         """Free bytes for this user on the file system."""
         found = os.statvfs(self.path)
@@ -132,9 +174,8 @@ class JobFolder:
         """Remove the folder. A second call does nothing. Raises :class:`UnavailableError` if something remains."""
         if self._lock < 0:
             return
-        remove_tree(self.path)
-        os.close(self._lock)
-        self._lock = -1
+        lock, self._lock = self._lock, -1
+        _destroy(self.path, lock)
 
     def __enter__(self) -> Self:
         return self
@@ -143,6 +184,36 @@ class JobFolder:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.remove()
+
+
+def protection_of(base: Path) -> str:
+    """The :attr:`JobFolder.protection` of folders in ``base``."""
+    with JobFolder(base, None) as folder:
+        return folder.protection
+
+
+def _own_key(path: Path, descriptor: int) -> bytes:
+    """The identifier of a folder's key, unless it has none or has inherited it."""
+    key = fscrypt.key_of(descriptor)
+    if not key:
+        return b""
+    parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    inherited = fscrypt.key_of(parent)
+    os.close(parent)
+    return b"" if inherited else key
+
+
+def _destroy(path: Path, lock: int) -> None:
+    """Remove a job's folder, close its descriptor, and make the kernel forget the folder's own key."""
+    key = _own_key(path, lock)
+    try:
+        remove_tree(path)
+    finally:
+        os.close(lock)
+        if key:
+            parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+            fscrypt.forget(parent, key)
+            os.close(parent)
 
 
 def sweep(base: Path) -> list[str]:
@@ -160,7 +231,8 @@ def sweep(base: Path) -> list[str]:
         try:
             lock = os.open(entry.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            remove_tree(Path(entry.path))
+            held, lock = lock, -1
+            _destroy(Path(entry.path), held)
             swept.append(entry.name)
         except (OSError, UnavailableError):
             continue  # locked by a worker in another process namespace, or already removed

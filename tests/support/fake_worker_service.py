@@ -47,6 +47,7 @@ from keyquorum_core.job.manifest import (
     sign_opening,
     subject,
 )
+from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.telemetry import Chain, Record, open_records
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
@@ -298,6 +299,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         bundle: bytes | None = None,
         subjects: Mapping[str, bytes] | None = None,
         window: tuple[int, int] | None = None,
+        options: JobOptions | None = None,
     ) -> FakeJob:
         """A job that is ready. ``bundle`` replaces the plaintext tar, ``subjects`` what the manifest says of files."""
         now = int(time.time())
@@ -320,6 +322,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
             not_after=not_after,
             issued_at=min(now, not_after - 1),
             nonce=secrets.token_hex(16),
+            options=options or JobOptions(),
         )
         data = payload(manifest)
         key = self.derive(subject(data))

@@ -7,6 +7,7 @@ import json
 import os
 import platform
 import re
+import socket
 import struct
 import subprocess
 import sys
@@ -267,13 +268,15 @@ def test_numpy_works_in_the_jail(tmp_path: Path) -> None:
     assert (ended.outcome, log) == ("completed", "True\n")
 
 
-def launch(folder: Path, sabotage: str, code: str = "open('ran', 'w')") -> list[dict[str, Any]]:
+def launch(
+    folder: Path, sabotage: str, code: str = "open('ran', 'w')", readable: tuple[str, ...] = ()
+) -> list[dict[str, Any]]:
     """The launcher's report when one of its parts is missing. The job runs ``code``, and its folder is ``folder``."""
     spec = JailSpec(
         arguments=(sys.executable, "-c", textwrap.dedent(code)),
         environment={},
         folder=str(folder),
-        readable=_interpreter_folders(),
+        readable=(*_interpreter_folders(), *readable),
         writable=(str(folder),),
         user=None,
         groups=(),
@@ -347,6 +350,42 @@ def test_without_landlock_only_what_the_job_may_read_exists(tmp_path: Path) -> N
     assert events[0]["layers"]["own_root"]
     assert events[0]["layers"]["landlock"] == 0
     assert (folder / "ran").read_text() == "yes"
+
+
+@pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")
+@pytest.mark.parametrize(
+    ("kernel_lacks", "sockets"),
+    [
+        ("pass", True),
+        ("landlock.landlock_abi = lambda: 0", True),
+        ("landlock.landlock_abi = lambda: min(4, kernel.landlock_abi())", True),
+        ("landlock.landlock_abi = lambda: 0; kernel.mount_overlay = lambda *_: os.close(-1)", False),
+    ],
+)
+def test_sockets_of_the_machine_are_out_of_reach(tmp_path_factory, kernel_lacks: str, sockets: bool) -> None:
+    """Also a socket in a folder that the job may read, and one that its own user owns."""
+    shown, hidden, folder = (tmp_path_factory.mktemp("s") for _ in range(3))
+    addresses = [f"{shown}/s", f"{hidden}/s", f"\0{shown}"]
+    servers = [socket.create_server(each, family=socket.AF_UNIX) for each in addresses]
+    servers.append(socket.create_server(("127.0.0.1", 0)))
+    code = f"""
+        import os, socket
+        assert os.path.exists({addresses[0]!r})
+        for address in {[*addresses, servers[-1].getsockname()]!r}:
+            try:
+                socket.socket(socket.AF_UNIX if isinstance(address, str) else socket.AF_INET).connect(address)
+            except OSError:
+                continue
+            raise SystemExit(3)
+        if {sockets}:
+            own = socket.create_server("own", family=socket.AF_UNIX)
+            socket.socket(socket.AF_UNIX).connect("own")
+        """
+    events = launch(folder, kernel_lacks, code, readable=(str(shown),))
+    for server in servers:
+        server.close()
+    assert events[-1] == {"event": "ended", "code": 0, "signal": 0}, events
+    assert events[0]["layers"]["sockets"] is sockets
 
 
 def test_root_without_capabilities_runs_jobs_as_itself(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -16,10 +16,12 @@ import pytest
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker import scratch
+from keyquorum_gpu_worker.environment.shelf import Shelf
 from keyquorum_gpu_worker.jail.processes import children_of
 from keyquorum_gpu_worker.jail.runner import JobRun, probe, run_job
-from keyquorum_gpu_worker.jail.specification import check_gpus, choose_user
+from keyquorum_gpu_worker.jail.specification import Setup, check_gpus, choose_user
 from keyquorum_gpu_worker.scratch import JobFolder, choose_base, measure, remove_tree, sweep
+from tests.support.cluster import eventually
 
 BASE = choose_base(None)
 
@@ -141,7 +143,49 @@ def test_folder_is_private_and_prefers_memory(folder: JobFolder) -> None:
     assert folder.path.stat().st_mode & 0o777 == 0o711
     assert {(p.stat().st_mode & 0o777) for p in (folder.work, folder.output, folder.tmp)} == {0o700}
     if scratch.file_system_of(Path("/dev/shm")) == "tmpfs":
-        assert folder.in_memory
+        assert folder.protection == "memory"
+
+
+def test_a_folder_on_a_disk_is_encrypted_if_its_file_system_can(tmp_path: Path) -> None:
+    disk, mounted = tmp_path / "disk", tmp_path / "mounted"
+    mounted.mkdir()
+    code = """
+        import subprocess, sys, threading
+        from pathlib import Path
+        from keyquorum_core.job.manifest import Resources
+        from keyquorum_gpu_worker.jail.runner import run_job
+        from keyquorum_gpu_worker.scratch import JobFolder
+
+        with JobFolder(Path("mounted"), None) as folder:
+            command = ("sh", "-c", "echo secret-text > secret-name; cat secret-name")
+            run = run_job(command, folder, Resources(), user=None, cancelled=threading.Event())
+            Path("mounted/other").write_text("public-text")
+            subprocess.run(["sync", "-f", "mounted"], check=True)
+            stored = Path("disk").read_bytes()
+            print(folder.protection, run.log.decode().strip(), b"secret-" in stored, b"public-text" in stored)
+        """
+    script = f'mkfs.ext4 -q -O encrypt {disk} 8M >&2 && mount -o loop {disk} {mounted} && echo mounted && exec "$@"'
+    command = ["/usr/bin/unshare", "-m", "sh", "-c", script, "sh", sys.executable, "-c", textwrap.dedent(code)]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    if not done.stdout:
+        pytest.skip(f"no file system can be mounted here: {done.stderr}")
+    assert done.stdout.split() == ["mounted", "encrypted", "secret-text", "False", "True"], done.stderr
+
+
+def test_kept_software_is_deleted_after_its_time_also_for_a_killed_worker(tmp_path: Path) -> None:
+    killed, living = Shelf(tmp_path, "killed"), Shelf(tmp_path, "living")
+    killed.put("abc", JobFolder(tmp_path, None))
+    assert (killed.names(), living.take("abc", None)) == (["abc"], None)
+    living.tend(0.2)
+    eventually(lambda: not list(tmp_path.iterdir()), "the entry is deleted")
+    living.close()
+
+
+@pytest.mark.parametrize("target", ["/", "/usr/x", "/etc", "/tmp", "/data/../usr", "data", "/data/a/b"])
+def test_a_mount_cannot_hide_anything(folder: JobFolder, tmp_path: Path, target: str) -> None:
+    setup = Setup(mounts={target: tmp_path, "/data/a": tmp_path})
+    with pytest.raises(RefusedError, match="cannot be mounted"):
+        run_job(("true",), folder, Resources(), user=None, cancelled=threading.Event(), setup=setup)
 
 
 def test_configured_scratch_folder_is_never_replaced_by_another(tmp_path: Path) -> None:

@@ -12,31 +12,24 @@ import os
 import stat
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
+from typing import BinaryIO, cast
 
-from keyquorum.files.placing import open_unfollowed
-from keyquorum.jobs.settings import JobSettings, find_settings, read_settings
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum.jobs.attachments.file import FolderFile
+from keyquorum.jobs.attachments.image import read_image
+from keyquorum.jobs.attachments.packages import Target, find_packages, wheels_for
+from keyquorum.jobs.attachments.packs import pack, too_many
+from keyquorum.jobs.attachments.secrets import secrets_file
+from keyquorum.jobs.settings import SETTINGS_FILE, JobSettings, find_settings, read_settings
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.attachments import FOLDER, MAX_FILES
 from keyquorum_core.job.bundle import BundleLimits
 from keyquorum_core.job.bundle_names import NameSet, split_name
 from keyquorum_core.job.manifest import Subject
 
 __all__ = ["FolderFile", "JobFolder", "JobSettings", "read_folder"]
-
-
-@dataclass(frozen=True, slots=True)
-class FolderFile:
-    """A file for the bundle: its relative POSIX name, its path, and its size in bytes."""
-
-    name: str
-    path: Path
-    size: int
-    executable: bool
-
-    def open(self) -> io.BufferedReader:
-        """Open the file. Fails if a link has replaced the file since the folder was read."""
-        return open(self.path, "rb", opener=open_unfollowed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,33 +48,64 @@ class JobFolder:
         for file in self.files:
             try:
                 with file.open() as opened:
-                    digest = hashlib.file_digest(opened, "sha256").hexdigest()
+                    digest = hashlib.file_digest(cast(io.RawIOBase, opened), "sha256").hexdigest()
             except OSError as error:
-                raise UnavailableError(Reason.STORAGE, f"{file.path} can't be read", actual=error.strerror) from None
+                raise UnavailableError(
+                    Reason.STORAGE, f"{error.filename or file.name} can't be read", actual=error.strerror
+                ) from None
             out.append(Subject(file.name, digest))
         return tuple(out)
 
 
 def read_folder(path: Path) -> JobFolder:
-    """Read the folder's list of files and its ``job.toml``.
+    """Read the folder's list of files and its ``job.toml``, and add its attachments. This may download packages.
 
     Raises :class:`UnavailableError` if the folder is missing, :class:`RefusedError` (``BUNDLE``) if it is empty or if a
     bundle cannot contain its files, and :class:`MalformedError` for an invalid ``job.toml``.
     """
     if not path.is_dir():
         raise UnavailableError(Reason.NOT_FOUND, "the job's folder is missing", expected=f"a folder {path}")
-    found = _walk(path, path, find_settings(path))
-    files = tuple(sorted(found, key=lambda file: file.name.encode("utf-8", "surrogateescape")))
-    if not files:
+    settings = read_settings(path)
+    named = [settings.image, settings.packages, *(each for each in settings.secrets.values() if isinstance(each, Path))]
+    apart = [path / os.path.expanduser(each) for each in named if each and not isinstance(each, bool)]
+    apart.append(find_settings(path) or path / SETTINGS_FILE)
+    files = list(_walk(os.path.realpath(path), "", {os.path.realpath(each) for each in apart}))
+    if not files and not settings.image:
         raise RefusedError(Reason.BUNDLE, f"{path} contains no files to run")
-    _check_bundle(files)
-    return JobFolder(path, files, read_settings(path))
+    attached, settings = _attach(path, settings)
+    packed = too_many([*files, *attached])
+    if (packed or attached) and (path / FOLDER).exists():
+        raise RefusedError(Reason.BUNDLE, f"the name {FOLDER} is reserved", next_step="Rename it.")
+    _check_bundle([*files, *attached])
+    if packed:
+        files, settings = pack(files), replace(settings, options=replace(settings.options, packed=True))
+    return JobFolder(path, tuple(sorted([*files, *attached], key=lambda file: file.name.encode())), settings)
+
+
+def _attach(path: Path, settings: JobSettings) -> tuple[list[FolderFile], JobSettings]:
+    """The secrets and the software, and the settings with the manifest's options for them."""
+    options = replace(settings.options, secrets=tuple(sorted(settings.secrets)))
+    files = [secrets_file(settings.secrets, path)] if settings.secrets else []
+    target = Target(settings.python, settings.architecture)
+    if settings.image and isinstance(settings.packages, str):
+        raise MalformedError(
+            Reason.MALFORMED, "the job has both `image` and `packages`", next_step="Install the packages in the image."
+        )
+    if settings.image:
+        image = read_image(path / os.path.expanduser(settings.image), settings.architecture)
+        files += image.files
+        options = replace(options, image=image.id, architecture=image.config.architecture)
+        settings = replace(settings, entrypoint=settings.entrypoint or image.config.command)
+    elif (source := find_packages(path, settings.packages)) and (wheels := wheels_for(source, target)):
+        files += wheels
+        options = replace(options, packages=f"python-{target.python}", architecture=target.architecture)
+    return files, replace(settings, options=options)
 
 
 def _check_bundle(files: Sequence[FolderFile]) -> None:
     """Make the checks of :func:`keyquorum_core.job.bundle.write_bundle`, before the manifest is signed and the
     custodians are asked."""
-    limits = BundleLimits()
+    limits = BundleLimits(max_files=MAX_FILES)
     for what, most, actual in (
         ("files", limits.max_files, len(files)),
         ("bytes in one file", limits.max_file_bytes, max(file.size for file in files)),
@@ -100,21 +124,30 @@ def _check_bundle(files: Sequence[FolderFile]) -> None:
         split_name(file.name)
 
 
-def _walk(root: Path, folder: Path, settings: Path | None) -> Iterator[FolderFile]:
+def _open(path: str) -> BinaryIO:
+    """Fails if a link has replaced the file since the folder was read, where the system can check that."""
+    return open(path, "rb", opener=lambda name, flags: os.open(name, flags | getattr(os, "O_NOFOLLOW", 0)))
+
+
+def _walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:
+    """``apart`` are real paths that do not belong to the bundle."""
     try:
         entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{folder} can't be read", actual=error.strerror) from None
     for entry in entries:
-        path = Path(entry.path)
-        if entry.name.startswith(".") or entry.name == "__pycache__" or path == settings:
+        path, name = entry.path, prefix + entry.name
+        if (
+            entry.name.startswith(".")
+            or entry.name == "__pycache__"
+            or (os.path.realpath(path) if entry.is_symlink() else path) in apart
+        ):
             continue
         found = entry.stat(follow_symlinks=False)
         if stat.S_ISDIR(found.st_mode):
-            yield from _walk(root, path, settings)
+            yield from _walk(path, f"{name}/", apart)
         elif stat.S_ISREG(found.st_mode):
-            name = path.relative_to(root).as_posix()
-            yield FolderFile(name, path, found.st_size, bool(found.st_mode & 0o100))
+            yield FolderFile(name, found.st_size, partial(_open, path), bool(found.st_mode & 0o100))
         else:
             raise RefusedError(
                 Reason.BUNDLE,

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-import difflib
+import os
+import re
 import shlex
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from keyquorum.jobs.attachments.packages import Target
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.job.attachments import ARCHITECTURES
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.job.options import JobOptions
 from keyquorum_protos.wire.files import parse_toml, read_bytes
@@ -33,6 +36,12 @@ class JobSettings:
     purposes: tuple[str, ...] = ()
     resources: Resources = field(default_factory=Resources)
     options: JobOptions = field(default_factory=JobOptions)
+    secrets: Mapping[str, str | Path] = field(default_factory=dict)
+    """Where each secret comes from: a variable of this process, or a file."""
+    packages: str | bool = True
+    python: str = Target().python
+    architecture: str = Target().architecture
+    image: str = ""
     misnamed: str = ""
     """A file that may be meant as ``job.toml``, if the folder has none."""
 
@@ -90,11 +99,12 @@ def read_settings(folder: Path) -> JobSettings:
     if path is None:
         return JobSettings(misnamed=next((name for name in _MISNAMED if (folder / name).exists()), ""))
     fields = parse_toml(read_bytes(path, path.name), path.name)
-    _only(fields, {*_SETTINGS, *_OPTIONS}, path.name)
     settings = _read(fields, _SETTINGS)
     if "evidence" in settings:
         settings["evidence_types"] = settings.pop("evidence")
-    return JobSettings(**settings, options=JobOptions(**_read(fields, _OPTIONS)))
+    options = _read(fields, _OPTIONS)
+    fields.done()
+    return JobSettings(**settings, options=JobOptions(**options))
 
 
 _Readers = Mapping[str, Callable[[Fields, str], object]]
@@ -102,19 +112,6 @@ _Readers = Mapping[str, Callable[[Fields, str], object]]
 
 def _read(fields: Fields, readers: _Readers) -> dict[str, Any]:
     return {name: read(fields, name) for name, read in readers.items() if name in fields}
-
-
-def _only(fields: Fields, valid: Collection[str], what: str) -> None:
-    """Refuse unknown members. The error lists the valid ones."""
-    if unknown := sorted(set(fields.names()) - set(valid)):
-        close = difflib.get_close_matches(unknown[0].lower(), valid, 1)
-        raise MalformedError(
-            Reason.MALFORMED,
-            f"{what} has unknown members",
-            expected=f"any of {', '.join(sorted(valid))}",
-            actual=", ".join(unknown)[:200],
-            next_step=f"Did you mean `{close[0]}`?" if close else "",
-        )
 
 
 def _bad(name: str, expected: str, actual: object) -> MalformedError:
@@ -136,11 +133,13 @@ def _words(fields: Fields, name: str, split: Callable[[str], list[str]] = lambda
 
 def _resources(fields: Fields, name: str) -> Resources:
     table = fields.object(name)
-    _only(table, Resources.__dataclass_fields__, f"{SETTINGS_FILE}: [{name}]")
-    return Resources(**{member: _whole(member, value) for member, value in table.rest().items()})
+    given = _read(table, dict.fromkeys(Resources.__dataclass_fields__, _whole))
+    table.done()
+    return Resources(**given)
 
 
-def _whole(name: str, value: object) -> int:
+def _whole(fields: Fields, name: str) -> int:
+    value = fields.raw(name)
     if isinstance(value, float) and value.is_integer():
         return int(value)
     if not isinstance(value, int):
@@ -148,8 +147,59 @@ def _whole(name: str, value: object) -> int:
     return value
 
 
+def _variables(fields: Fields, name: str) -> dict[str, object]:
+    given = fields.object(name).rest()
+    return {key: str(value).lower() if isinstance(value, int | float) else value for key, value in given.items()}
+
+
+def _secrets(fields: Fields, name: str) -> dict[str, str | Path]:
+    out: dict[str, str | Path] = {}
+    for secret, source in fields.object(name).rest().items():
+        match source:
+            case {"env": str(variable), **rest} if not rest:
+                out[secret] = variable
+            case {"file": str(path), **rest} if not rest and path.isprintable():
+                out[secret] = Path(os.path.expanduser(path))
+            case _:  # the value may be the secret itself, so it is not shown
+                raise _bad(f"{name}.{secret}", '{ env = "VARIABLE" } or { file = "PATH" }', type(source).__name__)
+    return out
+
+
+def _egress(fields: Fields, name: str) -> tuple[str, ...]:
+    table = fields.object(name)
+    allowed = _words(table, "allow") if "allow" in table else ()
+    table.done()
+    return tuple(sorted({each.lower() for each in allowed}))
+
+
+def _packages(fields: Fields, name: str) -> str | bool:
+    value = fields.raw(name)
+    if not isinstance(value, str | bool) or value == "":
+        raise _bad(name, "the path of a requirements file, a lock file or a folder of wheels, or false", value)
+    return value
+
+
+def _python(fields: Fields, name: str) -> str:
+    value = fields.raw(name)
+    if not isinstance(value, str) or not re.fullmatch(r"3\.[0-9]{1,2}", value):
+        raise _bad(name, 'a version in quotation marks, such as "3.12"', value)
+    return value
+
+
+def _architecture(fields: Fields, name: str) -> str:
+    value = fields.text(name)
+    if value not in (*ARCHITECTURES, *ARCHITECTURES.values()):
+        raise _bad(name, " or ".join(ARCHITECTURES.values()), value)
+    return ARCHITECTURES.get(value, value)
+
+
 _SETTINGS: _Readers = {
     "entrypoint": lambda fields, name: _words(fields, name, shlex.split),
+    "secrets": _secrets,
+    "packages": _packages,
+    "python": _python,
+    "architecture": _architecture,
+    "image": lambda fields, name: fields.text(name, max_length=4096),
     "classification": lambda fields, name: fields.text(name, max_length=32),
     "export_control": lambda fields, name: fields.text(name, max_length=64, allow_empty=True),
     "regions": _words,
@@ -160,4 +210,6 @@ _SETTINGS: _Readers = {
 
 _OPTIONS: _Readers = {
     # Each of these becomes the member of JobOptions with the same name.
+    "env": _variables,
+    "egress": _egress,
 }

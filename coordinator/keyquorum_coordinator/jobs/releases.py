@@ -246,6 +246,7 @@ class Releases:
             evidence_sha256=evidence,
             key_id=named.key_id,
             epoch=named.epoch,
+            egress=facts_of(job).manifest.options.egress if isinstance(job, Job) else (),
             time=int(self._clock()),
             recipient=recipient,
             development=development,

@@ -3,6 +3,7 @@
 - ``manifest``: the signed description of a job
 - ``options``: the optional members of a manifest
 - ``bundle``: the files of a job, as one archive
+- ``attachments``: secrets, packages and images in a bundle
 - ``bundle_names``: the allowed file names in a bundle
 - ``artifact``: the encryption of files of any size
 - ``data_file``: encrypted data that stays with its owner

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
 __all__ = [
+    "BLOCK_BYTES",
+    "LARGEST_FILE",
     "BundleFile",
     "BundleLimits",
     "FileDigest",
@@ -38,7 +40,7 @@ __all__ = [
 
 BLOCK_BYTES = 512
 _COPY_BYTES = 1 << 20
-_LARGEST_FILE = 8**11 - 1  # eleven octal digits
+LARGEST_FILE = 8**11 - 1  # eleven octal digits
 _END = bytes(2 * BLOCK_BYTES)
 
 _OTHER_FORMATS = {
@@ -216,7 +218,7 @@ class _Guard:
         self._total += size
         for what, most, actual in (
             ("files", self._limits.max_files, self._files),
-            ("bytes in one file", min(self._limits.max_file_bytes, _LARGEST_FILE), size),
+            ("bytes in one file", min(self._limits.max_file_bytes, LARGEST_FILE), size),
             ("bytes in total", self._limits.max_total_bytes, self._total),
         ):
             if actual > most:

@@ -30,7 +30,10 @@ def check_name(name: str) -> None:
         (len(name) >= 2 and name[1] == ":" and name[0].isascii() and name[0].isalpha(), "a drive letter"),
         (".." in components, "a parent folder (..)"),
         ("" in components or "." in components, "an empty component or a single dot"),
-        (any(unicodedata.category(c) in _NOT_SHOWN for c in name), "a control character or half a character"),
+        (
+            not name.isprintable() and any(unicodedata.category(c) in _NOT_SHOWN for c in name),
+            "a control character or half a character",
+        ),
         (not _BIDI_CONTROLS.isdisjoint(name), "a character that reverses the writing direction"),
         (len(components) > MAX_DEPTH, f"more than {MAX_DEPTH} components"),
         (len(name.encode("utf-8", "surrogatepass")) > MAX_NAME_BYTES, f"more than {MAX_NAME_BYTES} bytes"),
@@ -83,12 +86,13 @@ class NameSet:
             raise RefusedError(Reason.BUNDLE, "the bundle has a file twice", actual=ascii(name)[:80])
         self._meets(name, self._files.get(folded), "two files that differ only in case or Unicode form")
         self._meets(name, self._folders.get(folded), "a file and a folder with the same name")
+        folders = {_fold(name[:at]): name[:at] for at, character in enumerate(name) if character == "/"}
+        for key, folder in folders.items():
+            self._meets(folder, self._files.get(key), "a file and a folder with the same name")
+            if self._folders.get(key, folder) != folder:
+                self._meets(folder, self._folders[key], "two folders that differ only in case or Unicode form")
         self._files[folded] = name
-        for at in (i for i, c in enumerate(name) if c == "/"):
-            folder, folded = name[:at], _fold(name[:at])
-            self._meets(folder, self._files.get(folded), "a file and a folder with the same name")
-            if self._folders.setdefault(folded, folder) != folder:
-                self._meets(folder, self._folders[folded], "two folders that differ only in case or Unicode form")
+        self._folders |= folders
 
     @staticmethod
     def _meets(name: str, other: str | None, what: str) -> None:

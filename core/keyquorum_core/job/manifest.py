@@ -23,6 +23,7 @@ from keyquorum_core.encoding.members import check_members, integer, read_given, 
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX, check, within
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance, read_provenance
 from keyquorum_core.job.statements import (
@@ -205,6 +206,20 @@ class Manifest:
             check_public(self.owner_hpke)
         _check_entrypoint(self.entrypoint)
         _check_times(self.not_before, self.not_after, self.issued_at)
+
+    @property
+    def needs(self) -> frozenset[str]:
+        """The features that a worker must have. An image with GPUs needs the Container Device Interface."""
+        return self.options.needs.union(["cdi"] if self.options.image and self.resources.gpus else [])
+
+    @property
+    def software_id(self) -> str:
+        """Names the job's packages or image in a worker's cache, or is empty. No other owner or epoch has this name."""
+        name = self.options.image or self.options.packages
+        if not name:
+            return ""
+        files = [[each.name, each.sha256] for each in self.subjects if each.name.startswith(SOFTWARE)]
+        return subject(jcs.dumps([self.owner_identity.fingerprint, self.key_id, self.epoch, name, files])).hex()
 
 
 def _check_set(values: tuple[str, ...], what: str, most: int, *, least: int = 1) -> None:

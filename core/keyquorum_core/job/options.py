@@ -45,10 +45,12 @@ class JobOptions:
     """The names of the secrets in the bundle."""
     egress: Annotated[tuple[str, ...], EGRESS] = ()
     """The ``name:port`` pairs to which the job may connect."""
-    packages: Annotated[str, text(r"(python-3\.[0-9]{1,2}-[a-z0-9_]{1,16})?")] = ""
-    """The Python and the architecture that the wheels in the bundle are for."""
+    packages: Annotated[str, text(r"(python-3\.[0-9]{1,2})?")] = ""
+    """The Python that the wheels in the bundle are for."""
     image: Annotated[str, text(r"(sha256:[0-9a-f]{64})?")] = ""
     """The ID of the image in the bundle: the digest of its configuration."""
+    architecture: Annotated[str, text("(x86_64|aarch64)?")] = ""
+    """The processor that the wheels or the image are for."""
     packed: Annotated[bool, Kind("true or false", lambda value: isinstance(value, bool))] = False
     """Whether the bundle contains packs of small files."""
     data: Annotated[Mapping[str, str], table(_MOUNT, text(SHA256_HEX), MAX_DATA_SETS)] = field(
@@ -68,5 +70,5 @@ class JobOptions:
 
     @property
     def needs(self) -> frozenset[str]:
-        """The features that a worker must have: the name of each option in use, and the Python of the packages."""
-        return frozenset({*write_given(self), self.packages} - {""})
+        """The features that a worker must have: the name of each option in use, its Python and its processor."""
+        return frozenset({*write_given(self), self.packages, self.architecture} - {"", "architecture"})

@@ -17,6 +17,7 @@ from typing import Final
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.manifest import EVIDENCE_TYPES
+from keyquorum_core.job.options import DESTINATION
 from keyquorum_core.policy.lists import LIST_KINDS
 
 __all__ = ["CEREMONIES", "Control", "Controls", "Preparation", "read_controls"]
@@ -64,6 +65,8 @@ class Control:
     maximum_lifetime: int | None = None
     preparation: Preparation = Preparation()
     lists: tuple[str, ...] = ()
+    egress: tuple[str, ...] = ()
+    """The only destinations that jobs may ask for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +117,10 @@ def _row(name: str, given: Fields) -> Control:
     for each, most in (("owners", 256), ("purposes", 16), ("regions", 256), ("providers", 256), ("gpu_models", 64)):
         if each in given:
             out[each] = _set(given, each, most, what)
+    if "egress" in given:
+        out["egress"] = _set(given, "egress", 256, what)
+        if wrong := [each for each in _texts(out["egress"]) if not DESTINATION.fits(each)]:
+            raise _bad(f"{what}.egress", DESTINATION.words, ascii(wrong[0]))
     if "export_classes" in given:
         out["export_classes"] = _set(given, "export_classes", 256, what, blank=True)
     if "evidence" in given:

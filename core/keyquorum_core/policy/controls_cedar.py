@@ -76,6 +76,11 @@ def _policies(row: Control) -> Iterator[str]:
             f"when {{ {this} }}\nunless {{ {unless} }};\n"
         )
 
+    if row.egress:
+        yield (
+            f'@id("{name}.egress")\npermit (principal, action == Action::"egress", resource)\n'
+            f"when {{ {this} && {_list(row.egress)}.contains(context.destination) }};\n"
+        )
     if row.owners:
         yield of_the_job("owner", f"{_list(row.owners)}.contains(resource.owner)")
     if row.purposes:

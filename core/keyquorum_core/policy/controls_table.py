@@ -39,6 +39,8 @@ def _cells(row: Control) -> list[str]:
     for what, values in (("owners", row.owners), ("purposes", row.purposes), ("GPUs", row.gpu_models)):
         if values:
             further.append(f"{what}: {_names(values)}")
+    if row.egress:
+        further.append(f"may connect to: {_names(row.egress)}")
     if row.export_classes is not None:
         further.append("export classes: " + ", ".join(each or "none" for each in row.export_classes))
     prepared = row.preparation

@@ -158,6 +158,8 @@ class JobFacts:
     pipelines: tuple[str, ...] = ()
     columns: tuple[str, ...] = ()
     epsilon_micro: int = 0
+    egress: tuple[str, ...] = ()
+    """Not an attribute: each destination is a request of its own."""
 
     def __post_init__(self) -> None:
         if not self.classification:
@@ -203,6 +205,7 @@ class JobFacts:
             cpus=manifest.resources.cpus,
             gpus=manifest.resources.gpus,
             memory_mib=manifest.resources.memory_mib,
+            egress=manifest.options.egress,
             prepared=tuple(prepared),
             unprepared=tuple({subject.name for subject in manifest.subjects} - prepared),
             pipelines=tuple(entry.pipeline_sha256 for entry in manifest.provenance),
@@ -212,7 +215,7 @@ class JobFacts:
 
     @cached_property
     def entity(self) -> Entity:
-        attrs = {each.name: getattr(self, each.name) for each in fields(self) if each.name != "job_id"}
+        attrs = {each.name: getattr(self, each.name) for each in fields(self) if each.name not in ("job_id", "egress")}
         return Entity("Job", self.job_id, {k: _sorted(v) if isinstance(v, tuple) else v for k, v in attrs.items()})
 
 

@@ -62,6 +62,8 @@ class Policy:
 
     def concerns(self, action: str, principal_type: str) -> bool:
         """Whether the policy applies to this action and type of principal."""
+        if action == "egress" and self.effect == "permit" and ("context", "destination") not in self.paths:
+            return False  # a permit for every action must not open the network
         return action in self.actions and principal_type in principals_of(self.tree, action)
 
     def __str__(self) -> str:

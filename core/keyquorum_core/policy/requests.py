@@ -49,6 +49,11 @@ class Situation:
         use = {"job_owner": job.owner, "job_purposes": tuple(sorted(job.purposes))}
         return Request("open", worker.entity, data.entity, {**self._about(data.applied_to(job), worker), **use})
 
+    def egress(self, job: JobFacts, destination: str) -> Request:
+        """Ask whether this job may connect to ``name:port``."""
+        context = {**self._about(job, None), "destination": destination}
+        return Request("egress", owner_entity(job.owner), job.entity, context)
+
     def enrol(self, enrolled: Entity, cluster: Entity, operators: Iterable[str]) -> Request:
         """Ask whether this machine or custodian may be enrolled. ``operators`` have approved it."""
         region, provider = (str(enrolled.attrs.get(name, "")) for name in ("region", "provider"))

@@ -169,6 +169,7 @@ def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) ->
     recipient = top.text("to", max_length=16) if "to" in top else ("worker" if worker is not None else "owner")
     job = _job(top.object("job"), owner, what) if "job" in top else None
     data = _data(top.object("data")) if "data" in top else None
+    destination = top.text("destination", max_length=259) if "destination" in top else None
     key = _key(top.object("key")) if "key" in top else None
     cluster = top.text("cluster", max_length=64) if "cluster" in top else "demo"
     top.done()
@@ -187,6 +188,8 @@ def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) ->
         )
     if action == "open":
         return situation.open(_given(data, "data", what), _given(job, "job", what), _given(worker, "worker", what))
+    if action == "egress":
+        return situation.egress(_given(job, "job", what), _given(destination, "destination", what))
     if action == "enrol":
         enrolled = worker.entity if worker is not None else custodian_entity(*custodian)
         return situation.enrol(enrolled, cluster_entity(cluster), operators)
@@ -257,7 +260,7 @@ def _key(given: Fields) -> Entity:
 def _job(given: Fields, owner: str, what: str) -> JobFacts:
     members: dict[str, Any] = {}
     for each in fields(JobFacts):
-        if each.name not in given:
+        if each.name == "egress" or each.name not in given:
             continue
         if each.type == "int":
             members[each.name] = given.integer(each.name)

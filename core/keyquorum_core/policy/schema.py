@@ -23,12 +23,13 @@ __all__ = [
 
 SCHEMA_TEXT: Final = files(__package__).joinpath("schema.cedarschema").read_text("utf-8")
 
-ACTIONS: Final = ("submit", "release", "open", "enrol", "rotate", "destroy")
+ACTIONS: Final = ("submit", "release", "open", "egress", "enrol", "rotate", "destroy")
 
 PRINCIPALS: Final[Mapping[str, tuple[str, ...]]] = {
     "submit": ("Owner",),
     "release": ("Owner", "Worker"),
     "open": ("Worker",),
+    "egress": ("Owner",),
     "enrol": ("Custodian", "Worker"),
     "rotate": ("Custodian",),
     "destroy": ("Custodian",),
@@ -37,6 +38,7 @@ RESOURCES: Final[Mapping[str, str]] = {
     "submit": "Job",
     "release": "Job",
     "open": "Data",
+    "egress": "Job",
     "enrol": "Cluster",
     "rotate": "Key",
     "destroy": "Key",

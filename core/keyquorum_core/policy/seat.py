@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Protocol
 
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -103,6 +104,8 @@ class PolicySeat:
 
         ``logged`` is true if the ledger shows this release.
         """
+        for destination in job.egress:
+            self.decide(partial(Situation.egress, job=job, destination=destination))
         return self.decide(lambda situation: situation.release(job, worker, logged=logged))
 
     def check_ceremony(

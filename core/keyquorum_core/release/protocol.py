@@ -28,7 +28,7 @@ from keyquorum_core.encoding.names import JOB_ID, KEY_ID, SHA256_HEX, check, wit
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.options import MAX_DATA_SETS
+from keyquorum_core.job.options import EGRESS, MAX_DATA_SETS
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import AHEAD, compared
 
@@ -96,6 +96,8 @@ class Leaf:
     type: str = LEAF_TYPE
     data: tuple[str, ...] = ()
     """The digests of the data sets that go to the worker, sorted. The member is left out if there are none."""
+    egress: tuple[str, ...] = ()
+    """The destinations in the job's manifest. The member is left out if there are none."""
 
     NO_EVIDENCE = hashlib.sha256(b"").hexdigest()
 
@@ -103,6 +105,8 @@ class Leaf:
         check(JOB_ID, self.job_id, "job id")
         for name in ("manifest_sha256", "recipient_sha256", "evidence_sha256"):
             check(SHA256_HEX, getattr(self, name), name)
+        if self.egress and not EGRESS.fits(self.egress):
+            raise MalformedError(Reason.LEAF, "bad egress in a leaf", expected=EGRESS.words)
         for digest in self.data:
             check(SHA256_HEX, digest, "digest of a data set")
         check(KEY_ID, self.key_id, "key id")
@@ -126,8 +130,9 @@ class Leaf:
     def to_bytes(self) -> bytes:
         """RFC 8785 JSON. Written by hand because this is on the release path. No value needs escaping."""
         data = '"data":["' + '","'.join(self.data) + '"],' if self.data else ""
+        egress = '"egress":["' + '","'.join(self.egress) + '"],' if self.egress else ""
         return (
-            f'{{{data}"development":{"true" if self.development else "false"},"epoch":{self.epoch},'
+            f'{{{data}"development":{"true" if self.development else "false"},{egress}"epoch":{self.epoch},'
             f'"evidence_sha256":"{self.evidence_sha256}","job_id":"{self.job_id}",'
             f'"key_id":"{self.key_id}","manifest_sha256":"{self.manifest_sha256}","recipient":"{self.recipient}",'
             f'"recipient_sha256":"{self.recipient_sha256}","time":{self.time},"type":"{self.type}"}}'
@@ -148,7 +153,7 @@ class Leaf:
                 job, manifest, recipient_key, evidence, key, int(epoch), int(time), recipient, development == "true"
             )
         # It has optional members, or is not in canonical form.
-        fields = Fields(loads(data, "leaf", max_bytes=2048, max_depth=2), "leaf")
+        fields = Fields(loads(data, "leaf", max_bytes=8192, max_depth=2), "leaf")
         leaf = Leaf(
             development=fields.boolean("development"),
             job_id=fields.text("job_id"),
@@ -160,6 +165,7 @@ class Leaf:
             time=fields.integer("time"),
             recipient=fields.text("recipient"),
             type=fields.text("type"),
+            egress=EGRESS.read(fields, "egress") if "egress" in fields else (),
             data=fields.texts("data", max_items=MAX_DATA_SETS) if "data" in fields else (),
         )
         fields.done()

@@ -319,6 +319,7 @@ class Gate:
             ("evidence", hashlib.sha256(evidence).hexdigest() if evidence else Leaf.NO_EVIDENCE, leaf.evidence_sha256),
             ("key", verified.manifest.key_id, leaf.key_id),
             ("epoch", verified.manifest.epoch, leaf.epoch),
+            ("egress", verified.facts.egress, leaf.egress),
         ):
             if wanted != found:
                 raise RefusedError(

@@ -9,5 +9,6 @@
 - ``landlock``: limits access to files
 - ``seccomp``: limits system calls
 - ``processes``: finds, measures and ends processes
+- ``fscrypt``: encrypts a job's folder on a disk
 - ``kernel``: system calls that Python does not offer
 """

@@ -33,11 +33,11 @@ from typing import NoReturn
 
 from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, own_root, seccomp
 
-__all__ = ["REFUSED_STATUS", "JailSpec", "find_program", "main"]
+__all__ = ["REFUSED_STATUS", "SHORT_TMP", "JailSpec", "find_program", "main"]
 
 REFUSED_STATUS = 125
 _MAX_SPEC = 16 << 20
-_SHORT_TMP = "/keyquorum/tmp"  # the path of a UNIX socket has at most 107 bytes
+SHORT_TMP = "/keyquorum/tmp"  # the path of a UNIX socket has at most 107 bytes
 _DESCRIPTORS = 1 << 20
 
 
@@ -48,7 +48,7 @@ class JailSpec:
     arguments: tuple[str, ...]
     environment: dict[str, str] = field(repr=False)
     folder: str
-    """Working directory, which is in one of the ``writable`` folders."""
+    """The working directory."""
     readable: tuple[str, ...]
     writable: tuple[str, ...]
     user: int | None
@@ -132,7 +132,7 @@ class _Launcher:
             return
         writable = {path: path for path in spec.writable}
         if spec.environment.get("TMPDIR") in writable:
-            writable[_SHORT_TMP], spec.environment["TMPDIR"] = spec.environment["TMPDIR"], _SHORT_TMP
+            writable[SHORT_TMP], spec.environment["TMPDIR"] = spec.environment["TMPDIR"], SHORT_TMP
         machine = (*(landlock.KERNEL if spec.image else landlock.SYSTEM), *spec.readable, *spec.devices)
         view = own_root.View(machine, spec.mounts, writable, spec.texts, spec.image, spec.memory_bytes)
         sys.meta_path.clear()  # a later import would load a file of the image, with this process's privileges
@@ -178,12 +178,12 @@ class _Launcher:
         spec = self._spec
         self.step("signals", _default_signals)
         self.step("limits", self._set_limits)
-        self.step("folder", lambda: os.chdir(spec.folder))
         self.step("user", self._change_user)
         self.step("die with the supervisor", lambda: _die_with(supervisor))
         self.step("capabilities", kernel.drop_capabilities)
         self.step("no new privileges", kernel.no_new_privileges)
         self.step("landlock", self._confine_files)
+        self.step("folder", lambda: os.chdir(spec.folder))
         self.step("descriptors", self._close_descriptors)
         metadata = bool(spec.user is not None or self._layers["namespaces"])
         self._layers["seccomp"] = True

@@ -43,6 +43,8 @@ class Setup:
     """Read-only files and folders, by the absolute paths that the job's owner chose."""
     python: Path = Path(sys.executable)
     image: Path | None = None
+    start: str = ""
+    """A folder of the image in which the job starts instead of its own."""
     driver: Mapping[str, Path] = field(default_factory=dict)
     """Files of the GPU driver, by their paths in the image."""
     egress: Mapping[str, Callable[[socket.socket], None]] = field(default_factory=dict)
@@ -207,7 +209,9 @@ def specify(
     if setup.image is None:
         programs = _python_folder(setup.python, folder)
         environment["PATH"] = f"{programs}:{environment['PATH']}"
-        readable += (str(programs), *_interpreter_folders())
+        readable += _interpreter_folders()
+        if not inside(str(programs), readable):  # in the owner's packages, it could be a link to anywhere
+            readable += (str(programs),)
         if not inside(entrypoint[0], setup.mounts):
             _check_entrypoint(entrypoint[0], environment["PATH"], folder.work)
     _check_mounts(list(setup.mounts), (*readable, str(folder.path)))
@@ -216,7 +220,7 @@ def specify(
     return JailSpec(
         arguments=entrypoint,
         environment=environment,
-        folder=str(folder.work),
+        folder=setup.start or str(folder.work),
         readable=readable,
         writable=tuple(map(str, folder.writable)),
         user=user,

@@ -1,0 +1,24 @@
+"""A file for a job's bundle. Its bytes come from a disk, from an archive or from memory."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import BinaryIO
+
+__all__ = ["FolderFile"]
+
+
+@dataclass(frozen=True, slots=True)
+class FolderFile:
+    """``name`` is a relative POSIX path. Each call of ``open`` gives the same ``size`` bytes from their start."""
+
+    name: str
+    size: int
+    open: Callable[[], BinaryIO] = field(repr=False)
+    executable: bool = False
+
+    @staticmethod
+    def of(name: str, data: bytes) -> FolderFile:
+        return FolderFile(name, len(data), lambda: io.BytesIO(data))

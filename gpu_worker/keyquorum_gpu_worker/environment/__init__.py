@@ -1,0 +1,10 @@
+"""Gives a job what its manifest's options ask for: variables, secrets, packages, an image, egress.
+
+- ``provider``: what this worker can provide, and the environment of one job
+- ``software``: installs packages and images in the jail
+- ``shelf``: keeps them for the next job
+- ``install_wheels``: the program that makes a virtual environment
+- ``unpack_layers``: the program that unpacks an image
+- ``driver``: finds the GPU driver's files for an image
+- ``egress``: relays a job's permitted connections
+"""

@@ -1,0 +1,164 @@
+"""Says which options of a manifest this worker supports, and sets them up for a job."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import platform
+import sys
+import threading
+from collections.abc import Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.attachments import IMAGE_CONFIG, MAX_DOCUMENT, SECRETS, SOFTWARE, ImageConfig, read_secrets
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_gpu_worker.environment.driver import CDI_FOLDERS, LIBRARIES, PROGRAMS, Driver, find_driver
+from keyquorum_gpu_worker.environment.egress import Networks, Note, Relay
+from keyquorum_gpu_worker.environment.shelf import Shelf
+from keyquorum_gpu_worker.environment.software import install
+from keyquorum_gpu_worker.jail.runner import probe
+from keyquorum_gpu_worker.jail.specification import PATH, Setup
+from keyquorum_gpu_worker.plaintext import FileWriter, room_for_files
+from keyquorum_gpu_worker.scratch import JobFolder, protection_of, remove_tree
+from keyquorum_protos.wire.files import read_bytes
+
+__all__ = ["Environment", "Provider"]
+
+_NOT_FROM_IMAGES = ("HOME", "TMPDIR", "CUDA_VISIBLE_DEVICES", "KEYQUORUM_OUTPUT", "KEYQUORUM_CHECKPOINT")
+_CONFIG = "config.json"
+_GROWTH = 5  # how much larger than its bundle a job's software can be, while it is installed
+
+
+class Provider:
+    """What one worker can give to its jobs. The properties block when they are first read."""
+
+    def __init__(self, scratch: Path, worker: str, networks: Networks = (), cdi: Sequence[Path] = CDI_FOLDERS) -> None:
+        self.scratch = scratch
+        self.networks = networks
+        self.shelf = Shelf(scratch, worker)
+        self._cdi = cdi
+
+    @cached_property
+    def layers(self) -> dict[str, object]:
+        """The protections that confine jobs here. Raises :class:`RefusedError` (``SANDBOX``)."""
+        return probe(self.scratch)
+
+    @cached_property
+    def driver(self) -> Driver | None:
+        return find_driver(self._cdi)
+
+    @cached_property
+    def features(self) -> frozenset[str]:
+        """The words of ``Manifest.needs`` that this package can provide on this machine."""
+        executes = not os.statvfs(self.scratch).f_flag & os.ST_NOEXEC
+        possible = {
+            "secrets": protection_of(self.scratch) != "none",
+            "egress": self.layers["sockets"],
+            "packages": executes,
+            "image": executes and self.layers["namespaces"],
+            "cdi": self.driver,
+        }
+        always = ("env", "packed", platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}")
+        return frozenset({*always, *(name for name, present in possible.items() if present)})
+
+
+class Environment:
+    """The environment of one job. Call :meth:`close` before the job's folder is removed."""
+
+    def __init__(
+        self,
+        provider: Provider,
+        manifest: Manifest,
+        folder: JobFolder,
+        user: int | None,
+        stop: threading.Event,
+        note: Note,
+    ) -> None:
+        self._provider = provider
+        self._manifest = manifest
+        self._folder = folder
+        self._user = user
+        self._stop = stop
+        self._note = note
+        self._relays = {each: Relay(each, provider.networks, note) for each in manifest.options.egress}
+        self._software = provider.shelf.take(manifest.software_id, user)
+        self.cached = self._software is not None
+        """Whether the job's packages or image are installed already."""
+
+    def make_room(self, bundle_bytes: int) -> None:
+        """Remove other jobs' software if this job may need the space. This blocks."""
+        self._provider.shelf.make_room(_GROWTH * bundle_bytes + (self._manifest.resources.output_mib << 20))
+
+    def complete(self, setup: Setup, log: bytearray) -> Setup:
+        """Add the manifest's options to ``setup``, after the bundle was unpacked. This blocks.
+
+        Raises :class:`KeyquorumError`. The messages of a failed installation are then in ``log``.
+        """
+        options = self._manifest.options
+        setup = replace(
+            setup,
+            variables={**options.env, **setup.variables},
+            egress={destination: relay.serve for destination, relay in self._relays.items()},
+        )
+        if options.image or options.packages:
+            software = self._software = self._software or self._install(log)
+            self._note("software", {"name": options.image or options.packages, "cached": int(self.cached)})
+            root = software.work
+            if not options.image:
+                setup = replace(setup, python=root / "bin" / "python", readable=(*setup.readable, root))
+            else:
+                setup = self._in_image(setup, root, self._image(software.path / _CONFIG))
+        return self._with_secrets(setup) if options.secrets else setup
+
+    def close(self) -> None:
+        """End the job's connections. Its software is kept, unless the job was stopped or its lease has ended."""
+        for relay in self._relays.values():
+            relay.close()
+        if self._software is not None and self._stop.is_set():
+            self._software.remove()
+        elif self._software is not None:
+            self._provider.shelf.put(self._manifest.software_id, self._software)
+
+    def _image(self, path: Path) -> ImageConfig:
+        config, expected = read_bytes(path, "the image's configuration", MAX_DOCUMENT), self._manifest.options.image
+        if (actual := f"sha256:{hashlib.sha256(config).hexdigest()}") != expected:
+            raise RefusedError(Reason.DIGEST, "the manifest names another image", expected=expected, actual=actual)
+        return ImageConfig.parse(config)
+
+    def _install(self, log: bytearray) -> JobFolder:
+        source, config = self._folder.path / SOFTWARE, self._folder.path / IMAGE_CONFIG
+        image = self._image(config) if self._manifest.options.image else None
+        room = room_for_files(self._folder, self._manifest)
+        with ExitStack() as unfinished:
+            software = unfinished.enter_context(JobFolder(self._provider.scratch, self._user))
+            if image is not None:
+                FileWriter(software.path, None).write(_CONFIG, [config.read_bytes()])
+            install(source, image, software, room, self._user, self._stop, log)
+            remove_tree(source)
+            unfinished.pop_all()
+        return software
+
+    def _in_image(self, setup: Setup, root: Path, image: ImageConfig) -> Setup:
+        variables = {name: value for name, value in image.variables.items() if name not in _NOT_FROM_IMAGES}
+        variables = {"PATH": PATH, **variables, **setup.variables}
+        if self._manifest.resources.gpus and (driver := self._provider.driver):
+            setup = replace(setup, driver=driver.files)
+            variables |= driver.variables
+            for name, folder in (("PATH", PROGRAMS), ("LD_LIBRARY_PATH", LIBRARIES)):
+                variables[name] = ":".join(filter(None, (variables.get(name), folder)))
+        start = image.folder if self._manifest.entrypoint == image.command else ""
+        return replace(setup, image=root, variables=variables, start=start)
+
+    def _with_secrets(self, setup: Setup) -> Setup:
+        data = read_bytes(self._folder.path / SECRETS, "the file of secrets", MAX_DOCUMENT)
+        secrets = read_secrets(data, self._manifest.options.secrets)
+        writer, folder = FileWriter(self._folder.path, self._user), self._folder.path / "secrets"
+        variables = {**setup.variables, "KEYQUORUM_SECRETS": str(folder)}
+        for name, secret in secrets.items():
+            writer.write(f"{folder.name}/{name}", [secret.value])
+            variables[name] = os.fsdecode(secret.value if secret.variable else folder / name)
+        return replace(setup, variables=variables, readable=(*setup.readable, folder))

@@ -1,0 +1,61 @@
+"""Installs a job's wheels or image.
+
+Wheels and layers come from the job's owner, so the worker's own process never parses them. A small program does that in
+the jail, without the job's files, secrets or egress. The job sees the result read-only.
+"""
+
+from __future__ import annotations
+
+import threading
+from importlib.resources import files
+from pathlib import Path
+
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.attachments import ImageConfig
+from keyquorum_core.job.manifest import Resources
+from keyquorum_gpu_worker.jail.runner import run_job
+from keyquorum_gpu_worker.jail.specification import Setup
+from keyquorum_gpu_worker.scratch import JobFolder
+
+__all__ = ["install"]
+
+_MOST_FILES = 1_000_000
+_INSTALL_SECONDS = 3600
+_INSTALL_MEMORY_MIB = 2048
+
+
+def install(
+    source: Path,
+    image: ImageConfig | None,
+    folder: JobFolder,
+    room: int,
+    user: int | None,
+    cancelled: threading.Event,
+    log: bytearray,
+) -> None:
+    """Install the files in ``source`` into the empty ``folder``, with at most ``room`` bytes. This blocks.
+
+    Its ``work`` is the image's root, or a virtual environment if ``image`` is None.
+
+    Raises :class:`RefusedError` (``JOB_FAILED``) after it has added the program's messages to ``log``.
+    """
+    program = files(__package__).joinpath("unpack_layers.py" if image else "install_wheels.py").read_text("utf-8")
+    room_mib = min(max(1, room >> 20), 1 << 20)
+    run = run_job(
+        ("python", "-I", "-c", program, str(source), *(image.layers if image else ())),
+        folder,
+        Resources(cpus=2, memory_mib=_INSTALL_MEMORY_MIB, wall_seconds=_INSTALL_SECONDS, output_mib=room_mib),
+        user=user,
+        cancelled=cancelled,
+        log_bytes=64 << 10,
+        setup=Setup(readable=(source,), most_files=_MOST_FILES),
+    )
+    if run.outcome != "completed":
+        log += run.log
+        raise RefusedError(
+            Reason.JOB_FAILED,
+            f"the job's {'image' if image else 'packages'} could not be installed",
+            expected=f"success within {room_mib} MiB of scratch space",
+            actual=run.outcome,
+            next_step="Read the job's log.",
+        )

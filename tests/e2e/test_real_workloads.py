@@ -1,0 +1,57 @@
+"""Real frameworks in the jail, each with its own requirements.txt. They need a package index and several minutes."""
+
+import os
+
+import pytest
+
+from tests.support.software import write
+
+pytestmark = [
+    pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="run by `make soak`"),
+    pytest.mark.timeout(1800),
+]
+
+TORCH = """
+    import torch, torch.distributed as group
+    group.init_process_group("gloo")
+    total = sum(batch.sum() for batch in torch.utils.data.DataLoader(torch.arange(7), 2, num_workers=2))
+    group.all_reduce(total)
+    print(f"answer {total.item()}")
+    group.destroy_process_group()
+    """
+MPI = """
+    import numpy
+    from mpi4py.MPI import COMM_WORLD as world
+    total = numpy.empty(1 << 20, int)  # large messages take another path than small ones
+    world.Allreduce(numpy.full(1 << 20, 21), total)
+    print(f"answer {total[-1]}")
+    """
+RAY = """
+    import ray
+    ray.init(num_cpus=1)
+    print("answer", ray.get(ray.remote(lambda data: len(data)).remote(ray.put(bytes(42 << 20)))) >> 20)
+    """
+JUPYTER = """
+    from jupyter_client.manager import run_kernel
+    with run_kernel() as kernel:
+        kernel.execute_interactive("!echo answer {6 * 7}")
+    """
+WORKLOADS = {
+    "torch": ("torch==2.13.0", "torchrun --standalone --nproc-per-node=2 main.py", TORCH),
+    "mpich": ("mpi4py\nmpich", "mpiexec -n 2 python main.py", MPI),
+    "openmpi": ("mpi4py\nopenmpi", "mpiexec --oversubscribe -n 2 python main.py", MPI),
+    "ray": ("ray", "python main.py", RAY),
+    "jupyter": ("ipykernel", "python main.py", JUPYTER),
+}
+
+
+@pytest.mark.parametrize("name", WORKLOADS)
+def test_the_framework_runs_unchanged(running, tmp_path, name):
+    requirements, entrypoint, code = WORKLOADS[name]
+    settings = f'entrypoint = "{entrypoint}"\n[resources]\ncpus = 2\nmemory_mib = 2048\nwall_seconds = 240'
+    write(tmp_path, {"requirements.txt": requirements, "main.py": code, "job.toml": settings})
+    with running.connect() as client:
+        job = client.submit(tmp_path, key=running.key, classification="research", regions=[running.region])
+        with client.result(job.id, check=False) as result:
+            assert result.exit_code == 0, result.log
+            assert "answer 42" in result.log

@@ -1,0 +1,38 @@
+"""Targets for what a job brings with it: job.toml, lock files, secrets and images, and the GPU driver's description."""
+
+import tempfile
+from pathlib import Path
+
+from keyquorum.jobs.attachments.image import read_image
+from keyquorum.jobs.attachments.locks import locked_requirements
+from keyquorum.jobs.settings import read_settings
+from keyquorum_core.job.attachments import ImageConfig, Secret, read_secrets, write_secrets
+from keyquorum_gpu_worker.environment.driver import parse_driver
+from tests.fuzz.target import Target
+from tests.support.software import docker_archive, image_config, oci_layout, tar, write
+
+SETTINGS = b'entrypoint = "a b"\npython = "3.12"\nenv.A = 1\nsecrets.B.file = "b"\negress.allow = ["a.example:1"]'
+LOCK = b'[[package]]\nname = "a"\nversion = "1"\ngroups = ["main"]\nfiles = [{ hash = "sha256:00" }]'
+CDI = b"kind: nvidia.com/gpu\ncontainerEdits: {env: [A=1], mounts: [], hooks: [{args: ['a::b']}]}"
+
+
+def _as_file(name, read):
+    def parse(data):
+        with tempfile.TemporaryDirectory() as folder:
+            return read(write(Path(folder), {name: data}))
+
+    return parse
+
+
+JOB_ENVIRONMENT = (
+    Target("job-toml", _as_file("job.toml", read_settings), lambda: [SETTINGS]),
+    Target("lock-file", lambda data: locked_requirements(data, "lock"), lambda: [LOCK]),
+    Target("job-secrets", lambda data: read_secrets(data, ["A"]), lambda: [write_secrets({"A": Secret(b"1", True)})]),
+    Target("image-config", ImageConfig.parse, lambda: [image_config([b""], Env=["A=1"], Cmd=["sh"], WorkingDir="/")]),
+    Target(
+        "image-archive",
+        _as_file("image", lambda folder: read_image(folder / "image", "x86_64")),
+        lambda: [docker_archive([b"layer"]), tar(oci_layout([b"layer"], ["amd64"]))],
+    ),
+    Target("cdi", lambda data: parse_driver(data, "cdi"), lambda: [CDI]),
+)

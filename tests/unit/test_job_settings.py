@@ -1,0 +1,136 @@
+"""job.toml, and the packages, images and secrets that the client attaches because of it."""
+
+import gzip
+import hashlib
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from keyquorum.jobs.folder import read_folder
+from keyquorum_core.errors import KeyquorumError
+from tests.support.software import digest, docker_archive, image_config, oci_layout, tar, wheel, write
+
+
+@pytest.fixture
+def folder(tmp_path):
+    return write(tmp_path / "job", {"main.py": ""})
+
+
+@pytest.fixture
+def index(tmp_path, monkeypatch):
+    """A folder of wheels instead of a package index."""
+    place = tmp_path / "index"
+    wheel(place, "solver", {}, requires=["grid", "future_only; python_version == '3.15'"])
+    wheel(place, "grid", {})
+    wheel(place, "future_only", {})
+    write(tmp_path, {"uv.toml": f'no-index = true\noffline = true\nfind-links = ["{place}"]'})
+    variables = {"XDG_CACHE_HOME": tmp_path / "cache", "PIP_NO_INDEX": 1, "PIP_FIND_LINKS": place}
+    for name, value in {**variables, "UV_CONFIG_FILE": tmp_path / "uv.toml"}.items():
+        monkeypatch.setenv(name, str(value))
+    return place
+
+
+def packages(folder):
+    return [file.name.split("/")[2] for file in read_folder(folder).files if file.name.startswith("~keyquorum/")]
+
+
+def test_ordinary_spellings_are_taken(folder):
+    text = '\ufeffentrypoint = "python \'my job.py\'"\nregions = "eu"\nevidence = "SEV-SNP"\n[resources]\ncpus = 2.0'
+    found = read_folder(write(folder, {"Job.toml": text}))
+    settings = found.settings
+    assert (settings.entrypoint, settings.regions) == (("python", "my job.py"), ("eu",))
+    assert (settings.evidence_types, settings.resources.cpus) == (("sev-snp",), 2)
+    assert ([file.name for file in found.files], settings.options.needs) == (["main.py"], set())
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ('region = "eu"', "classification.*entrypoint.*Did you mean 'regions'"),
+        ("[resources]\nmemory_gb = 4", "cpus, gpus, memory_mib"),
+        ('[resources]\nmemory_mib = "4GiB"', "whole number"),
+        ("python = 3.10", "quotation marks"),
+        ('[env]\nKEYQUORUM_OUTPUT = "/"', "do not begin with"),
+        ('[secrets]\nTOKEN = "hunter2"', "env ="),
+        ('[secrets]\nTOKEN = { env = "hunter2" }', "TOKEN is missing"),
+        ('[egress]\nallow = ["https://api.example.com"]', "names with a port"),
+        ('[egress]\nhosts = ["api.example.com:443"]', "only allow"),
+        ('image = "python:3.12"', "docker save"),
+        ('image = "main.py"', "cannot be read"),
+        ('image = "x"\npackages = "y"', "both"),
+        ('packages = "pyproject.toml"', "uv.lock"),
+    ],
+)
+def test_mistakes_are_named_with_what_is_valid(folder, text, words):
+    with pytest.raises(KeyquorumError, match=f"(?s){words}") as caught:
+        read_folder(write(folder, {"job.toml": text}))
+    assert "hunter2" not in str(caught.value)
+
+
+def test_a_misnamed_settings_file_is_pointed_out(folder):
+    with pytest.raises(KeyquorumError, match=r"job\.toml\.txt is not read"):
+        read_folder(write(folder, {"job.toml.txt": ""})).settings.overridden()
+
+
+def test_a_secret_cannot_be_guessed_from_its_digest(folder):
+    write(folder, {"pin": "1234", "job.toml": '[secrets]\nPIN = { file = "pin" }'})
+    assert read_folder(folder).subjects() != read_folder(folder).subjects()
+
+
+def test_requirements_are_resolved_once_until_an_included_file_changes(folder, index):
+    write(folder, {"requirements.txt": "-r base.txt", "base.txt": "solver"})
+    assert packages(folder) == ["grid-1.0", "solver-1.0"]
+    shutil.rmtree(index)
+    assert packages(folder) == ["grid-1.0", "solver-1.0"]
+    ran = folder.parent / "ran"
+    write(index, {"script-1.0.tar.gz": gzip.compress(tar({"script-1.0/setup.py": f"open('{ran}', 'w')".encode()}))})
+    with pytest.raises(KeyquorumError, match=r"(?s)script.*pip wheel"):
+        packages(write(folder, {"base.txt": "script"}))
+    assert not ran.exists()
+    assert packages(write(folder, {"job.toml": "packages = false"})) == []
+
+
+def test_markers_are_those_of_the_workers_python(folder, index):
+    write(folder, {"requirements.txt": "solver", "job.toml": 'python = "3.15"'})
+    assert "future_only-1.0" in packages(folder)
+    assert "python-3.15" in read_folder(folder).settings.options.needs
+
+
+PYLOCK = 'lock-version = "1.0"\n[[packages]]\nname = "grid"\nversion = "1.0"\nwheels = [{ hashes = { sha256 = "%s" } }]'
+POETRY = (
+    '[[package]]\nname = "grid"\nversion = "1.0"\ngroups = ["main"]\nfiles = [{ hash = "sha256:%s" }]\n'
+    '[[package]]\nname = "pytest"\nversion = "9"\ngroups = ["dev"]'
+)
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "more"), [("pylock.toml", PYLOCK, ""), ("poetry.lock", POETRY, 'python = "3.15"')]
+)
+def test_a_lock_file_pins_versions_and_hashes(folder, index, name, text, more):
+    wheel(index, "grid", {}, version="2.0")
+    right = hashlib.sha256(next(index.glob("grid-1.0*")).read_bytes()).hexdigest()
+    assert packages(write(folder, {name: text % right, "job.toml": more})) == ["grid-1.0"]
+    with pytest.raises(KeyquorumError, match=right):
+        packages(write(folder, {name: text % ("0" * 64)}))
+
+
+def test_the_lock_file_of_uv_is_used(folder, index):
+    write(folder, {"pyproject.toml": '[project]\nname = "job"\nversion = "1"\ndependencies = ["grid"]'})
+    subprocess.run([sys.executable, "-m", "uv", "lock", "-q", "--python", sys.executable], cwd=folder, check=True)
+    wheel(index, "grid", {}, version="2.0")
+    assert packages(folder) == ["grid-1.0"]
+
+
+def test_all_forms_of_an_image_have_the_same_id(folder):
+    layers = [tar({"a": b"1"})]
+    config, layout = image_config(layers, "arm64"), oci_layout(layers, ["amd64", "arm64"])
+    saved = docker_archive(layers, config)
+    write(folder.parent / "layout", layout)
+    write(folder.parent, {"oci.tar": tar(layout), "saved.tar": saved, "saved.tgz": gzip.compress(saved)})
+    for name in ("layout", "oci.tar", "saved.tar", "saved.tgz"):
+        found = read_folder(write(folder, {"job.toml": f'image = "../{name}"\narchitecture = "arm64"'}))
+        assert (found.settings.options.image, found.settings.options.needs) == (digest(config), {"image", "aarch64"})
+        with found.files[-1].open() as layer:
+            assert (layer.read() if "saved" in name else gzip.decompress(layer.read())) == layers[0]
