@@ -21,7 +21,7 @@ from keyquorum_local.demo import example
 from keyquorum_local.layout import REGION, create
 
 SECONDS = 60
-TARGET = 0.05
+TARGET = 0.02
 
 
 def measure(scratch: Path) -> dict[str, object]:

@@ -8,6 +8,7 @@ script: signed and sealed values are different in each run.
 
 from __future__ import annotations
 
+import dataclasses
 import hashlib
 import json
 from typing import Any
@@ -238,6 +239,10 @@ def release() -> None:
     for name, blob in (("for a worker", data), ("for the owner", owner)):
         leaves(name, blob, "ok")
         vectors[-1]["hash"] = r.Leaf.parse(blob).hash().hex()
+    leaves("with egress", data.replace(b'"epoch"', b'"egress":["qpu.example:443"],"epoch"'), "ok")
+    vectors[-1]["hash"] = dataclasses.replace(leaf, egress=("qpu.example:443",)).hash().hex()
+    leaves("empty egress", data.replace(b'"epoch"', b'"egress":[],"epoch"'), "LEAF")
+    leaves("egress without a port", data.replace(b'"epoch"', b'"egress":["qpu.example"],"epoch"'), "LEAF")
     leaves("owner with evidence", data.replace(b'"worker"', b'"owner"'), "LEAF")
     leaves("worker without evidence", owner.replace(b'"owner"', b'"worker"'), "LEAF")
     leaves("another recipient", data.replace(b'"worker"', b'"friend"'), "LEAF")

@@ -13,8 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum.jobs.folder import read_folder
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.manifest import Resources
+from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.environment.egress import Relay
 from keyquorum_gpu_worker.environment.provider import Environment, Provider
 from keyquorum_gpu_worker.jail import namespaces
@@ -24,7 +26,6 @@ from keyquorum_gpu_worker.scratch import JobFolder, choose_base, remove_tree
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.fake_worker_service import FakeCluster
 from tests.support.software import (
-    Bench,
     digest,
     docker_archive,
     image_config,
@@ -39,6 +40,26 @@ from tests.support.software import (
 pytestmark = pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")
 CAT = Path("/bin/cat").read_bytes()
 IN_IMAGE = 'image = "image.tar"\nentrypoint = "sh run.sh"\n'
+
+
+class Bench:
+    """A real worker, with the client's real reading of folders, around a ``FakeCluster``."""
+
+    def __init__(self, cluster, root, scratch, **changes):
+        self.cluster, self.scratch = cluster, scratch
+        self.config = replace(load_config(cluster.worker_dir(root, scratch=scratch)), **changes)
+        self.worker = Worker(self.config)
+
+    async def run(self, folder, **options):
+        found, files = read_folder(folder), {}
+        for file in found.files:
+            with file.open() as opened:
+                files[file.name] = opened.read()
+        settings = found.settings
+        entrypoint = settings.entrypoint or ("python", "main.py")
+        job = self.cluster.submit(files, entrypoint, settings.resources, options=replace(settings.options, **options))
+        job.end = await self.worker.one(job.id)
+        return job
 
 
 @pytest.fixture

@@ -52,6 +52,5 @@ def test_the_framework_runs_unchanged(running, tmp_path, name):
     write(tmp_path, {"requirements.txt": requirements, "main.py": code, "job.toml": settings})
     with running.connect() as client:
         job = client.submit(tmp_path, key=running.key, classification="research", regions=[running.region])
-        with client.result(job.id, check=False) as result:
-            assert result.exit_code == 0, result.log
-            assert "answer 42" in result.log
+        with client.result(job.id) as result:
+            assert b"answer 42" in result.log

@@ -1,4 +1,4 @@
-"""Small wheels and images for tests, and a worker that runs job folders without a cluster."""
+"""Small wheels and images for tests and benchmarks."""
 
 import gzip
 import hashlib
@@ -10,16 +10,15 @@ import subprocess
 import tarfile
 import textwrap
 import zipfile
-from dataclasses import replace
+from collections.abc import Mapping, Sequence
 from functools import cache
 from pathlib import Path
-
-from keyquorum.jobs.folder import read_folder
-from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.worker import Worker
+from typing import Any
 
 
-def wheel(folder, name, files, *, version="1.0", requires=()):
+def wheel(
+    folder: Path, name: str, files: Mapping[str, str | bytes], *, version: str = "1.0", requires: Sequence[str] = ()
+) -> Path:
     info = f"{name}-{version}.dist-info"
     needs = "".join(f"Requires-Dist: {each}\n" for each in requires)
     files = {
@@ -36,7 +35,7 @@ def wheel(folder, name, files, *, version="1.0", requires=()):
     return path
 
 
-def tar(entries):
+def tar(entries: Mapping[str, Any]) -> bytes:
     """A value is a file's bytes, or the attributes of a header with optional ``data``."""
     out = io.BytesIO()
     with tarfile.open(fileobj=out, mode="w") as archive:
@@ -49,29 +48,29 @@ def tar(entries):
     return out.getvalue()
 
 
-def link(target):
+def link(target: object) -> dict[str, object]:
     return {"type": tarfile.SYMTYPE, "linkname": str(target)}
 
 
 @cache
-def shell_layer():
+def shell_layer() -> bytes:
     """This machine's sh and cat, with their libraries."""
     programs = ["/bin/sh", "/bin/cat"]
     listed = subprocess.check_output(["/usr/bin/ldd", *programs], text=True)
     return tar({path[1:]: Path(path).read_bytes() for path in sorted({*programs, *re.findall(r"(/\S+) \(", listed)})})
 
 
-def digest(data):
+def digest(data: bytes) -> str:
     return "sha256:" + hashlib.sha256(data).hexdigest()
 
 
-def image_config(layers, architecture=None, **run):
+def image_config(layers: Sequence[bytes], architecture: str = "", **run: object) -> bytes:
     architecture = architecture or {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()]
     rootfs = {"type": "layers", "diff_ids": [digest(layer) for layer in layers]}
     return json.dumps({"os": "linux", "architecture": architecture, "rootfs": rootfs, "config": run}).encode()
 
 
-def docker_archive(layers, config=None):
+def docker_archive(layers: Sequence[bytes], config: bytes = b"") -> bytes:
     names = [f"{number}/layer.tar" for number in range(len(layers))]
     listing = json.dumps([{"Config": "c.json", "RepoTags": None, "Layers": names}]).encode()
     return tar(
@@ -79,11 +78,11 @@ def docker_archive(layers, config=None):
     )
 
 
-def oci_layout(layers, architectures):
+def oci_layout(layers: Sequence[bytes], architectures: Sequence[str]) -> dict[str, bytes]:
     """The files of a layout as buildx makes it: an index in the index, with an attestation and an absent platform."""
     files = {}
 
-    def blob(value):
+    def blob(value: object) -> dict[str, object]:
         data = value if isinstance(value, bytes) else json.dumps(value).encode()
         files["blobs/" + digest(data).replace(":", "/")] = data
         return {"digest": digest(data), "size": len(data)}
@@ -95,28 +94,8 @@ def oci_layout(layers, architectures):
     return files
 
 
-def write(folder, files):
+def write(folder: Path, files: Mapping[str, str | bytes]) -> Path:
     for name, content in files.items():
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / name).write_bytes(content if isinstance(content, bytes) else textwrap.dedent(content).encode())
     return folder
-
-
-class Bench:
-    """A real worker, with the client's real reading of folders, around a ``FakeCluster``."""
-
-    def __init__(self, cluster, root, scratch, **changes):
-        self.cluster, self.scratch = cluster, scratch
-        self.config = replace(load_config(cluster.worker_dir(root, scratch=scratch)), **changes)
-        self.worker = Worker(self.config)
-
-    async def run(self, folder, **options):
-        found, files = read_folder(folder), {}
-        for file in found.files:
-            with file.open() as opened:
-                files[file.name] = opened.read()
-        settings = found.settings
-        entrypoint = settings.entrypoint or ("python", "main.py")
-        job = self.cluster.submit(files, entrypoint, settings.resources, options=replace(settings.options, **options))
-        job.end = await self.worker.one(job.id)
-        return job

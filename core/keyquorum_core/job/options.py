@@ -13,7 +13,7 @@ from typing import Annotated, Final
 from keyquorum_core.encoding.members import Kind, binary, check_members, table, text, texts, write_given
 from keyquorum_core.encoding.names import SHA256_HEX
 
-__all__ = ["EGRESS", "MAX_DATA_SETS", "JobOptions"]
+__all__ = ["DESTINATION", "EGRESS", "MAX_DATA_SETS", "JobOptions"]
 
 
 def _described(pattern: str, words: str) -> Kind:
@@ -26,11 +26,11 @@ _VARIABLE: Final = _described(
 )
 _VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "texts of at most 4096 characters")
 _HOST: Final = text(r"(?=.{1,253}:)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}:[1-9][0-9]{0,4}")
-_DESTINATION: Final = Kind(
+DESTINATION: Final = Kind(
     "names with a port, such as api.example.com:443",
     lambda value: _HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16,
 )
-EGRESS: Final = texts(_DESTINATION, 16)
+EGRESS: Final = texts(DESTINATION, 16)
 MAX_DATA_SETS: Final = 8
 _MOUNT: Final = _described(r"(/[A-Za-z0-9_][A-Za-z0-9._-]{0,63}){1,8}", "absolute paths, such as /data/cohort")
 

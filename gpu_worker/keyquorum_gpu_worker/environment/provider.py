@@ -26,8 +26,10 @@ from keyquorum_gpu_worker.plaintext import FileWriter, room_for_files
 from keyquorum_gpu_worker.scratch import JobFolder, protection_of, remove_tree
 from keyquorum_protos.wire.files import read_bytes
 
-__all__ = ["Environment", "Provider"]
+__all__ = ["ALWAYS", "Environment", "Provider"]
 
+ALWAYS = frozenset({"env", "packed", platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"})
+"""The features that need nothing from the kernel."""
 _NOT_FROM_IMAGES = ("HOME", "TMPDIR", "CUDA_VISIBLE_DEVICES", "KEYQUORUM_OUTPUT", "KEYQUORUM_CHECKPOINT")
 _CONFIG = "config.json"
 _GROWTH = 5  # how much larger than its bundle a job's software can be, while it is installed
@@ -53,7 +55,7 @@ class Provider:
 
     @cached_property
     def features(self) -> frozenset[str]:
-        """The words of ``Manifest.needs`` that this package can provide on this machine."""
+        """The words of ``Manifest.needs`` that this machine supports."""
         executes = not os.statvfs(self.scratch).f_flag & os.ST_NOEXEC
         possible = {
             "secrets": protection_of(self.scratch) != "none",
@@ -62,8 +64,17 @@ class Provider:
             "image": executes and self.layers["namespaces"],
             "cdi": self.driver,
         }
-        always = ("env", "packed", platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}")
-        return frozenset({*always, *(name for name, present in possible.items() if present)})
+        return frozenset({*ALWAYS, *(name for name, present in possible.items() if present)})
+
+    def require(self, manifest: Manifest) -> None:
+        """Raise :class:`RefusedError` (``UNSUPPORTED``) unless the job can run here. This blocks."""
+        if manifest.needs - ALWAYS and (missing := manifest.needs - self.features):
+            raise RefusedError(
+                Reason.UNSUPPORTED,
+                f"this worker does not support {' and '.join(sorted(missing))}",
+                expected=", ".join(sorted(manifest.needs)),
+                actual=", ".join(sorted(self.features)),
+            )
 
 
 class Environment:

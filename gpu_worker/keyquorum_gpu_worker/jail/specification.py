@@ -19,7 +19,7 @@ from keyquorum_gpu_worker.jail.launcher import JailSpec, find_program
 from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
 from keyquorum_gpu_worker.scratch import MAX_ENTRIES, JobFolder
 
-__all__ = ["PATH", "Setup", "check_gpus", "choose_user", "count_gpus", "most_processes", "specify"]
+__all__ = ["PATH", "Setup", "choose_user", "most_processes", "specify"]
 
 PATH = "/usr/local/bin:/usr/bin:/bin"
 _OPEN_FILES = 8192
@@ -179,24 +179,6 @@ def _device_groups() -> tuple[int, ...]:
             if stat.S_ISCHR(found.st_mode) and not found.st_mode & stat.S_IWOTH:
                 groups.add(found.st_gid)
     return tuple(sorted(groups - {0}))
-
-
-def count_gpus(devices: Path = Path("/dev")) -> int:
-    """The number of GPUs that jobs on this machine can use."""
-    return sum(1 for name in os.listdir(devices) if _GPU.fullmatch(name))
-
-
-def check_gpus(resources: Resources, devices: Path = Path("/dev")) -> None:
-    """Raise :class:`RefusedError` (``UNSUPPORTED``) if this machine has fewer GPUs than the manifest requires."""
-    found = count_gpus(devices)
-    if resources.gpus > found:
-        raise RefusedError(
-            Reason.UNSUPPORTED,
-            "this machine has too few GPUs for the job",
-            expected=f"{resources.gpus} GPUs",
-            actual=f"{found} GPUs",
-            next_step="Use a worker with enough GPUs, or submit the job with fewer GPUs.",
-        )
 
 
 def specify(

@@ -7,6 +7,7 @@ the machine on which it runs. If the worker differs from it, uv first pins the r
 from __future__ import annotations
 
 import hashlib
+import io
 import os
 import platform
 import re
@@ -60,7 +61,7 @@ def wheels_for(source: Path, target: Target) -> list[FolderFile]:
     try:
         folder = source if source.is_dir() else _download(source.absolute(), target)
         paths = sorted(path for path in folder.iterdir() if path.name.endswith((".whl", ".tar.gz", ".zip")))
-        return [FolderFile(_name(path.name), path.stat().st_size, partial(path.open, "rb")) for path in paths]
+        return [FolderFile(_name(path.name), path.stat().st_size, partial(io.FileIO, path)) for path in paths]
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, "the job's wheels cannot be read or stored", actual=str(error)) from None
 

@@ -1,0 +1,65 @@
+"""Measures what keyquorum adds to a job: plain, with cached packages, in a cached image, and with 50,000 files.
+
+``start_s`` is the time from the return of ``submit`` to the job's first instruction; it includes the release.
+``added_s`` is the time from ``submit`` to the result, without the job's own run. ``slowdown`` compares a computation in
+the jail with its floor: the same computation outside.
+"""
+
+from __future__ import annotations
+
+import re
+import statistics
+import subprocess
+import time
+from pathlib import Path
+
+import keyquorum
+from keyquorum_local.cluster import Cluster
+from keyquorum_local.layout import REGION, create
+from tests.support.software import docker_archive, tar, wheel, write
+
+ROUNDS = 3
+FILES = 50_000
+SCRIPT = "echo $EPOCHREALTIME; for ((i = 0; i < 400000; i++)); do :; done; echo $EPOCHREALTIME"
+COMMAND = ["/bin/bash", "-c", SCRIPT]
+
+
+def _times(output: bytes) -> tuple[float, float]:
+    """When the script began, and how long it ran."""
+    began, ended = map(float, output.split())
+    return began, ended - began
+
+
+def _round(client: keyquorum.Client, folder: Path) -> dict[str, float]:
+    _, floor = _times(subprocess.check_output(COMMAND, env={}))
+    before = time.time()
+    job = client.submit(folder, key="bench", classification="research", regions=[REGION], entrypoint=COMMAND)
+    submitted = time.time()
+    with client.result(job.id) as result:
+        began, ran = _times(result.log)
+    return {"start_s": began - submitted, "added_s": time.time() - before - ran, "slowdown": ran / floor}
+
+
+def measure(scratch: Path) -> dict[str, object]:
+    settings = 'env.LANG = "C"\n'
+    folders = {
+        name: write(scratch / name, {"job.toml": settings, "input": ""})
+        for name in ("plain", "packages", "image", "files")
+    }
+    ballast = {f"ballast/{number}": bytes(50_000) for number in range(1000)}
+    wheel(folders["packages"] / "wheels", "ballast", ballast)
+    write(folders["packages"], {"job.toml": settings + 'packages = "wheels"'})
+    libraries = re.findall(r"(/\S+) \(", subprocess.check_output(["/usr/bin/ldd", COMMAND[0]], text=True))
+    layer = tar({path[1:]: Path(path).read_bytes() for path in (COMMAND[0], *libraries)} | ballast)
+    write(folders["image"], {"image.tar": docker_archive([layer]), "job.toml": settings + 'image = "image.tar"'})
+    write(folders["files"], {f"{number % 100}/{number}": bytes(100) for number in range(FILES)})
+    layout = create(scratch / "cluster")
+    out: dict[str, object] = {"software_mb": 50, "target": "start_s under 1.5; added_s under 1.2 (2 % of a minute)"}
+    with Cluster(layout), keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
+        client.key_create("bench")
+        for name, folder in folders.items():
+            first = _round(client, folder)
+            rounds = [first] if name == "files" else [_round(client, folder) for _ in range(ROUNDS)]
+            medians = {key: statistics.median(each[key] for each in rounds) for key in first}
+            out[name] = {"first_start_s": first["start_s"], **medians}
+    return out

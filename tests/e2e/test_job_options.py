@@ -1,0 +1,54 @@
+"""A job's options and notes across a whole cluster: client, coordinator, custodians, ledger and worker."""
+
+import socket
+
+import pytest
+
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_gpu_worker.jail import namespaces
+from tests.support.cluster import deciding, operator_of
+from tests.support.software import docker_archive, shell_layer, write
+
+pytestmark = pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")
+CUSTODIANS = ("ch-1", "ch-2", "de-1", "is-1", "jp-1")
+
+
+def submit(client, running, folder):
+    return client.submit(folder, key=running.key, classification="research", regions=[running.region])
+
+
+def test_an_image_with_a_secret_returns_its_working_directory(running, tmp_path):
+    files = {
+        "job.toml": 'image = "image.tar"\nentrypoint = "sh run.sh"\nsecrets.PIN.file = "pin"',
+        "image.tar": docker_archive([shell_layer()]),
+        "pin": "1234",
+        "run.sh": "cat $PIN > copy; echo > COPY2; echo > copy2",
+    }
+    with running.connect() as client:
+        job = submit(client, running, write(tmp_path, files))
+        with client.result(job.id) as result:
+            assert result.files["workdir/copy"] == b"1234"
+            assert b"'workdir/copy2' is 'workdir/copy2~" in result.files["keyquorum-notes.txt"]
+            assert "1 renamed" in result.statement.reason
+        assert "1 renamed" in list(client.watch(job.id))[-1].detail
+
+
+def test_egress_needs_a_policy_and_is_reported(running, tmp_path):
+    """The destination is private, and this cluster's workers have no ``egress_networks``."""
+    with socket.create_server(("127.0.0.1", 0)) as server, running.connect() as client:
+        port = server.getsockname()[1]
+        destination = f"qpu.localhost:{port}"
+        code = f"import socket; print(socket.create_connection(('qpu.localhost', {port})).recv(1))"
+        write(tmp_path, {"main.py": code, "job.toml": f'entrypoint = "python main.py"\negress.allow = "{destination}"'})
+        with pytest.raises(KeyquorumError) as caught:
+            submit(client, running, tmp_path)
+        assert "permits the action egress" in caught.value.details["ch-1"]
+        permit = '@id("qpu") permit (principal, action == Action::"egress", resource)'
+        with deciding(
+            running, operator_of(running), f'{permit} when {{ context.destination == "{destination}" }};', *CUSTODIANS
+        ):
+            job = submit(client, running, tmp_path)
+            with client.result(job.id) as result:
+                assert result.log == b"b''\n"
+        reported = [record.values for record in client.telemetry(job.id).records if record.event == "egress"]
+    assert (reported[-1]["destination"], reported[-1]["failed"]) == (destination, 1)
