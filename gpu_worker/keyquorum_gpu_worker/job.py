@@ -145,6 +145,7 @@ class _Work:
             try:
                 documents = await asyncio.to_thread(open_documents, self._job, around.roster, int(around.clock()))
                 take_gpus(around.gpus, documents.manifest.resources.gpus)
+                await asyncio.to_thread(around.provider.require, documents.manifest)
                 keys = JobKeys.generate(suite_of(documents.manifest.owner_hpke))
                 combination, grant = await self._obtain_key(documents, keys)
             except KeyquorumError as error:

@@ -13,13 +13,13 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.ending import JobEnd
-from keyquorum_gpu_worker.jail.runner import probe
+from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
 from keyquorum_gpu_worker.job import JobLostError, Surroundings, run_one
 from keyquorum_gpu_worker.link import Link
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_gpu_worker.rosters import RosterInUse
-from keyquorum_gpu_worker.scratch import choose_base, file_system_of, sweep
+from keyquorum_gpu_worker.scratch import choose_base, protection_of, sweep
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.expiry import DailyWarnings, own_expiry
 from keyquorum_protos.wire.logs import logger
@@ -45,7 +45,8 @@ class Worker:
         self._coordinator_tls = self._rosters.current.coordinator_tls
         self._warnings = DailyWarnings(self._log.warning)
         self.share = whole_machine()
-        self._machine = describe(self.share, config.region, self._sources.types, ("env",))
+        self._machine = describe(self.share, config.region, self._sources.types, ALWAYS)
+        self._provider = Provider(self._scratch, str(config.tls_key), config.egress_networks)
         self._link: Link | None = None
         self._job_id = ""
         self._draining = False
@@ -60,11 +61,17 @@ class Worker:
         self.sweep()
         if self._sources.development:
             self._log.warning("DEVELOPMENT EVIDENCE: this worker's evidence does not prove anything about its hardware")
-        kind = file_system_of(self._scratch)
-        if kind not in ("tmpfs", "ramfs"):
-            self._log.warning("while a job runs, its plaintext will be on a disk", folder=str(self._scratch), kind=kind)
+        protection = self._machine.provides["scratch_protection"] = protection_of(self._scratch)
+        if protection == "none":
+            self._log.warning(
+                "while a job runs, its plaintext will be on a disk",
+                folder=str(self._scratch),
+                next_step="Use a tmpfs, or a file system made with `mkfs.ext4 -O encrypt`.",
+            )
         self._sources.probe()
-        layers = probe(self._scratch)
+        layers = self._provider.layers
+        self._machine.features[:] = sorted(self._provider.features)
+        self._provider.shelf.tend()
         self._log.info("this machine can confine jobs", layers=layers)
         return {
             "ready": True,
@@ -81,6 +88,10 @@ class Worker:
             self._log.warning("removed job folders of killed workers", folders=swept)
 
     async def close(self) -> None:
+        self._provider.shelf.close()
+        await self._disconnect()
+
+    async def _disconnect(self) -> None:
         if self._link is not None:
             await self._link.close()
             self._link = None
@@ -134,6 +145,7 @@ class Worker:
         while True:
             await self._refresh()
             link = self._connect()
+            self._machine.cached[:] = self._provider.shelf.names()
             request = pb.ClaimRequest(
                 job_id=job_id,
                 wait_seconds=_CLAIM_SECONDS,
@@ -171,6 +183,7 @@ class Worker:
             roster=self._rosters.current,
             sources=self._sources,
             scratch=self._scratch,
+            provider=self._provider,
             gpus=self.share.gpus,
             draining=lambda: self._draining,
             said=lambda event, values: log.info(event, **values),
@@ -201,7 +214,7 @@ class Worker:
         await asyncio.to_thread(self._rosters.refresh)
         self._warnings.look([own_expiry(self._tls), *roster_expiries(self._rosters.current)[:1]], int(time.time()))
         if self._rosters.current.coordinator_tls != self._coordinator_tls:
-            await self.close()
+            await self._disconnect()
 
     def _connect(self) -> Link:
         if self._link is None:

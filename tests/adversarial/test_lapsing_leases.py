@@ -68,6 +68,7 @@ class Scene:
             link=self.worker._connect(),
             roster=self.worker._rosters.current,
             sources=self.worker._sources,
+            provider=self.worker._provider,
             scratch=self.scratch,
             said=lambda event, values: self.said.append(event),
             lease_clock=self.clock,

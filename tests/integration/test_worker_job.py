@@ -544,10 +544,10 @@ async def test_attest_shows_what_this_machine_can_give(cluster: FakeCluster, tmp
 
 def test_result_bundle_is_a_tar_that_tar_reads(tmp_path: Path) -> None:
     """The format is an ordinary one: an owner without keyquorum can open a decrypted result."""
-    from keyquorum_gpu_worker.plaintext import collect_output, seal_output
+    from keyquorum_gpu_worker.plaintext import seal_output
 
     (tmp_path / "a").write_bytes(b"1")
-    sealed, digests = seal_output(bytes(32), collect_output(tmp_path, 10), b"", io.BytesIO())
+    sealed, digests = seal_output(bytes(32), {"a": (tmp_path / "a", 1, False)}, b"", io.BytesIO())
     from keyquorum_core.job.artifact import decrypt_stream
 
     sealed.file.seek(0)

@@ -338,6 +338,7 @@ def _show_result(found: Result, saved: list[str]) -> None:
         ("worker's evidence", ", ".join(found.evidence)),
     ]
     rows += [("file", f"{name} ({found.files.size(name)} bytes)") for name in found.files]
+    rows += [("note", found.statement.reason)] if found.statement.reason else []
     rows += [("doubt", f"{name}: {why}") for name, why in found.doubts.items()]
     output.table("", ("", ""), rows)
     if saved:

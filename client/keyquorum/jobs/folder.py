@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, cast
 
+from keyquorum.files.placing import open_unfollowed
 from keyquorum.jobs.attachments.file import FolderFile
 from keyquorum.jobs.attachments.image import read_image
 from keyquorum.jobs.attachments.packages import Target, find_packages, wheels_for
@@ -125,8 +126,8 @@ def _check_bundle(files: Sequence[FolderFile]) -> None:
 
 
 def _open(path: str) -> BinaryIO:
-    """Fails if a link has replaced the file since the folder was read, where the system can check that."""
-    return open(path, "rb", opener=lambda name, flags: os.open(name, flags | getattr(os, "O_NOFOLLOW", 0)))
+    """Fails if a link has replaced the file since the folder was read."""
+    return open(path, "rb", opener=open_unfollowed)
 
 
 def _walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:

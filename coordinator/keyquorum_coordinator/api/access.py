@@ -403,8 +403,9 @@ class Desk:
         artifacts = {kind: await self.artifacts.state(job_id, kind) for kind in ("result", "log")}
         evidence = record.evidence if record is not None and record.worker == peer.name else None
         state, failure = await asyncio.to_thread(check_statement, job, statement, evidence, artifacts)
-        signer = ResultStatement.parse(peek_payload(statement, RESULT_TYPE, "result statement")).worker
-        ended = await self.jobs.finish(job_id, peer.name, state, statement, failure or error, signer)
+        said = ResultStatement.parse(peek_payload(statement, RESULT_TYPE, "result statement"))
+        detail = "" if failure else said.reason  # what a completed job's result lacks
+        ended = await self.jobs.finish(job_id, peer.name, state, statement, failure or error, said.worker, detail)
         self.dispatcher.workers.prove(peer.name, job_id)
         return ended
 

@@ -56,8 +56,8 @@ class Needs:
             memory_mib=resources.memory_mib,
             evidence_types=frozenset(manifest.evidence_types),
             regions=manifest.regions,
-            features=options.needs,
-            inputs=frozenset({options.image, *options.data_sets} - {""}),
+            features=manifest.needs,
+            inputs=frozenset({manifest.software_id, *options.data_sets} - {""}),
         )
 
 

@@ -411,6 +411,7 @@ class JobStore:
         statement: bytes,
         error: KeyquorumError | None,
         signer: str = "",
+        detail: str = "",
     ) -> Job:
         """End the job with the worker's checked statement, or with the worker's error. Idempotent.
 
@@ -427,7 +428,7 @@ class JobStore:
                 raise StateError(Reason.STATE, f"job {job_id} was cancelled", details={"sign_as": "cancelled"})
             row.statement = statement or None
             drop_pieces(session, job_id, signer)
-            moves.move(session, row, state, now, "", error)
+            moves.move(session, row, state, now, detail, error)
             return job_of(row)
 
         return await self._changed(job_id, work)

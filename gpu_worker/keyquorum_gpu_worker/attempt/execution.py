@@ -12,16 +12,18 @@ from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
 from keyquorum_gpu_worker.attempt.interim import Interim
+from keyquorum_gpu_worker.attempt.outputs import collect_outputs
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.documents import JobDocuments
 from keyquorum_gpu_worker.ending import Ending
+from keyquorum_gpu_worker.environment.provider import Environment
 from keyquorum_gpu_worker.heartbeat import Heartbeat
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
-from keyquorum_gpu_worker.plaintext import Sealed, collect_output, room_for_files, seal_log, seal_output, unpack
+from keyquorum_gpu_worker.plaintext import Sealed, room_for_files, seal_log, seal_output, unpack
 from keyquorum_gpu_worker.scratch import JobFolder
 from keyquorum_gpu_worker.telemetry import Telemetry
 from keyquorum_gpu_worker.transfer import download_through
@@ -64,13 +66,16 @@ class Execution:
         with ExitStack() as stack:
             try:
                 folder = stack.enter_context(JobFolder(around.scratch, user))
-                if not folder.in_memory:
+                manifest = self._documents.manifest
+                environment = Environment(around.provider, manifest, folder, user, self._stop, self._telemetry.note)
+                stack.callback(environment.close)
+                if folder.protection == "none":
                     around.said("the job's folder is on a disk, not in memory", {"folder": str(around.scratch)})
                 self._enter("downloading")
-                await self._unpack(folder, user)
+                await self._unpack(folder, user, environment)
                 self._enter("running")
                 async with self._interim.during(self._key, folder, user):
-                    end.take(await self._run(folder, user))
+                    end.take(await self._run(folder, user, environment))
                 self._enter("uploading")
                 sealed["result"] = await self._seal_output(folder, files)
             except JobLostError:
@@ -91,8 +96,9 @@ class Execution:
         self._beat.enter(step)
         self._telemetry.note("progress", {"step": step})
 
-    async def _unpack(self, folder: JobFolder, user: int | None) -> None:
+    async def _unpack(self, folder: JobFolder, user: int | None, environment: Environment) -> None:
         opening = self._documents.opening
+        await asyncio.to_thread(environment.make_room, opening.bundle_size)
         room = room_for_files(folder, self._documents.manifest)
         if opening.bundle_size > room:
             raise UnavailableError(
@@ -110,13 +116,16 @@ class Execution:
             "bundle",
             opening.bundle_size,
             bytes.fromhex(opening.bundle_sha256),
-            lambda source: unpack(bundle_key, source, bound, folder, self._documents.manifest, user),
+            lambda source: unpack(
+                bundle_key, source, bound, folder, self._documents.manifest, user, skip_software=environment.cached
+            ),
             until=self._documents.manifest.not_after,
             waits=self._with.waits(self._beat, "downloading"),
         )
 
-    async def _run(self, folder: JobFolder, user: int | None) -> JobRun:
+    async def _run(self, folder: JobFolder, user: int | None, environment: Environment) -> JobRun:
         manifest = self._documents.manifest
+        setup = Setup(gpus=take_gpus(self._with.gpus, manifest.resources.gpus))
         # The job runs in a thread. This always waits until the thread ends, so that no job outlives its folder.
         running = asyncio.get_running_loop().run_in_executor(
             None,
@@ -131,7 +140,7 @@ class Execution:
                 confined=lambda layers: self._with.said("job confined", {"layers": layers}),
                 using=self._telemetry.usage,
                 printed=self._interim.printed,
-                setup=Setup(variables=manifest.options.env, gpus=take_gpus(self._with.gpus, manifest.resources.gpus)),
+                setup=environment.complete(setup, self._end.log),
             ),
         )
         try:
@@ -155,9 +164,10 @@ class Execution:
         """Encrypt the job's output. A failed job's output may show the cause, so it is delivered, too."""
 
         def seal(sink: BinaryIO) -> Sealed:
-            output = collect_output(folder.output, self._documents.manifest.resources.output_mib << 20)
+            output = collect_outputs(folder, self._documents.manifest.resources.output_mib << 20)
+            self._end.take_outputs(output.summary, too_large=output.too_large)
             bound = binding(self._documents.job_id, "result", self._end.maker)
-            return seal_output(self._key.purpose_key("result"), output, bound, sink)[0]
+            return seal_output(self._key.purpose_key("result"), output.files, bound, sink)[0]
 
         try:
             # The file has no name. It remains until it is closed, also when the folder has been removed.

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.operators.roster import Roster
+from keyquorum_gpu_worker.environment.provider import Provider
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.heartbeat import HEARTBEAT_SECONDS, Heartbeat
 from keyquorum_gpu_worker.jail.runner import LOG_BYTES
@@ -33,6 +34,7 @@ class Surroundings:
     roster: Roster
     sources: Collection
     scratch: Path
+    provider: Provider
     said: Callable[[str, dict[str, object]], None] = lambda event, values: None
     clock: Callable[[], float] = time.time
     lease_clock: Callable[[], float] = boottime
