@@ -97,7 +97,7 @@ __all__ = ["CoordinatorServer", "lock_folder", "serve"]
 _SERVICES = tuple(
     f"keyquorum.v1.{name}" for name in ("Cluster", "Keys", "Jobs", "Artifacts", "Workers", "Revocations", "Drills")
 )
-_MAX_RECEIVE = 4 << 20  # a manifest, evidence document or piece of an artifact has at most 1 MiB, plus its frame
+_MAX_RECEIVE = (4 << 20) + (64 << 10)  # the largest message has an evidence document and its presentation
 _MAX_CALLS = 1024  # of each role
 _MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one
 _SWEEP_SECONDS = 1.0

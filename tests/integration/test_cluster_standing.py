@@ -58,8 +58,12 @@ async def test_a_new_epoch_is_seen_at_once_and_who_goes_is_counted_out(scene: Ce
     }
     standing = scene.running.server.standing
     assert await standing.survivable() == {"key-1": 1}  # two of three
+    await scene.running.server.fanout.probe_all()
+    known = pb.ClusterStatusRequest(keys_digest=found.keys_digest)
+    short = await scene.operator.cluster.Status(known)
+    assert (len(short.epochs), holders(short, 1)) == (0, set())
     await scene.run(await scene.plan(Kind.ROTATE))
-    found = await status(scene)
+    found = await scene.operator.cluster.Status(known)
     assert [(each.epoch, each.state) for each in found.epochs] == [(2, "active"), (1, "retired")]
     assert holders(found, 2) == set(scene.committee.ids)
     assert not found.ceremonies
