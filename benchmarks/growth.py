@@ -26,8 +26,12 @@ MEMBERS = (("c-1", "CH"), ("c-2", "DE"), ("c-3", "IS"))
 GROWN = Amounts(jobs=20_000, owners=200, workers=500, epochs=1000, leases=10_000, leaves=100_000, revocations=10_000)
 NOTHING = Amounts(0, 0, 0, 0, 0, 0, 0)
 KEY = "grown-000000"
-TARGET, TARGET_START = 1.33, 2.0
-"""The largest ratios of latencies and of the time to start."""
+TARGETS = {
+    "custodian_start_s": "ratio at most 2",
+    "coordinator_start_s": "ratio at most 2",
+    "revocation_s": "under 1 s at each custodian for 10,000; this adds the client and the coordinator",
+    "slowest_release_meanwhile_ms": "releases continue",
+}
 
 
 def _start(process: Process) -> float:
@@ -126,7 +130,7 @@ def measure(scratch: Path, *, scale: float = 1.0) -> dict[str, object]:
                 "a_tenth": round(before[name], 2),
                 "all": round(after[name], 2),
                 "ratio": round(after[name] / before[name], 2),
-                "target": f"at most {TARGET_START if name.endswith('start_s') else TARGET}",
+                "target": TARGETS.get(name, "ratio at most 1.33"),
             }
             for name in before
         },

@@ -144,7 +144,9 @@ class Aging:
     def change_roster(self, *arguments: object) -> None:
         """Sign the next roster and copy it to all folders but the worker's. Services use it after a restart."""
         made = self.new_path()
-        self.client("roster", "change", self.layout.root / "roster.json", *self.signed, "--out", made, *arguments)
+        self.client(
+            "roster", "change", self.layout.coordinator / "roster.json", *self.signed, "--out", made, *arguments
+        )
         for place in self._services():
             shutil.copy(made, place / "roster.json")
         self.client("roster", "follow", made)

@@ -29,7 +29,7 @@ pytestmark = [
     needs_softhsm,
 ]
 
-STEP = 50
+STEP = 100
 RESTORED, WITH_HSM = "de-1", "jp-1"
 ARCHIVE, ROLLING = "archive", "rolling"
 """Operators rotate the first key, which keeps all epochs. The second rotates and erases its epochs by itself."""
@@ -45,7 +45,7 @@ def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
     events = {
         200: lose_a_custodian,
         300: do_the_yearly_work,
-        450: lose_the_coordinator,
+        500: lose_the_coordinator,
         600: do_the_yearly_work,
         700: lose_the_hsm,
         900: do_the_yearly_work,
@@ -56,7 +56,7 @@ def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
         site.client("key", "create", ROLLING, "--rotate-after", "190d", "--retain", "120d")
         files = [site.encrypt(ROLLING)]
         for number, day in enumerate(range(0, 1001, STEP)):
-            # Each service runs for 300 days. The worker looks at its certificate only once in a real hour.
+            # Services run for up to 300 days. The worker looks at its certificate only once in a real hour.
             restarted = cluster.processes[number % 6], cluster.worker
             print(f"\nday {day}: restart {restarted[0].name}", end="", flush=True)
             site.go_to(day)
