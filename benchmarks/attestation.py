@@ -8,7 +8,7 @@ two commands are measured as well: ``openssl speed`` for SEV-SNP and ``tpm2_chec
   were parsed before, because all chips of a product share them.
 - *first of its product*: the same for SEV-SNP, but these two certificates are new, too.
 - *seen before*: this process has already verified the hardware's certificates. This is the usual case in production,
-  and the floor is the one signature over the evidence.
+  and the floor is the one signature over the evidence. For a TPM, it has verified another quote with the same PCRs.
 - *kept*: a custodian gets evidence again that it accepted before.
 
 Rounds of floor and product alternate. Each figure is the median round.
@@ -35,11 +35,14 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from keyquorum_core.attestation.azure.evidence import AzureEvidence
+from keyquorum_core.attestation.azure.verify import verify_vtpm
 from keyquorum_core.attestation.nitro import verify
 from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.attestation.nvidia import certificates
 from keyquorum_core.attestation.nvidia import verify as nvidia_gpu
 from keyquorum_core.attestation.nvidia.report import parse_report as parse_gpu_report
+from keyquorum_core.attestation.nvidia.switch import verify_switch
 from keyquorum_core.attestation.sev_snp import certificates as snp_certificates
 from keyquorum_core.attestation.sev_snp import verify as sev_snp
 from keyquorum_core.attestation.sev_snp.report import SIGNED_BYTES
@@ -51,7 +54,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.tpm_counters import Tpms
-from tests.support import intel_vendor, nitro_vendor, nvidia, soft_tpm, vendor
+from tests.support import azure, intel_vendor, nitro_vendor, nvidia, nvswitch, soft_tpm, vendor
 from tests.support.custodian import build_committee
 from tests.support.swtpm import Manufacturer
 
@@ -175,7 +178,13 @@ def _tpm2() -> dict[str, object]:
         else:
             r, s = (int.from_bytes(each, "big") for each in signature.parts)
             floor = _ecdsa(public, r, s, evidence.quote, hashes.SHA256())
-        found[kind] = _compare(partial(tpm2.verify, evidence.to_bytes()), floor)
+        earlier = soft_tpm.evidence(key, soft_tpm.QuoteFields(extra_data=b"e" * 32, clock=1))
+        product = partial(tpm2.verify, evidence.to_bytes())
+        tpm2.verify(earlier.to_bytes())
+        found[kind] = {
+            "seen_before": _compare(product, floor),
+            "first_sight": _compare(product, floor, before=tpm2._SEEN.clear),
+        }
     return found | {"tpm2_checkquote": _checkquote()}
 
 
@@ -254,6 +263,49 @@ def _nvidia() -> dict[str, object]:
     }
 
 
+def _switch() -> dict[str, object]:
+    shown = nvswitch.switch(0)
+    product = partial(
+        verify_switch, shown.report, shown.chain, pinned_roots=[nvidia.gpu().chain.root], now=intel_vendor.NOW
+    )
+    found = product()
+    return {
+        "seen_before": _compare(
+            product, _ecdsa(found.device.public_key, *found.report.signature, found.report.signed, hashes.SHA384())
+        )
+    }
+
+
+def _azure(kind: str) -> dict[str, object]:
+    item, now = azure.item(kind), intel_vendor.NOW
+    parsed = AzureEvidence.parse(kind, item.evidence)
+    key = soft_tpm.soft_key().private.public_key()
+    vtpm = partial(key.verify, parsed.quote.signature, parsed.quote.quote, padding.PKCS1v15(), hashes.SHA256())
+    if kind == azure.SNP:
+        hardware = partial(
+            sev_snp.verify, parsed.report, item.endorsements, pinned_roots=[vendor.development_vendor().root], now=now
+        )
+        found = hardware()
+        floor = _ecdsa(found.endorsement.public_key, *found.report.signature, found.report.signed, hashes.SHA384())
+    else:
+        made, collateral = intel_vendor.intel_vendor(), item.endorsements[0]
+        hardware = partial(
+            tdx.verify, parsed.report, collateral, pinned_roots=[made.fingerprint], now=now, allow_sept_ve=True
+        )
+        floor = partial(
+            dcap_qvl.verify_with_root_ca,
+            made.quote(),
+            parse_collateral(collateral).native,
+            made.root.public_bytes(Encoding.DER),
+            now,
+        )
+    return {
+        "seen_before": _compare(
+            lambda: (hardware(), verify_vtpm(AzureEvidence.parse(kind, item.evidence))), partial(_all, [floor, vtpm])
+        )
+    }
+
+
 def _nitro() -> dict[str, object]:
     made = nitro_vendor.nitro_vendor()
     document = made.document()
@@ -309,6 +361,8 @@ def measure() -> dict[str, object]:
         "tdx": _tdx(),
         "tpm2": _tpm2(),
         "nvidia-gpu": _nvidia(),
+        "nvidia-switch": _switch(),
+        **{kind: _azure(kind) for kind in (azure.SNP, azure.TDX)},
         "nitro": _nitro(),
         "kept_appraisal": _kept(),
     }

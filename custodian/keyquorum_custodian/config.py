@@ -6,9 +6,11 @@ Unknown members are refused, so that a misspelt limit is not ignored. Paths are 
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
+from functools import partial
 from pathlib import Path
 
+from keyquorum_core.attestation.services import MAX_SERVICES, Service
 from keyquorum_core.encoding import names
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.ledger.log_trust import DECISION_AGE
@@ -36,6 +38,7 @@ class CustodianConfig:
     - ``max_decision_age``: how long the cosignatures of a deciding set, or of enough independent witnesses, show that
       the ledger has no other history.
     - ``pkcs11_module``: the absolute path of the library for the token that seals the keystore; empty without a token.
+    - ``attestation_services``: the services whose tokens a worker needs in addition to its evidence.
     """
 
     directory: Path
@@ -59,6 +62,7 @@ class CustodianConfig:
     max_decision_age: int = DECISION_AGE
     shutdown_grace: int = 10
     pkcs11_module: str = ""
+    attestation_services: tuple[Service, ...] = ()
 
     def path(self, name: str) -> Path:
         """The path of a file in the custodian's folder."""
@@ -130,8 +134,10 @@ def parse_config(data: bytes, directory: Path) -> CustodianConfig:
                 expected=f"any of {', '.join(AUTOMATIC)}, each at most once",
                 actual=", ".join(automatic),
             )
+    listed = fields.list("attestation_services", max_items=MAX_SERVICES) if "attestation_services" in fields else []
+    services = tuple(map(Service.parse, listed))
     fields.done()
-    return CustodianConfig(directory, **texts, **limits, auto_approve=automatic)  # type: ignore[arg-type]
+    return CustodianConfig(directory, **texts, **limits, auto_approve=automatic, attestation_services=services)  # type: ignore[arg-type]
 
 
 def render_config(config: CustodianConfig) -> str:
@@ -159,4 +165,11 @@ def render_config(config: CustodianConfig) -> str:
         f"max_decision_age = {config.max_decision_age}\n"
         f"shutdown_grace = {config.shutdown_grace}\n"
         f'pkcs11_module = "{check_module(config.pkcs11_module)}"\n'
-    )
+    ) + "".join(map(_render_service, config.attestation_services))
+
+
+def _render_service(service: Service) -> str:
+    toml = partial(json.dumps, ensure_ascii=False)  # these values look the same in JSON and TOML
+    lines = [f"{name} = {toml(value)}" for name, value in asdict(service).items() if name != "claims"]
+    lines += [f"claims.{toml(name)} = {toml(value)}" for name, value in service.claims.items()]
+    return "\n".join(["", "[[attestation_services]]", *lines, ""])

@@ -257,7 +257,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         on_alarm=_say,
         may_cosign=standing.require_proved,
     )
-    appraisals = Appraisals(bulletins, config.id, windows, store, Tpms(store))
+    appraisals = Appraisals(bulletins, config.id, windows, store, Tpms(store), config.attestation_services)
     quarantine = Quarantine(store, _say_quarantined)
     leases = Leases(store, appraisals, quarantine)
     withdrawn = Withdrawn(bulletins, leases, store)

@@ -7,15 +7,21 @@ that ``--out`` writes.
 from __future__ import annotations
 
 import base64
+import json
 import secrets
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 
+from keyquorum_core.attestation.azure.evidence import AzureEvidence
+from keyquorum_core.attestation.azure.hcl import AZ_SNP, AZ_TDX
 from keyquorum_core.attestation.binding import gpu_digest
-from keyquorum_core.attestation.evidence import NVIDIA_GPU, EvidenceDocument, EvidenceItem, WindowNonce
+from keyquorum_core.attestation.evidence import NVIDIA_GPU, SERVICE_TOKENS, EvidenceDocument, EvidenceItem, WindowNonce
 from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 from keyquorum_core.attestation.nvidia.report import parse_report as parse_gpu_report
+from keyquorum_core.attestation.nvidia.sdk import write_list
+from keyquorum_core.attestation.services import Token
 from keyquorum_core.attestation.sev_snp.report import parse_report
 from keyquorum_core.attestation.tdx.quote import parse_quote
 from keyquorum_core.attestation.tpm2.structures import parse_quote as parse_tpm_quote
@@ -109,9 +115,12 @@ def write_files(document: EvidenceDocument, folder: Path) -> list[Path]:
 def _files(item: EvidenceItem) -> Mapping[str, bytes]:
     files: dict[str, bytes] = {}
     if item.type == NVIDIA_GPU:  # `keyquorum attest verify` checks one GPU's report with its chain
-        for number, gpu in enumerate(GpuEvidence.parse(item.evidence).gpus):
+        found = GpuEvidence.parse(item.evidence)
+        for number, gpu in enumerate(found.gpus):
             files[f"{item.type}-{number}"] = gpu.report
             files |= {f"{item.type}-{number}.certificate-{at}.der": der for at, der in enumerate(gpu.chain)}
+        if found.switches:  # these GPUs are acceptable only all together
+            files[f"{item.type}.json"] = write_list(found)
     else:
         files[item.type] = item.evidence
     return files | {f"{item.type}.endorsement-{at}": each for at, each in enumerate(item.endorsements)}
@@ -170,7 +179,23 @@ def _nvidia_gpu(evidence: bytes, binding: Binding) -> Facts:
         "cc_feature": found.settings.cc_feature,
         "developer_tools": found.settings.developer_tools,
         "gpus": [{"driver": each.driver_version, "vbios": each.vbios_version} for each in reports],
+        "switches": len(found.switches),
     }
+
+
+def _azure(kind: str, evidence: bytes, binding: Binding) -> Facts:
+    parsed = AzureEvidence.parse(kind, evidence)
+    vtpm = _tpm2(parsed.quote.to_bytes(), binding)
+    return {
+        **(_sev_snp if kind == AZ_SNP else _tdx)(parsed.report, binding),
+        **vtpm,
+        "bound": vtpm["bound"] and parsed.hcl.user_data == binding.report_data,
+        "event_log": bool(parsed.event_log),
+    }
+
+
+def _tokens(evidence: bytes, binding: Binding) -> Facts:
+    return {"issuers": [Token.parse(each).claim("iss") for each in json.loads(evidence)]}
 
 
 _FACTS: Mapping[str, Callable[[bytes, Binding], Facts]] = {
@@ -178,5 +203,9 @@ _FACTS: Mapping[str, Callable[[bytes, Binding], Facts]] = {
     "tdx": _tdx,
     "tpm2": _tpm2,
     "nitro": _nitro,
+    "nitro-tpm": _nitro,
+    AZ_SNP: partial(_azure, AZ_SNP),
+    AZ_TDX: partial(_azure, AZ_TDX),
+    SERVICE_TOKENS: _tokens,
     NVIDIA_GPU: _nvidia_gpu,
 }

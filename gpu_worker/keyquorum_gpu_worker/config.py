@@ -19,8 +19,8 @@ Unknown members are refused. Paths are relative to the file's folder::
     [nvidia-gpu]
     endorsements = "gpu"               RIMs (.xml, .swidtag) and OCSP responses (.der, .ocsp)
 
-Each kind of evidence has a section. At least one of ``[sev-snp]``, ``[tdx]``, ``[tpm2]``, ``[nitro]`` and
-``[development]`` (with ``dir``) is required. ``[nvidia-gpu]`` can be added. docs/workers.md lists all members.
+Each kind of evidence has a section. At least one other than ``[nvidia-gpu]`` and ``[service-tokens]`` is required.
+docs/workers.md and the pages that it links list all members.
 """
 
 from __future__ import annotations
@@ -36,9 +36,11 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, parse_operators
 from keyquorum_gpu_worker.evidence import Collection, EvidenceSource
+from keyquorum_gpu_worker.evidence.azure import AzureSnp, AzureTdx
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
-from keyquorum_gpu_worker.evidence.nitro import Nitro
+from keyquorum_gpu_worker.evidence.nitro import Nitro, NitroTpm
 from keyquorum_gpu_worker.evidence.nvidia import NvidiaGpus
+from keyquorum_gpu_worker.evidence.service_tokens import ServiceTokens
 from keyquorum_gpu_worker.evidence.sev_snp import SevSnp
 from keyquorum_gpu_worker.evidence.tdx import Tdx
 from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
@@ -55,6 +57,10 @@ _SECTIONS: Mapping[str, Callable[[Fields, Path], Callable[[], EvidenceSource]]] 
     "tdx": Tdx.from_section,
     "tpm2": Tpm2.from_section,
     "nitro": Nitro.from_section,
+    "nitro-tpm": NitroTpm.from_section,
+    "az-snp-vtpm": AzureSnp.from_section,
+    "az-tdx-vtpm": AzureTdx.from_section,
+    "service-tokens": ServiceTokens.from_section,
     "nvidia-gpu": NvidiaGpus.from_section,
 }
 

@@ -57,7 +57,7 @@ def test_truncated(kind: str) -> None:
 
 @every_type
 def test_padded(kind: str) -> None:
-    assert with_signed(kind, signed(kind) + b"\0").ok == (kind in ("tdx",))
+    assert with_signed(kind, signed(kind) + b"\0").ok == (kind in ("tdx", "nvidia-gpu"))
     for padding in (b"\0\1", b"\xff", b"\n" + bytes(63)):
         refused(with_signed(kind, signed(kind) + padding), Reason.MALFORMED)
 

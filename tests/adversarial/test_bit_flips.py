@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.support import genuine_clouds
 from tests.support.genuine import OWN, REAL, Genuine
 
 EVERY_BIT = bool(os.environ.get("KEYQUORUM_EVERY_BIT"))
@@ -73,8 +74,8 @@ def tampered(make: Callable[[], Genuine]) -> TamperedEvidence:
 
 
 MAKERS = [
-    *(pytest.param(make, id=f"{kind} of our making") for kind, make in OWN.items()),
-    *(pytest.param(make, id=f"{kind} of real hardware") for kind, make in REAL.items()),
+    *(pytest.param(make, id=f"{kind} of our making") for kind, make in (OWN | genuine_clouds.OWN).items()),
+    *(pytest.param(make, id=f"{kind} of real hardware") for kind, make in (REAL | genuine_clouds.REAL).items()),
 ]
 
 

@@ -8,6 +8,7 @@ import json
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from keyquorum_core.attestation.azure.evidence import AzureEvidence
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.formats import cbor
 from keyquorum_core.attestation.formats.firmware_image import parse_firmware
@@ -21,7 +22,9 @@ from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
 from keyquorum_core.attestation.nvidia.report import parse_report as parse_gpu_report
 from keyquorum_core.attestation.nvidia.report import read_report as read_gpu_report
+from keyquorum_core.attestation.nvidia.sdk import read_list, write_list
 from keyquorum_core.attestation.reference import ReferenceValues
+from keyquorum_core.attestation.services import Service, check_tokens
 from keyquorum_core.attestation.sev_snp.measure import DirectBoot, snp_measurement
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.attestation.sev_snp.report import parse_report, read_report
@@ -30,9 +33,11 @@ from keyquorum_core.attestation.tdx.collateral import parse_collateral, parse_pc
 from keyquorum_core.attestation.tdx.measure import tdx_mrtd
 from keyquorum_core.attestation.tdx.quote import parse_quote as parse_tdx_quote
 from keyquorum_core.attestation.tdx.reference import TdxReferenceValues
+from keyquorum_core.attestation.tdx.runtime_log import joined_log
 from keyquorum_core.attestation.tpm2 import event_log as tpm2_events
 from keyquorum_core.attestation.tpm2.endorsement import verify_ek_certificates
 from keyquorum_core.attestation.tpm2.enrolment import challenge
+from keyquorum_core.attestation.tpm2.google import verify_google_ak
 from keyquorum_core.attestation.tpm2.keys import read_key, read_spki, verify_signature
 from keyquorum_core.attestation.tpm2.messages import (
     answer_bytes,
@@ -51,9 +56,21 @@ from keyquorum_core.attestation.tpm2.verify import verify as verify_tpm2
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.operators.bulletin import Bulletin
 from tests.fuzz.target import Target, of_genuine, one_of
-from tests.support import intel_vendor, nitro_vendor, nvidia, soft_tpm, tpm_maker, vendor
+from tests.support import (
+    azure,
+    clouds,
+    genuine_clouds,
+    intel_vendor,
+    nitro_vendor,
+    nvidia,
+    nvswitch,
+    soft_tpm,
+    tpm_maker,
+    vendor,
+)
 from tests.support.firmware import firmware, pe_image
 from tests.support.genuine import OWN, REAL, Genuine, nitro_reference_json, tdx_reference_json
+from tests.support.google_tpm import ak_certificate
 from tests.support.vectors import VECTORS
 
 __all__ = ["EVIDENCE"]
@@ -145,6 +162,17 @@ def signed_rim(data: bytes) -> object:
     return rim.verify_rim(signed, pinned_roots={root}, now=nvidia.CREATED_AT + 1000)
 
 
+def google_ak(data: bytes) -> object:
+    made = tpm_maker.maker()
+    return verify_google_ak(data, known=made.certificates()[1:], pinned_roots={made.root}, now=tpm_maker.NOW)
+
+
+def service_token(data: bytes) -> object:
+    reports = {"sev-snp": (clouds.BINDING.report_data.hex(), vendor.MEASUREMENT.hex())}
+    shown = json.dumps([data.decode("latin-1")]).encode()
+    return check_tokens([Service.parse(clouds.service_json())], shown, reports, clouds.NOW)
+
+
 def is_certificate(name: str) -> bool:
     return name in ("vek", "intermediate", "root") or name.startswith("certificate")
 
@@ -179,7 +207,7 @@ def reference_values() -> list[tuple[int, bytes]]:
         (3, nvidia.reference_json()), (4, nitro_reference_json()),
         (2, {"bank": "sha256", "pcrs": {"0": ["11" * 32]}, "firmware_versions": ["2019102300163636"],
              "event_log_required": False, "secure_boot_required": False, "grace": []}),
-        (5, vendor.reference_json()["sev-snp"]), (6, vendor.inventory_json()),
+        (5, vendor.reference_json()["sev-snp"]), (6, vendor.inventory_json()), (0, clouds.reference_body()),
     ]  # fmt: skip
     return [(which, json.dumps(value).encode()) for which, value in found]
 
@@ -222,6 +250,16 @@ EVIDENCE: Sequence[Target] = (
     Target("nitro-document", parse_document, lambda: parts("nitro"), 8192),
     of_genuine("nitro-evidence", both("nitro"), lambda name: True, 8192),
     Target("nitro-signed-payload", signed_nitro, nitro_payloads, 8192),
+    *(of_genuine(f"{kind}-evidence", [make], lambda name: True, 8192) for kind, make in genuine_clouds.OWN.items()),
+    one_of("azure-json", [partial(AzureEvidence.parse, kind) for kind in (azure.SNP, azure.TDX)],
+           lambda: enumerate(azure.item(kind).evidence for kind in (azure.SNP, azure.TDX))),
+    Target("nvidia-sdk", read_list, lambda: [write_list(GpuEvidence(nvswitch.SETTINGS, (), (nvswitch.switch(0),)))]),
+    Target("google-ak", google_ak, lambda: [ak_certificate()], 4096),
+    Target("tdx-runtime-log", lambda data: joined_log(tdx_logs()[0], data),
+           lambda: [b'{"event":"a","payload":"YQ==","version":2}', b"INIT sha384/00\na b c",
+                    b'[{"imr":3,"event_type":1,"digest":"","event":"a","event_payload":"61"}]', tdx_logs()[0][65:]]),
+    Target("service-token", service_token, lambda: [clouds.token(alg=each).encode() for each in ("RS256", "ES256")]),
+    Target("service-table", member(Service.parse), lambda: [json.dumps(clouds.service_json()).encode()]),
     Target("evidence-document", EvidenceDocument.parse,
            lambda: [vendor.evidence_document({"ch-1": (1, bytes(32)), "de-1": (2, bytes([7]) * 32)})], 1 << 15),
     one_of("reference-values",

@@ -152,6 +152,10 @@ def test_a_missing_file_is_named(capsys: pytest.CaptureFixture[str]) -> None:
 SNP, TDX, NVIDIA = "sev_snp", "tdx", "nvidia"
 MILAN = [f"--endorsements={SNP}/ask_ark_milan.pem"]
 HOPPER = [f"--endorsements={NVIDIA}/hopper_535.86.09_chain.txt", "--at=2025-01-15"]
+PPCIE = ["nvidia-gpu", f"{NVIDIA}/hopper_ppcie_590.12_evidence.json"]
+SWITCH = f"{NVIDIA}/switch_ls10_evidence.json"
+SWITCH_RIM = f"--endorsements={NVIDIA}/switchVBIOSRim_NV_SWITCH_BIOS_5612_0002_890_9610550001.xml"
+AZURE = ["az-snp-vtpm", "--endorsements=azure/snp_vcek_and_chain.pem"]
 REAL: list[tuple[str, list[str], tuple[bool, bool, str]]] = [
     ("milan", ["sev-snp", f"{SNP}/report_milan.hex", f"--endorsements={SNP}/vcek_milan.der", *MILAN, "--at=2024-06-01"],
      (True, True, "")),
@@ -170,6 +174,21 @@ REAL: list[tuple[str, list[str], tuple[bool, bool, str]]] = [
                       f"--endorsements={NVIDIA}/vbios_1010_0200_882_96005E0001.swidtag"], (True, True, "")),
     ("gpu forged", ["nvidia-gpu", f"{NVIDIA}/hopper_invalid_signature_report.txt", *HOPPER],
      (False, False, "SIGNATURE")),
+    *((name, ["nvidia-gpu", f"{NVIDIA}/{name}_report.txt", f"--endorsements={NVIDIA}/{name}_chain.txt",
+              "--at=2026-01-15"], (True, True, "")) for name in ("hopper_580.95.05", "blackwell_575.32")),
+    ("gpu without its switches", [*PPCIE, "--at=2026-01-15"], (False, True, "UNSUPPORTED")),
+    ("gpu with a foreign switch", [*PPCIE, f"--endorsements={SWITCH}", "--at=2026-01-15"], (False, True, "PROVENANCE")),
+    ("switch", ["nvidia-switch", SWITCH, "--at=2026-01-15"], (True, True, "")),
+    ("switch with RIM", ["nvidia-switch", SWITCH, SWITCH_RIM, "--at=2026-06-01"], (True, True, "")),
+    ("switch before its RIM", ["nvidia-switch", SWITCH, SWITCH_RIM, "--at=2026-01-15"],
+     (False, False, "NOT_YET_VALID")),
+    ("azure", [*AZURE, "azure/snp_vtpm_evidence.json", "--at=2025-06-01", f"--expect-report-data={b'challenge'.hex()}"],
+     (True, True, "")),
+    ("azure before its VCEK", [*AZURE, "azure/snp_vtpm_evidence.json", "--at=2024-06-01"],
+     (False, False, "NOT_YET_VALID")),
+    ("azure without a quote", [*AZURE, "azure/snp_hcl_report.bin", "--at=2024-06-01"], (False, True, "BINDING")),
+    ("azure with foreign collateral", ["az-tdx-vtpm", "azure/tdx_vtpm_evidence.json", "--at=2025-07-01",
+                                       f"--collateral={TDX}/tdx_quote_collateral.json"], (False, False, "CHAIN")),
 ]  # fmt: skip
 
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ctypes
+import shutil
+import subprocess
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -16,7 +18,7 @@ from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_gpu_worker.evidence.nvidia import NvidiaGpus
-from tests.support import nvidia
+from tests.support import nvidia, nvswitch
 from tests.support.bindings import BINDING
 
 NOT_SUPPORTED, FUNCTION_NOT_FOUND = pynvml.NVML_ERROR_NOT_SUPPORTED, pynvml.NVML_ERROR_FUNCTION_NOT_FOUND
@@ -216,3 +218,24 @@ def unavailable(folder: Path) -> KeyquorumError:
         NvidiaGpus(folder).collect(BINDING)
     assert caught.value.reason is Reason.EVIDENCE_TYPE
     return caught.value
+
+
+@pytest.mark.skipif(shutil.which("cc") is None, reason="no C compiler for the stand-in of NSCQ")
+def test_protected_pcie_adds_the_switches_and_zeros_are_cut_off(rims, tmp_path, monkeypatch):
+    board = nvswitch.board(BINDING.gpu_nonce)
+    nvml = Nvml(gpus=8, cc_feature=0, multi_gpu=1, report=lambda number, _: board.gpus[number].report + b"\0")
+    monkeypatch.setattr(pynvml, "_LoadNvmlLibrary", lambda: None)
+    monkeypatch.setattr(pynvml, "_nvmlGetFunctionPointer", nvml.function)
+    monkeypatch.chdir(tmp_path)
+    source = NvidiaGpus(rims, nscq=str(tmp_path / "nscq.so"))
+    with pytest.raises(UnavailableError, match="library for their switches"):
+        source.collect(BINDING)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", "nscq.so", Path(nvswitch.__file__).with_name("nscq.c")], check=True)
+    for number, switch in enumerate(board.switches):
+        with pytest.raises(UnavailableError, match="switches returned no attestation"):
+            source.collect(BINDING)
+        Path(f"report{number}").write_bytes(switch.report)
+        Path(f"chain{number}").write_bytes(nvswitch.device(number).chain.pem)
+    (rims / "x.xml").write_bytes(nvswitch.rims()[2])
+    item = source.collect(BINDING)
+    assert (item.evidence, item.endorsements) == (board.to_bytes(), nvswitch.rims())

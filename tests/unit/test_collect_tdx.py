@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.attestation.tdx import verify
+from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_gpu_worker.evidence.quoting import QuotingService
 from keyquorum_gpu_worker.evidence.tdx import Tdx, TdxDevice, cut_quote
@@ -18,7 +19,7 @@ from keyquorum_gpu_worker.evidence.tsm import TsmReports
 from tests.support.bindings import BINDING
 from tests.support.intel_vendor import NOW, good_collateral, intel_vendor
 from tests.support.kernel import TdxGuest, Tsm
-from tests.unit.test_tdx_runtime_log import FIRMWARE
+from tests.unit.test_tdx_runtime_log import FIRMWARE, binary
 
 BOUND = BINDING.report_data
 
@@ -244,3 +245,14 @@ def test_the_real_ioctl_on_a_file_that_is_no_device_fails_cleanly(tmp_path: Path
         quoting=QuotingService(4050, Service(quoted).connect),
     )
     refused(source, "returned no TDREPORT")
+
+
+def test_the_runtimes_log_and_the_collateral_are_read_for_each_quote(tsm, tmp_path):
+    tsm()
+    section = {"report_dir": "tsm", "collateral": "collateral.json", "event_log": "CCEL", "runtime_log": "events"}
+    source = Tdx.from_section(Fields(section, "tdx"), tmp_path)()
+    (tmp_path / "CCEL").write_bytes(FIRMWARE + bytes(99))
+    for fresh, events in ((b"first", b""), (b"second", binary(4))):
+        (tmp_path / "collateral.json").write_bytes(fresh)
+        (tmp_path / "events").write_bytes(events)
+        assert source.collect(BINDING).endorsements == (fresh, FIRMWARE + events)

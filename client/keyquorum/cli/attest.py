@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, TypeVar
 
@@ -26,7 +27,7 @@ __all__ = ["app"]
 app = typer.Typer(name="attest", help="Verify the evidence of workers' hardware.", no_args_is_help=True)
 app.add_typer(enrol.app)
 app.add_typer(measure.app)
-TYPES = ("sev-snp", "tdx", "tpm2", "nvidia-gpu", "nitro")
+TYPES = ("sev-snp", "tdx", "tpm2", "nvidia-gpu", "nvidia-switch", "nitro", "az-snp-vtpm", "az-tdx-vtpm")
 _MAX_FILE = 16 << 20
 _MAX_NITRO = 64 << 10
 
@@ -45,13 +46,13 @@ def verify(
     endorsements: Annotated[
         list[Path] | None,
         typer.Option(
-            help="Certificate (PEM or DER); for nvidia-gpu also a RIM file or OCSP response. Repeat the option for"
-            " more."
+            help="Certificate or CRL (PEM or DER); for NVIDIA also a RIM, an OCSP response, or the SDK's list of the"
+            " machine's other devices. Repeat the option for more."
         ),
     ] = None,
     collateral: Annotated[
         Path | None,
-        typer.Option(help="For tdx, required: Intel's collateral (JSON), with the member names of its PCS."),
+        typer.Option(help="For TDX, required: Intel's collateral (JSON), with the member names of its PCS."),
     ] = None,
     event_log: Annotated[
         Path | None, typer.Option(help="For tdx: the event log. It is compared with the RTMRs. Default: no event log.")
@@ -92,7 +93,7 @@ def verify(
         str | None,
         typer.Option(
             metavar="HEX",
-            help="The report data that the evidence must contain (for nvidia-gpu: the nonce). Default: not checked.",
+            help="The report data that the evidence must contain (for NVIDIA: the nonce). Default: not checked.",
         ),
     ] = None,
     explain: Annotated[
@@ -106,6 +107,8 @@ def verify(
     """
     if kind not in TYPES:
         raise typer.BadParameter(f"{kind!r} is not one of {', '.join(TYPES)}", param_hint="TYPE")
+    if event_log is not None and kind.startswith("az-"):
+        raise typer.BadParameter("the event log of an Azure VM belongs into its evidence", param_hint="--event-log")
     by = None if operators is None else trusted(operators, cluster)
     verdict = _judge(
         kind,
@@ -170,6 +173,21 @@ def _judge(
             inventory=inventory,
             expected_report_data=expected,
         )
+    if kind in ("az-snp-vtpm", "az-tdx-vtpm"):
+        from keyquorum_core.attestation.azure.verdict import judge_azure
+
+        if kind == "az-tdx-vtpm" and collateral is None:
+            raise typer.BadParameter("az-tdx-vtpm evidence needs --collateral FILE")
+        return judge_azure(
+            kind,
+            evidence,
+            endorsements,
+            collateral or b"",
+            now=now,
+            reference=None if reference is None else _section(reference.azure.get(kind), kind),
+            inventory=inventory,
+            expected_report_data=expected,
+        )
     if kind == "tdx":
         from keyquorum_core.attestation.tdx.verdict import judge_tdx
 
@@ -185,25 +203,32 @@ def _judge(
             expected_report_data=expected,
         )
     if kind == "nitro":
+        from keyquorum_core.attestation.nitro.document import parse_document
         from keyquorum_core.attestation.nitro.verdict import judge_nitro
 
+        document = _nitro_document(evidence)
+        with suppress(MalformedError):  # the verdict reports it
+            kind = parse_document(document).type
         return judge_nitro(
-            _nitro_document(evidence),
+            document,
             now=now,
-            reference=None if reference is None else _section(reference.nitro, kind),
+            reference=None
+            if reference is None
+            else _section(reference.nitro if kind == "nitro" else reference.nitro_tpm, kind),
             inventory=inventory,
             expected_report_data=expected,
         )
-    if kind == "nvidia-gpu":
+    if kind in ("nvidia-gpu", "nvidia-switch"):
         from keyquorum_core.attestation.nvidia.verdict import judge_nvidia_gpu
 
         return judge_nvidia_gpu(
             evidence,
             endorsements,
             now=now,
-            reference=None if reference is None else _section(reference.nvidia_gpu, kind),
+            reference=None if reference is None else _section(reference.nvidia_gpu, "nvidia-gpu"),
             inventory=inventory,
             expected_nonce=expected,
+            kind=kind,
         )
     from keyquorum_core.attestation.tpm2.verdict import judge_tpm2
 

@@ -25,6 +25,7 @@ from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster, RosterCustodian
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.release.answers import by_custodian, in_words
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.wire.certificates import TlsSource, dns_name
 from keyquorum_protos.wire.errors import from_status, to_status
@@ -113,11 +114,10 @@ class Release:
             return
         reasons = {name: f"{error.reason}: {error.message}" for name, error in self._failures.items()}
         for name, answer in self._refusals.items():
-            refusal = from_status(answer.refusal)
-            reasons[name] = f"{refusal.reason}: {refusal.message}"
+            reasons[name] = in_words(from_status(answer.refusal))
         quorum = self._quorum
         kind = UnavailableError if quorum.is_qualified(self._shares | set(self._failures)) else RefusedError
-        named = ", ".join(f"{name} ({text.partition(':')[0]})" for name, text in sorted(reasons.items()))
+        named = by_custodian(reasons)
         raise kind(
             Reason.NO_QUORUM,
             f"no quorum released its shares; missing: {named}",

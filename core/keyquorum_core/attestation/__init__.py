@@ -6,6 +6,7 @@
 - ``appraisers``: appraises the items of one type in a document
 - ``reference``: the reference values, which say what a cluster accepts
 - ``inventory``: which hardware belongs to which machine, and where that machine is
+- ``services``: the tokens of attestation services, which a custodian can require in addition
 - ``roots``: the vendors' root keys
 - ``findings``: the result of each check
 - ``verdict``: judges a single file of evidence, without a document
@@ -15,8 +16,9 @@
 - ``sev_snp``: AMD SEV-SNP
 - ``tdx``: Intel TDX
 - ``tpm2``: TPM 2.0
-- ``nvidia``: NVIDIA GPUs
-- ``nitro``: AWS Nitro Enclaves
+- ``nvidia``: NVIDIA GPUs and switches
+- ``nitro``: AWS Nitro Enclaves and NitroTPM
+- ``azure``: Azure's confidential VMs
 
 Each vendor's package answers two separate questions. *Verification*: is the evidence genuine, which means signed by
 hardware whose vendor's root is pinned? *Appraisal*: do the reference values accept it? Both fail closed, and an empty

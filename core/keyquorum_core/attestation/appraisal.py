@@ -10,6 +10,8 @@
    acceptable, and bound to the challenge and the keys                             the reasons of the type's modules
 5. all hardware belongs to one machine in the inventory, which gives region and provider
                                                                                    ``PROVENANCE``, ``REGION``
+6. the attestation services that this custodian requires vouch for the same reports
+   (:mod:`~keyquorum_core.attestation.services`)                                   that module's reasons
 
 Check 3 ensures that the evidence is fresh for this custodian. It is made once: the custodian then keeps the appraisal
 until the evidence is ``max_evidence_age`` old, or until a certificate or grace period ends.
@@ -19,13 +21,14 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from keyquorum_core.attestation.appraisers import APPRAISERS, AppraisedItem, Case, NoTpmRecords, TpmRecords
-from keyquorum_core.attestation.evidence import EvidenceDocument
+from keyquorum_core.attestation.evidence import SERVICE_TOKENS, EvidenceDocument
 from keyquorum_core.attestation.inventory import HardwareId, Inventory, Machine
 from keyquorum_core.attestation.reference import ReferenceValues
+from keyquorum_core.attestation.services import Service, check_tokens
 from keyquorum_core.attestation.tpm2.counters import QuoteState, proceed
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.release.protocol import WINDOW_SECONDS
@@ -110,6 +113,7 @@ def appraise(
     own_id: str,
     current_nonces: Mapping[int, bytes],
     tpm: TpmRecords | None = None,
+    services: Sequence[Service] = (),
 ) -> Appraisal:
     """Appraise an evidence document as custodian ``own_id`` at ``now`` (unix seconds).
 
@@ -117,7 +121,7 @@ def appraise(
     Raises :class:`MalformedError` and :class:`RefusedError` with the reasons in the module's list.
     """
     parsed = EvidenceDocument.parse(document)
-    types = tuple(dict.fromkeys(item.type for item in parsed.items))
+    types = tuple(dict.fromkeys(item.type for item in parsed.items if item.type != SERVICE_TOKENS))
     unknown = set(types) - SUPPORTED_TYPES
     if unknown:
         raise RefusedError(
@@ -134,6 +138,11 @@ def appraise(
     case = Case(parsed, reference, inventory, tpm or NoTpmRecords(), now, [])
     items = tuple(APPRAISERS[each](case, [item for item in parsed.items if item.type == each]) for each in types)
     machine = inventory.machine_of(each for item in items for each in item.hardware)
+    if services:
+        tokens = next((item.evidence for item in parsed.items if item.type == SERVICE_TOKENS), b"[]")
+        signed = case.report_data
+        reports = {item.type: (signed[item.type].hex(), item.measurement) for item in items if item.type in signed}
+        fresh_until = min(fresh_until, check_tokens(services, tokens, reports, now))
     return Appraisal(
         hpke_key=parsed.hpke_key,
         signing_key=parsed.signing_key,

@@ -8,14 +8,23 @@ needs.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from types import MappingProxyType
 from typing import Final, Protocol, TypeVar
 
-from keyquorum_core.attestation.evidence import NVIDIA_GPU, EvidenceDocument, EvidenceItem
+from keyquorum_core.attestation.azure.hcl import AZ_SNP, AZ_TDX
+from keyquorum_core.attestation.evidence import (
+    NVIDIA_GPU,
+    NVIDIA_SWITCH,
+    SERVICE_TOKENS,
+    EvidenceDocument,
+    EvidenceItem,
+)
 from keyquorum_core.attestation.findings import finding, require
 from keyquorum_core.attestation.inventory import HardwareId, Inventory
 from keyquorum_core.attestation.reference import ReferenceValues
+from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
+from keyquorum_core.attestation.tdx.reference import TdxReferenceValues
 from keyquorum_core.attestation.tpm2.counters import QuoteState
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
@@ -72,6 +81,8 @@ class Case:
     now: int
     tpm_states: list[QuoteState]
     """Output of the TPM appraiser: the TPM's state at its quote. It counts only if the whole document is accepted."""
+    report_data: dict[str, bytes] = field(default_factory=dict)
+    """Output of the appraisers for SEV-SNP and TDX: the report data that the hardware signed, by type of item."""
 
 
 def _section(section: T | None, kind: str, case: Case) -> T:
@@ -96,14 +107,18 @@ def _no_endorsements(item: EvidenceItem) -> None:
 
 
 def _sev_snp(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
+    (item,) = items
+    return _snp_report(case, item, _section(case.reference.sev_snp, item.type, case), case.document.report_data())
+
+
+def _snp_report(case: Case, item: EvidenceItem, reference: SnpReferenceValues, bound: bytes) -> AppraisedItem:
     from keyquorum_core.attestation.sev_snp import verify as sev_snp
     from keyquorum_core.attestation.sev_snp.appraisal import check_binding, evaluate
 
-    reference = _section(case.reference.sev_snp, "sev-snp", case)
-    (item,) = items
     verified = sev_snp.verify(item.evidence, item.endorsements, pinned_roots=reference.pinned_roots, now=case.now)
     findings, appraised = evaluate(verified, reference, case.now, case.inventory)
-    require([*findings, check_binding(verified, case.document.report_data())])
+    require([*findings, check_binding(verified, bound)])
+    case.report_data[item.type] = bound
     return AppraisedItem(
         type=item.type,
         hardware=(verified.hardware,),
@@ -120,15 +135,18 @@ def _sev_snp(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
 
 
 def _tdx(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
+    (item,) = items
+    return _tdx_quote(case, item, _section(case.reference.tdx, item.type, case), case.document.report_data())
+
+
+def _tdx_quote(case: Case, item: EvidenceItem, reference: TdxReferenceValues, bound: bytes) -> AppraisedItem:
     from keyquorum_core.attestation.tdx import verify as tdx
     from keyquorum_core.attestation.tdx.appraisal import appraise
 
-    reference = _section(case.reference.tdx, "tdx", case)
-    (item,) = items
     if not 1 <= len(item.endorsements) <= 2:
         raise MalformedError(
             Reason.MALFORMED,
-            "evidence of type tdx has the wrong number of endorsements",
+            f"evidence of type {item.type} has the wrong number of endorsements",
             expected="the collateral, and optionally the event log",
             actual=f"{len(item.endorsements)} parts",
         )
@@ -142,10 +160,11 @@ def _tdx(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
     appraised = appraise(
         verified,
         reference,
-        expected_report_data=case.document.report_data(),
+        expected_report_data=bound,
         now=case.now,
         event_log=item.endorsements[1] if len(item.endorsements) == 2 else None,
     )
+    case.report_data[item.type] = bound
     return AppraisedItem(
         type=item.type,
         hardware=(HardwareId("tdx", appraised.hardware_id),),
@@ -157,6 +176,24 @@ def _tdx(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
         not_before=verified.not_before,
         not_after=appraised.not_after,
     )
+
+
+def _azure(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
+    from keyquorum_core.attestation.azure.evidence import AzureEvidence
+    from keyquorum_core.attestation.azure.verify import check_binding, evaluate, verify_vtpm
+
+    (item,) = items
+    reference = _section(case.reference.azure.get(item.type), item.type, case)
+    evidence = AzureEvidence.parse(item.type, item.evidence)
+    inner = EvidenceItem(item.type, evidence.report, evidence.endorsements(item.endorsements))
+    if isinstance(reference.hardware, SnpReferenceValues):
+        hardware = _snp_report(case, inner, reference.hardware, evidence.hcl.report_data)
+    else:
+        hardware = _tdx_quote(case, inner, reference.hardware, evidence.hcl.report_data)
+    quote = verify_vtpm(evidence)
+    findings, end = evaluate(quote, reference.vtpm, case.now)
+    require([*findings, *check_binding(evidence.hcl, quote, case.document.report_data())])
+    return replace(hardware, not_after=min(hardware.not_after, end or _FOREVER))
 
 
 def _tpm2(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
@@ -190,8 +227,8 @@ def _nitro(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
     from keyquorum_core.attestation.nitro import verify as nitro
     from keyquorum_core.attestation.nitro.appraisal import appraise
 
-    reference = _section(case.reference.nitro, "nitro", case)
     (item,) = items
+    reference = _section(case.reference.nitro if item.type == "nitro" else case.reference.nitro_tpm, item.type, case)
     _no_endorsements(item)
     verified = nitro.verify(item.evidence, pinned_roots=reference.pinned_roots, now=case.now)
     appraised = appraise(
@@ -204,9 +241,9 @@ def _nitro(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
     return AppraisedItem(
         type=item.type,
         hardware=(HardwareId("nitro", appraised.hardware_id),),
-        product="Nitro Enclaves",
+        product="NitroTPM" if reference.tpm else "Nitro Enclaves",
         image=appraised.image,
-        measurement=verified.document.pcrs[0].hex(),
+        measurement=verified.document.measurement.hex(),
         tcb=MappingProxyType({}),
         development=verified.development,
         not_before=verified.not_before,
@@ -221,7 +258,7 @@ def _nvidia_gpu(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
     require(
         [
             finding(
-                any(item.type != NVIDIA_GPU for item in case.document.items),
+                any(item.type not in (NVIDIA_GPU, SERVICE_TOKENS) for item in case.document.items),
                 "types",
                 Reason.EVIDENCE_TYPE,
                 "GPU evidence alone is not enough: it does not prove which machine uses the GPU",
@@ -240,11 +277,14 @@ def _nvidia_gpu(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
     running = {(each.report.driver_version, each.report.vbios_version) for each in appraised.gpus}
     return AppraisedItem(
         type=NVIDIA_GPU,
-        hardware=tuple(HardwareId(NVIDIA_GPU, each) for each in appraised.hardware_ids),
+        hardware=(
+            *(HardwareId(NVIDIA_GPU, each) for each in appraised.hardware_ids),
+            *(HardwareId(NVIDIA_SWITCH, each.device.serial) for each in appraised.switches),
+        ),
         product=", ".join(sorted({each.device.chip for each in appraised.gpus})),
         image=", ".join(f"driver {driver}, VBIOS {vbios}" for driver, vbios in sorted(running)),
         measurement="",
-        tcb=MappingProxyType({}),
+        tcb=MappingProxyType({"protected_pcie": 1} if appraised.switches else {}),
         development=appraised.development,
         not_before=appraised.not_before,
         not_after=appraised.not_after,
@@ -254,7 +294,16 @@ def _nvidia_gpu(case: Case, items: Sequence[EvidenceItem]) -> AppraisedItem:
 _FOREVER = 253402300799  # 9999-12-31T23:59:59Z
 
 APPRAISERS: Final[Mapping[str, Callable[[Case, Sequence[EvidenceItem]], AppraisedItem]]] = MappingProxyType(
-    {"sev-snp": _sev_snp, "tdx": _tdx, "tpm2": _tpm2, NVIDIA_GPU: _nvidia_gpu, "nitro": _nitro}
+    {
+        "sev-snp": _sev_snp,
+        "tdx": _tdx,
+        "tpm2": _tpm2,
+        NVIDIA_GPU: _nvidia_gpu,
+        "nitro": _nitro,
+        "nitro-tpm": _nitro,
+        AZ_SNP: _azure,
+        AZ_TDX: _azure,
+    }
 )
 """The appraiser for each type of evidence. It takes all items of its type. It raises :class:`MalformedError` and
 :class:`RefusedError` with the reasons of the type's modules."""

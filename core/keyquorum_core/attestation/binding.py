@@ -13,7 +13,7 @@ from collections.abc import Sequence
 
 from keyquorum_core.encoding.transcript import H, transcript
 
-__all__ = ["gpu_digest", "gpu_nonce", "report_data"]
+__all__ = ["gpu_digest", "gpu_nonce", "report_data", "report_transcript"]
 
 
 def gpu_nonce(challenge: bytes, hpke_key: bytes) -> bytes:
@@ -34,6 +34,9 @@ def report_data(hpke_key: bytes, signing_key: bytes, challenge: bytes, gpu_evide
     bytes of :meth:`~keyquorum_core.attestation.evidence.EvidenceDocument.challenge`, and ``gpu_evidence_sha256`` the
     result of :func:`gpu_digest`. Evidence that has room for only 32 bytes contains the first half.
     """
-    return hashlib.sha512(
-        transcript("keyquorum/v1/evidence", hpke_key, signing_key, challenge, gpu_evidence_sha256)
-    ).digest()
+    return hashlib.sha512(report_transcript(hpke_key, signing_key, challenge, gpu_evidence_sha256)).digest()
+
+
+def report_transcript(hpke_key: bytes, signing_key: bytes, challenge: bytes, gpu_evidence_sha256: bytes) -> bytes:
+    """The public bytes of which :func:`report_data` is the digest."""
+    return transcript("keyquorum/v1/evidence", hpke_key, signing_key, challenge, gpu_evidence_sha256)

@@ -21,11 +21,23 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.release.protocol import challenge
 
-__all__ = ["MAX_DOCUMENT_BYTES", "NVIDIA_GPU", "EvidenceDocument", "EvidenceItem", "WindowNonce"]
+__all__ = [
+    "MAX_DOCUMENT_BYTES",
+    "NVIDIA_GPU",
+    "NVIDIA_SWITCH",
+    "SERVICE_TOKENS",
+    "EvidenceDocument",
+    "EvidenceItem",
+    "WindowNonce",
+]
 
 MAX_DOCUMENT_BYTES = 4 << 20
 NVIDIA_GPU = "nvidia-gpu"
 """The only type that can have several items in a document."""
+NVIDIA_SWITCH = "nvidia-switch"
+"""A kind of hardware, but not a type of item: switches are part of the GPUs' evidence."""
+SERVICE_TOKENS = "service-tokens"
+"""The type of an item with the tokens of attestation services. It never counts as evidence."""
 
 _WHAT = "evidence document"
 _MAX_NONCES = 128

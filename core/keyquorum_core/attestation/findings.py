@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 
-__all__ = ["Finding", "attempt", "finding", "require"]
+__all__ = ["Finding", "attempt", "finding", "require", "under"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +62,11 @@ def attempt(field: str, expected: str, check: Callable[[], str]) -> Finding:
         return Finding(field, expected, check())
     except KeyquorumError as error:
         return Finding(field, error.expected or expected, error.actual or error.message, error)
+
+
+def under(name: str, findings: Iterable[Finding]) -> list[Finding]:
+    """The findings about one part of the evidence, with the part's name before each field."""
+    return [Finding(f"{name}.{each.field}", each.expected, each.actual, each.refusal) for each in findings]
 
 
 def require(findings: Iterable[Finding]) -> None:

@@ -36,13 +36,14 @@ HARDWARE: Final[Mapping[str, re.Pattern[str]]] = MappingProxyType(
         "tdx": re.compile(r"[0-9a-f]{32}", re.ASCII),
         "tpm2": re.compile(r"[0-9a-f]{64}", re.ASCII),
         "nvidia-gpu": re.compile(r"(?:[0-9a-f]{2}){1,20}", re.ASCII),
+        "nvidia-switch": re.compile(r"(?:[0-9a-f]{2}){1,20}", re.ASCII),
         "nitro": re.compile(r"i-[0-9a-f]{8,17}", re.ASCII),
     }
 )
 """The form of each kind of hardware identity. ``sev-snp``: the report's chip id, 64 bytes; ``tdx``: the PPID;
-``tpm2``: SHA-256 of the attestation key's SubjectPublicKeyInfo; ``nvidia-gpu``: the serial number of the device
-certificate; ``nitro``: the EC2 instance id; ``sev-snp-vlek``: the provider's name in a VLEK, which stands for all of
-its hosts in one region that hide their chip id."""
+``tpm2``: SHA-256 of the attestation key's SubjectPublicKeyInfo; ``nvidia-gpu`` and ``nvidia-switch``: the serial number
+of the device certificate; ``nitro``: the EC2 instance id; ``sev-snp-vlek``: the provider's name in a VLEK,
+which stands for all of its hosts in one region that hide their chip id."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,9 @@ from contextlib import suppress
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
-from keyquorum_core.attestation.evidence import NVIDIA_GPU, EvidenceDocument, EvidenceItem
+from keyquorum_core.attestation.azure.evidence import AzureEvidence
+from keyquorum_core.attestation.azure.hcl import AZ_SNP, AZ_TDX
+from keyquorum_core.attestation.evidence import NVIDIA_GPU, NVIDIA_SWITCH, EvidenceDocument, EvidenceItem
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.attestation.roots import (
     AMD_ROOTS,
@@ -27,10 +29,10 @@ from keyquorum_core.attestation.roots import (
 )
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Claimed", "claims_development"]
+__all__ = ["Claimed", "claims_development", "hardware_item"]
 
 _MIN_IDENTITY_BYTES = 8
-_CARRIERS = {"sev-snp-vlek": "sev-snp"}
+_CARRIERS = {"sev-snp-vlek": "sev-snp", NVIDIA_SWITCH: NVIDIA_GPU}
 _PEM = re.compile(rb"-----BEGIN CERTIFICATE-----([A-Za-z0-9+/=\s]+)-----END CERTIFICATE-----")
 _IN_XML = re.compile(rb"X509Certificate>([A-Za-z0-9+/=\s]+)</")
 
@@ -41,7 +43,7 @@ def claims_development(document: EvidenceDocument) -> bool:
 
     Raises :class:`MalformedError`.
     """
-    return not all(_names_vendor(item) for item in document.items)
+    return not all(_names_vendor(hardware_item(item)) for item in document.items)
 
 
 class Claimed:
@@ -50,9 +52,13 @@ class Claimed:
 
     def __init__(self, document: EvidenceDocument) -> None:
         self._parts: dict[str, list[bytes]] = {}
+        self._measured: dict[str, list[bytes]] = {}
         for item in document.items:
-            for whole in (item.evidence, *item.endorsements):
-                self._parts.setdefault(item.type, []).extend((whole, *_decoded(_PEM.findall(whole))))
+            inner = hardware_item(item)
+            for whole in (inner.evidence, *inner.endorsements):
+                parts = (whole, *_decoded(_PEM.findall(whole)))
+                self._parts.setdefault(inner.type, []).extend(parts)
+                self._measured.setdefault(item.type, []).extend(parts)
 
     def hardware(self, kind: str, identity: str) -> bool:
         """Whether evidence of ``kind`` contains this hardware identity (written as in the inventory), in its own bytes
@@ -65,14 +71,25 @@ class Claimed:
         if carrier not in self._parts:
             return False
         sought = identity.encode() if kind in ("nitro", "sev-snp-vlek") else bytes.fromhex(identity)
-        return len(sought) >= _MIN_IDENTITY_BYTES and self._holds(carrier, sought)
+        return len(sought) >= _MIN_IDENTITY_BYTES and any(sought in part for part in self._parts[carrier])
 
     def measurement(self, kind: str, measurement: str) -> bool:
         """Whether evidence of ``kind`` contains this measurement (hex) in its own bytes."""
-        return kind in self._parts and self._holds(kind, bytes.fromhex(measurement))
+        return any(bytes.fromhex(measurement) in part for part in self._measured.get(kind, ()))
 
-    def _holds(self, kind: str, sought: bytes) -> bool:
-        return any(sought in part for part in self._parts[kind])
+
+def hardware_item(item: EvidenceItem) -> EvidenceItem:
+    """A cloud's item as an item of the hardware's own type. Other items, and those that cannot be read, stay as they
+    are: the custodians say what is wrong with them."""
+    if item.type == "nitro-tpm":
+        return EvidenceItem("nitro", item.evidence, item.endorsements)
+    if item.type in (AZ_SNP, AZ_TDX):
+        with suppress(MalformedError):
+            parsed = AzureEvidence.parse(item.type, item.evidence)
+            return EvidenceItem(
+                "sev-snp" if item.type == AZ_SNP else "tdx", parsed.report, parsed.endorsements(item.endorsements)
+            )
+    return item
 
 
 def _names_vendor(item: EvidenceItem) -> bool:
@@ -87,7 +104,8 @@ def _names_vendor(item: EvidenceItem) -> bool:
     if item.type == NVIDIA_GPU:
         from keyquorum_core.attestation.nvidia.evidence import GpuEvidence
 
-        devices = [gpu.chain for gpu in GpuEvidence.parse(item.evidence).gpus]
+        shown = GpuEvidence.parse(item.evidence)
+        devices = [each.chain for each in shown.gpus + shown.switches]
         manifests = [list(_decoded(_IN_XML.findall(each))) for each in item.endorsements if each.lstrip()[:1] == b"<"]
         return all(_any_root(each, NVIDIA_DEVICE_ROOTS) for each in devices) and all(
             _any_root(each, NVIDIA_RIM_ROOTS) for each in manifests

@@ -8,9 +8,12 @@ lets a section accept an older value until a date.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from keyquorum_core.attestation.azure.hcl import AZ_SNP, AZ_TDX
+from keyquorum_core.attestation.azure.reference import AzureReferenceValues
 from keyquorum_core.attestation.nitro.reference import NitroReferenceValues
 from keyquorum_core.attestation.nvidia.reference import NvidiaReferenceValues
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
@@ -40,6 +43,9 @@ class ReferenceValues:
     tpm2: Tpm2ReferenceValues | None
     nvidia_gpu: NvidiaReferenceValues | None
     nitro: NitroReferenceValues | None
+    nitro_tpm: NitroReferenceValues | None
+    azure: Mapping[str, AzureReferenceValues]
+    """By type of evidence."""
 
     @property
     def types(self) -> tuple[str, ...]:
@@ -47,7 +53,9 @@ class ReferenceValues:
         return tuple(
             name
             for name, section in (
+                *self.azure.items(),
                 ("nitro", self.nitro),
+                ("nitro-tpm", self.nitro_tpm),
                 ("nvidia-gpu", self.nvidia_gpu),
                 ("sev-snp", self.sev_snp),
                 ("tdx", self.tdx),
@@ -60,7 +68,7 @@ class ReferenceValues:
     def trusts_development(self) -> bool:
         """Whether a development root is trusted, so that evidence not made by hardware can be accepted. Callers must
         warn about this."""
-        sections = (self.sev_snp, self.tdx, self.nvidia_gpu, self.nitro)
+        sections = (self.sev_snp, self.tdx, self.nvidia_gpu, self.nitro, self.nitro_tpm, *self.azure.values())
         return any(each.trusts_development for each in sections if each is not None)
 
     @classmethod
@@ -77,6 +85,10 @@ class ReferenceValues:
             tpm2=Tpm2ReferenceValues.parse(fields.raw("tpm2")) if "tpm2" in fields else None,
             nvidia_gpu=NvidiaReferenceValues.parse(fields.raw("nvidia-gpu")) if "nvidia-gpu" in fields else None,
             nitro=NitroReferenceValues.parse(fields.raw("nitro")) if "nitro" in fields else None,
+            nitro_tpm=NitroReferenceValues.parse(fields.raw("nitro-tpm"), tpm=True) if "nitro-tpm" in fields else None,
+            azure={
+                kind: AzureReferenceValues.parse(kind, fields.raw(kind)) for kind in (AZ_SNP, AZ_TDX) if kind in fields
+            },
         )
         fields.done()
         if not values.types:

@@ -72,7 +72,9 @@ MANIFEST_TYPE: Final = "application/vnd.in-toto+json"
 STATEMENT_TYPE: Final = "https://in-toto.io/Statement/v1"
 PREDICATE_TYPE: Final = "urn:keyquorum:job-manifest:v1"
 
-EVIDENCE_TYPES: Final = frozenset({"sev-snp", "tdx", "tpm2", "nvidia-gpu", "nitro"})
+EVIDENCE_TYPES: Final = frozenset(
+    {"sev-snp", "tdx", "tpm2", "nvidia-gpu", "nitro", "nitro-tpm", "az-snp-vtpm", "az-tdx-vtpm"}
+)
 
 KEY_PURPOSES: Final = frozenset({"data", "tokenize"})
 """Purposes for key requests only (:mod:`keyquorum_core.release.key_request`), so that a job cannot imitate one."""

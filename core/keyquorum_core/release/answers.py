@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import hmac
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -35,8 +35,9 @@ from keyquorum_core.release.protocol import (
     verify_answer,
 )
 
-__all__ = ["Answers", "JobBinding", "check_leaf", "check_shown"]
+__all__ = ["Answers", "JobBinding", "by_custodian", "check_leaf", "check_shown", "in_words"]
 
+_MAX_VALUE = 300
 _NOT_ASKED = frozenset({Reason.UNAVAILABLE, Reason.TIMEOUT})
 _MAY_PASS = _NOT_ASKED | {Reason.STALE, Reason.LEDGER_CONFLICT, Reason.LEDGER_UNWITNESSED}
 """Refusals that may disappear with a new request, or after some time."""
@@ -289,10 +290,7 @@ class Answers:
         missing.update(self.rejected)
         for name in self.answered:
             missing.pop(name, None)
-        details = {
-            name: "no answer" if error is None else f"{error.reason}: {error.message}"
-            for name, error in missing.items()
-        }
+        details = {name: "no answer" if error is None else in_words(error) for name, error in missing.items()}
         for name, why in self._combiner.wrong.items():
             details[name] = f"{Reason.BLAME}: {why}"
         reasons = {None if error is None else error.reason for error in missing.values()}
@@ -316,10 +314,26 @@ class Answers:
         kind = RefusedError if contradicted else UnavailableError
         return kind(
             Reason.BLAME if contradicted else Reason.NO_QUORUM,
-            "no quorum of custodians gave the job's key: "
-            + ("; ".join(f"{name} ({text})" for name, text in sorted(details.items())) or missing_words),
+            "no quorum of custodians gave the job's key: " + (by_custodian(details) or missing_words),
             expected=self._quorum.words(),
             actual=f"answers of {', '.join(sorted(self.answered)) or 'no custodian'}: {missing_words}",
             next_step="Try again when these custodians are available; 'keyquorum quorum explain' shows which suffice.",
             details=details,
         )
+
+
+def in_words(error: KeyquorumError) -> str:
+    """One custodian's refusal. Long values are cut, so that several refusals fit into one error."""
+    text = f"{error.reason}: {error.message}"
+    for label, value in (("expected", error.expected), ("got", error.actual)):
+        if value:
+            text += f"; {label} {value[:_MAX_VALUE]}{'…' if len(value) > _MAX_VALUE else ''}"
+    return text
+
+
+def by_custodian(refusals: Mapping[str, str]) -> str:
+    """The refusals of several custodians in one line. Custodians that say the same are named together."""
+    names: dict[str, list[str]] = {}
+    for name, text in sorted(refusals.items()):
+        names.setdefault(text, []).append(name)
+    return "; ".join(f"{', '.join(alike)} ({text})" for text, alike in names.items())

@@ -9,12 +9,15 @@ there, so that only this custodian can have written them. Revocations delete the
 
 from __future__ import annotations
 
+import json
 from collections import OrderedDict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import asdict
 
 from keyquorum_core.attestation.appraisal import Appraisal, appraise
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.attestation.services import Service
 from keyquorum_core.encoding.transcript import H
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.appraisal_codec import decode, encode
@@ -31,9 +34,18 @@ CONTEXT_KINDS = (REFERENCE_VALUES.name, INVENTORY.name, "policy")
 
 
 class Appraisals:
-    """One custodian's cache of appraisals."""
+    """One custodian's cache of appraisals. The attestation services that it requires are part of the cache key."""
 
-    def __init__(self, bulletins: Bulletins, own_id: str, windows: Windows, keystore: Keystore, tpms: Tpms) -> None:
+    def __init__(
+        self,
+        bulletins: Bulletins,
+        own_id: str,
+        windows: Windows,
+        keystore: Keystore,
+        tpms: Tpms,
+        services: Sequence[Service] = (),
+    ) -> None:
+        self._services = services
         self._bulletins = bulletins
         self._own_id = own_id
         self._windows = windows
@@ -66,6 +78,7 @@ class Appraisals:
                 own_id=self._own_id,
                 current_nonces=self._windows.current_nonces(),
                 tpm=self._tpms,
+                services=self._services,
             )
             self._tpms.remember(kept.tpm_states)
             self._unsaved[digest] = kept
@@ -116,7 +129,8 @@ class Appraisals:
         digests = tuple(self._bulletins.digest(kind) for kind in CONTEXT_KINDS)
         if digests != self._digests:
             self._digests = digests
-            self._context = H("keyquorum/v1/appraisal-context", *(each.encode() for each in digests))
+            services = (json.dumps(asdict(each)) for each in self._services)
+            self._context = H("keyquorum/v1/appraisal-context", *(each.encode() for each in (*digests, *services)))
             self._kept.clear()
             self._unsaved.clear()
 

@@ -4,10 +4,11 @@ digest."""
 from __future__ import annotations
 
 import secrets
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from keyquorum_core.attestation.binding import gpu_digest
-from keyquorum_core.attestation.evidence import NVIDIA_GPU, EvidenceDocument, EvidenceItem, WindowNonce
+from keyquorum_core.attestation.evidence import NVIDIA_GPU, SERVICE_TOKENS, EvidenceDocument, EvidenceItem, WindowNonce
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.release.protocol import challenge
 from keyquorum_gpu_worker.evidence.source import Binding, EvidenceSource
@@ -24,15 +25,18 @@ class Collection:
 
     def __init__(self, sources: Sequence[EvidenceSource]) -> None:
         types = [each.type for each in sources]
-        if len(set(types)) != len(types) or not set(types) - {NVIDIA_GPU}:
+        if len(set(types)) != len(types) or not set(types) - {NVIDIA_GPU, SERVICE_TOKENS}:
             raise MalformedError(
                 Reason.MALFORMED,
                 "these evidence sources cannot be combined",
                 expected="each type once, and at least one type that measures the worker's software",
                 actual=", ".join(types) or "none",
             )
+        self.endorse: Callable[[EvidenceItem], EvidenceItem] = lambda item: item
+        """Completes an item's endorsements from another source than this machine's files."""
         self._gpus = [each for each in sources if each.type == NVIDIA_GPU]
-        self._others = [each for each in sources if each.type != NVIDIA_GPU]
+        self._others = [each for each in sources if each.type not in (NVIDIA_GPU, SERVICE_TOKENS)]
+        self._services = [each for each in sources if each.type == SERVICE_TOKENS]
 
     @property
     def types(self) -> tuple[str, ...]:
@@ -50,10 +54,11 @@ class Collection:
         return "development" if self.development else ", ".join(self.types)
 
     def collect(self, binding: Binding) -> tuple[EvidenceItem, ...]:
-        """Collect one item from each source, GPUs first. This blocks. Raises the sources' errors."""
+        """Collect one item from each source, GPUs first, tokens last. This blocks. Raises the sources' errors."""
         gpus = [each.collect(binding) for each in self._gpus]
         bound = binding.with_gpus(gpu_digest([item.evidence for item in gpus]))
-        return (*gpus, *(each.collect(bound) for each in self._others))
+        items = tuple(map(self.endorse, (*gpus, *(each.collect(bound) for each in self._others))))
+        return (*items, *(each.collect(replace(bound, items=items)) for each in self._services))
 
     def probe(self) -> None:
         """Check with a random challenge that all sources work. This blocks. Raises the sources' errors."""

@@ -9,18 +9,22 @@ from __future__ import annotations
 
 import ctypes
 import struct
+import tempfile
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import ClassVar
 
 from keyquorum_core.attestation.evidence import EvidenceItem
 from keyquorum_core.attestation.formats import cbor
+from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioctl
+from keyquorum_gpu_worker.evidence.outside import run
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 
-__all__ = ["Nitro", "attestation_request"]
+__all__ = ["Nitro", "NitroTpm", "attestation_request"]
 
 _DEVICE = Path("/dev/nsm")
 _MAX_RESPONSE = 0x3000
@@ -83,6 +87,34 @@ class Nitro:
                 actual=length,
             )
         return answer.raw[:length]
+
+
+class NitroTpm:
+    """The evidence of this EC2 instance. AWS's program ``nitro-tpm-attest`` gets it with a TPM command of its own."""
+
+    type: ClassVar[str] = "nitro-tpm"
+    development: ClassVar[bool] = False
+
+    def __init__(self, program: str) -> None:
+        self._program = program
+        self._lock = threading.Lock()  # only one process can open /dev/tpm0
+
+    @classmethod
+    def from_section(cls, section: Fields, base: Path) -> Callable[[], NitroTpm]:
+        """``[nitro-tpm]`` of worker.toml."""
+        program = str(base / section.text("program", max_length=4096)) if "program" in section else "nitro-tpm-attest"
+        section.done()
+        return lambda: cls(program)
+
+    def collect(self, binding: Binding) -> EvidenceItem:
+        command = [self._program]
+        with self._lock, tempfile.TemporaryDirectory() as folder:
+            for name, value in (("public-key", binding.report_data), ("nonce", binding.challenge)):
+                Path(folder, name).write_bytes(value)
+                command += [f"--{name}", f"{folder}/{name}"]
+            document = run(command, "Install aws-nitro-tpm-tools on an instance with NitroTPM, and run as root.")
+        parse_document(document)
+        return EvidenceItem(self.type, document, ())
 
 
 def attestation_request(public_key: bytes, nonce: bytes) -> bytes:

@@ -21,9 +21,10 @@ from typing import Any, ClassVar
 from keyquorum_core.attestation.evidence import NVIDIA_GPU, EvidenceItem
 from keyquorum_core.attestation.nvidia.certificates import read_certificates
 from keyquorum_core.attestation.nvidia.evidence import MAX_GPUS, GpuEvidence, NvidiaSettings, ShownGpu
-from keyquorum_core.attestation.nvidia.report import parse_report
+from keyquorum_core.attestation.nvidia.report import SIGNATURE_BYTES, parse_exchange
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
+from keyquorum_gpu_worker.evidence.nvswitch import NSCQ, read_switches
 from keyquorum_gpu_worker.evidence.source import Binding, read_folder, unavailable
 
 __all__ = ["NvidiaGpus"]
@@ -35,29 +36,28 @@ _MULTI_GPU = {0: "none", 1: "protected-pcie", 2: "nvlink-encryption"}
 
 class NvidiaGpus:
     """The evidence of all GPUs of this machine, in one item. ``nvml`` is the module ``pynvml``. By default, it is
-    imported when it is needed."""
+    imported when it is needed. ``nscq`` is the library for the switches, which are added in protected PCIe mode."""
 
     type: ClassVar[str] = NVIDIA_GPU
     development: ClassVar[bool] = False
 
-    def __init__(self, endorsements: Path, nvml: Any = None) -> None:
+    def __init__(self, endorsements: Path | None, nvml: Any = None, nscq: str = NSCQ) -> None:
+        self._nscq = nscq
         self._endorsements = endorsements
         self._nvml = nvml
 
     @classmethod
     def from_section(cls, section: Fields, base: Path) -> Callable[[], NvidiaGpus]:
         """``[nvidia-gpu]`` of worker.toml."""
-        endorsements = base / section.text("endorsements", max_length=4096)
+        endorsements = base / section.text("endorsements", max_length=4096) if "endorsements" in section else None
+        nscq = str(base / section.text("nscq", max_length=4096)) if "nscq" in section else NSCQ
         section.done()
-        return lambda: cls(endorsements)
+        return lambda: cls(endorsements, nscq=nscq)
 
     def collect(self, binding: Binding) -> EvidenceItem:
-        endorsements = read_folder(
-            self._endorsements,
-            "RIMs and OCSP responses",
-            _SUFFIXES,
-            "Save the RIMs for the driver and the VBIOS from NVIDIA's RIM service there, and OCSP responses (DER).",
-        )
+        advice = "Save the RIMs for the driver and the VBIOS from NVIDIA's RIM service there, and OCSP responses (DER)."
+        folder = self._endorsements
+        endorsements = () if folder is None else read_folder(folder, "RIMs and OCSP responses", _SUFFIXES, advice)
         with self._session() as nvml:
             count = nvml.nvmlDeviceGetCount()
             if not 1 <= count <= MAX_GPUS:
@@ -67,11 +67,11 @@ class NvidiaGpus:
                     actual=count,
                     next_step="Check the list of nvidia-smi, and which GPUs the host assigned to this machine.",
                 )
-            evidence = GpuEvidence(
-                settings=self._settings(nvml),
-                gpus=tuple(self._show(nvml, index, binding.gpu_nonce) for index in range(count)),
-            ).to_bytes()
-        return EvidenceItem(self.type, evidence, endorsements)
+            settings, nonce = self._settings(nvml), binding.gpu_nonce
+            gpus = tuple(self._show(nvml, index, nonce) for index in range(count))
+        found = read_switches(self._nscq, nonce) if settings.multi_gpu == "protected-pcie" else []
+        switches = tuple(_shown(f"switch {index}", *each, nonce) for index, each in enumerate(found))
+        return EvidenceItem(self.type, GpuEvidence(settings, gpus, switches).to_bytes(), endorsements)
 
     @contextmanager
     def _session(self) -> Iterator[Any]:
@@ -147,9 +147,15 @@ class NvidiaGpus:
         chain = _taken(certificate.attestationCertChain, certificate.attestationCertChainSize, f"GPU {index}'s chain")
         answer = nvml.nvmlDeviceGetConfComputeGpuAttestationReport(device, nonce)
         report = _taken(answer.attestationReport, answer.attestationReportSize, f"GPU {index}'s report")
-        if parse_report(report).nonce != nonce:
-            raise _malformed(f"GPU {index}'s report contains a different nonce", "the worker's nonce", "another nonce")
-        return ShownGpu(report, read_certificates([chain]))
+        return _shown(f"GPU {index}", report, chain, nonce)
+
+
+def _shown(name: str, report: bytes, chain: bytes, nonce: bytes) -> ShownGpu:
+    """A device's evidence, without the zeros after its report, which older custodians refuse."""
+    parsed = parse_exchange(report)
+    if parsed.nonce != nonce:
+        raise _malformed(f"{name}'s report contains a different nonce", "the worker's nonce", "another nonce")
+    return ShownGpu(report[: len(parsed.signed) + SIGNATURE_BYTES], read_certificates([chain]))
 
 
 def _taken(buffer: Any, size: int, what: str) -> bytes:

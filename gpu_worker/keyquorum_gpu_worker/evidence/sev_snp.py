@@ -170,15 +170,7 @@ def endorsements_for(report: bytes, folder: Path | None, from_host: Sequence[byt
     """Select the report's endorsements from the operator's folder and the host's. Raises :class:`UnavailableError`."""
     advice = "Check `endorsements` in worker.toml."
     own = () if folder is None else read_folder(folder, "the configured endorsements", _SUFFIXES, advice)
-    found = select_endorsements(report, (*own, *from_host), int(time.time()))
-    if not found:
-        raise unavailable(
-            "the report has no endorsements",
-            expected="certificates from the host, or files in `endorsements` of worker.toml",
-            actual="none",
-            next_step="Get the chip's VCEK or VLEK chain from the provider or from AMD's key server.",
-        )
-    return found
+    return select_endorsements(report, (*own, *from_host), int(time.time()))
 
 
 _TABLE_ENTRY = 24

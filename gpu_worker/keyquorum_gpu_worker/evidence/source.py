@@ -29,6 +29,8 @@ class Binding:
     """32 bytes."""
     gpu_digest: bytes = b""
     """The digest of the GPU evidence, 32 bytes. It is empty if there are no GPUs."""
+    items: tuple[EvidenceItem, ...] = ()
+    """For attestation services only: the evidence that their tokens must be about."""
 
     def with_gpus(self, digest: bytes) -> Self:
         return replace(self, gpu_digest=digest)

@@ -92,7 +92,7 @@ class Tdx:
         self,
         tsm: TsmReports,
         device: TdxDevice,
-        collateral: Path,
+        collateral: Path | None,
         *,
         quoting: QuoteMaker | None = None,
         event_log: Path | None = None,
@@ -110,7 +110,7 @@ class Tdx:
         """``[tdx]`` of worker.toml."""
         root = base / section.text("report_dir") if "report_dir" in section else TsmReports.DEFAULT_ROOT
         device = base / section.text("device") if "device" in section else _DEVICE
-        collateral = base / section.text("collateral", max_length=4096)
+        collateral = base / section.text("collateral", max_length=4096) if "collateral" in section else None
         quoting = QuotingService(section.integer("quoting_port", 1, 0xFFFFFFFE)) if "quoting_port" in section else None
         event_log = base / section.text("event_log", max_length=4096) if "event_log" in section else None
         runtime_log = base / section.text("runtime_log", max_length=4096) if "runtime_log" in section else None
@@ -168,8 +168,10 @@ class Tdx:
         return self._quoting.quote(self._device.read(report_data))
 
 
-def read_collateral(path: Path) -> bytes:
-    """Read Intel's collateral as it is now. Raises :class:`UnavailableError`."""
+def read_collateral(path: Path | None) -> bytes:
+    """Read Intel's collateral as it is now. It is empty without a file. Raises :class:`UnavailableError`."""
+    if path is None:
+        return b"{}"
     advice = "Download it for this platform from Intel's PCS or a PCCS. Update it regularly: it is valid for 30 days."
     return read_bounded(path, "the TDX collateral", MAX_COLLATERAL_BYTES, advice)
 

@@ -72,7 +72,10 @@ class Tpm2:
         return lambda: cls(Tss(tcti), handle, chosen, bank=bank, event_log=event_log)
 
     def collect(self, binding: Binding) -> EvidenceItem:
-        asked = qualifying_data(binding.report_data)
+        return EvidenceItem(self.type, self.quote(qualifying_data(binding.report_data)).to_bytes(), ())
+
+    def quote(self, asked: bytes) -> Tpm2Evidence:
+        """A quote that contains ``asked``, with matching PCR values. Raises the errors of :meth:`collect`."""
         for attempt in range(1, _ATTEMPTS + 1):
             evidence = self._read(asked)
             try:
@@ -89,7 +92,7 @@ class Tpm2:
                         actual=verified.quote.extra_data.hex(),
                     )
                 break
-        return EvidenceItem(self.type, evidence.to_bytes(), ())
+        return evidence
 
     def _read(self, asked: bytes) -> Tpm2Evidence:
         with self.tss.session() as tpm:
@@ -97,7 +100,7 @@ class Tpm2:
             area, _, _ = tpm.read_public(key)
             quote, signature = tpm.quote(key, self._selection(self._pcrs), asked)
             pcrs = self._values(tpm)
-            log = b"" if self.event_log is None else self._read_log(self.event_log)
+            log = b"" if self.event_log is None else self.read_log(self.event_log)
         return Tpm2Evidence(
             ak_public=self.tss.spki(area.marshal()),
             quote=bytes(quote),
@@ -109,7 +112,7 @@ class Tpm2:
         )
 
     @staticmethod
-    def _read_log(path: Path) -> bytes:
+    def read_log(path: Path) -> bytes:
         return read_bounded(
             path,
             "the TPM's event log",

@@ -1,5 +1,6 @@
 """File formats that several vendors' packages use.
 
+- ``base64url``: URL-safe base64
 - ``cbor``: a strict reader for CBOR
 - ``der``: a strict reader for DER
 - ``firmware_image``: OVMF and TDVF firmware images

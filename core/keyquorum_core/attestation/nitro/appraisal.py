@@ -11,6 +11,8 @@
 6. the module id contains the instance id, by which the inventory identifies the machine          ``PROVENANCE``
 7. ``public_key`` is the report data, and ``nonce`` is the challenge                                 ``BINDING``
 
+Before these, the document must have the type of the reference values: enclave or NitroTPM (``EVIDENCE_TYPE``).
+
 The Nitro Security Module accepts at most 1024 bytes as ``public_key``, and a hybrid public key is larger. So
 ``public_key`` contains the 64 bytes of :func:`~keyquorum_core.attestation.binding.report_data`, which commit to both
 public keys, the challenge and the GPU evidence. ``nonce`` contains the 32 bytes of the challenge. ``user_data`` is
@@ -82,6 +84,14 @@ def evaluate(
     stale_after = document.timestamp + reference.max_document_age
     image, about = _image(verified, reference, now)
     findings = [
+        finding(
+            document.tpm == reference.tpm,
+            "type",
+            Reason.EVIDENCE_TYPE,
+            "the documents of enclaves and of NitroTPMs cannot replace each other",
+            expected="nitro-tpm" if reference.tpm else NITRO,
+            actual=document.type,
+        ),
         check_debug(verified),
         *check_can_bind(verified),
         finding(
@@ -106,7 +116,7 @@ def evaluate(
             "module_id",
             Reason.PROVENANCE,
             "the document does not identify its instance",
-            expected="a module id i-…-enc…",
+            expected="a module id i-…-enc… or i-…-tpm…",
             actual=document.module_id,
         ),
     ]

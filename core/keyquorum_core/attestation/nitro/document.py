@@ -6,6 +6,8 @@ A document is a COSE_Sign1 structure (RFC 9052 §4.2), with or without its tag 1
 
 The payload is a CBOR map of exactly nine members, which AWS's encoder writes with indefinite length. The signature
 covers everything except itself and the unprotected headers, which must be empty.
+
+The NitroTPM of an instance makes the same documents, with ``nitrotpm_pcrs`` instead of ``pcrs``.
 """
 
 from __future__ import annotations
@@ -30,6 +32,7 @@ _MAX_CERTIFICATE_BYTES = 1024
 _MAX_CHAIN = 8
 _MAX_PUBLIC_KEY_BYTES = 1024
 _MAX_DATA_BYTES = 512
+_MAX_TPM_DATA_BYTES = 1024
 _PCR_INDEXES = range(32)
 _FIRST_PCRS = (0, 1, 2)
 _MAX_TIMESTAMP = 1 << 53
@@ -39,7 +42,6 @@ _MEMBERS = frozenset(
         "module_id",
         "digest",
         "timestamp",
-        "pcrs",
         "certificate",
         "cabundle",
         "public_key",
@@ -54,7 +56,7 @@ class Document:
     """A parsed document. It is not verified."""
 
     module_id: str
-    """``i-<instance>-enc<enclave>``."""
+    """``i-<instance>-enc<enclave>``, or ``i-<instance>-tpm<number>``."""
     timestamp_ms: int
     """Unix time in milliseconds, from the hypervisor's clock."""
     pcrs: Mapping[int, bytes]
@@ -69,6 +71,17 @@ class Document:
     payload: bytes
     signature: bytes
     """r ‖ s, 48 bytes each, big-endian."""
+    tpm: bool = False
+    """Whether a NitroTPM made the document. It then describes a whole instance, and not an enclave."""
+
+    @property
+    def type(self) -> str:
+        return "nitro-tpm" if self.tpm else "nitro"
+
+    @property
+    def measurement(self) -> bytes:
+        """The PCR that measures the image. On an instance this is PCR4, the boot loader or unified kernel image."""
+        return self.pcrs.get(4 if self.tpm else 0, b"")
 
     @property
     def timestamp(self) -> int:
@@ -78,7 +91,7 @@ class Document:
     @property
     def instance_id(self) -> str:
         """The EC2 instance of the enclave. Empty if the module id does not contain it."""
-        instance, separator, _ = self.module_id.partition("-enc")
+        instance, separator, _ = self.module_id.partition("-tpm" if self.tpm else "-enc")
         return instance if separator else ""
 
     def to_be_signed(self) -> bytes:
@@ -103,8 +116,10 @@ def parse_document(data: bytes) -> Document:
     payload = _bytes(payload, "payload", 64, 0xFFFF)
     signature = _bytes(signature, "signature", _SIGNATURE_BYTES, _SIGNATURE_BYTES)
     members = loads(payload, "Nitro payload", max_bytes=MAX_DOCUMENT_BYTES, max_depth=2, indefinite_maps=True)
-    if not isinstance(members, dict) or members.keys() != _MEMBERS:
-        raise _malformed("wrong members in the payload", ", ".join(sorted(_MEMBERS)), "other members")
+    tpm = isinstance(members, dict) and "nitrotpm_pcrs" in members
+    pcrs, max_data = ("nitrotpm_pcrs", _MAX_TPM_DATA_BYTES) if tpm else ("pcrs", _MAX_DATA_BYTES)
+    if not isinstance(members, dict) or members.keys() != _MEMBERS | {pcrs}:
+        raise _malformed("wrong members in the payload", ", ".join(sorted(_MEMBERS | {pcrs})), "other members")
     if members["digest"] != "SHA384":
         raise _malformed("wrong digest", "SHA384", ascii(members["digest"])[:40])
     module_id = members["module_id"]
@@ -119,14 +134,15 @@ def parse_document(data: bytes) -> Document:
     return Document(
         module_id=module_id,
         timestamp_ms=timestamp,
-        pcrs=_pcrs(members["pcrs"]),
+        pcrs=_pcrs(members[pcrs]),
         certificate=_bytes(members["certificate"], "certificate", 1, _MAX_CERTIFICATE_BYTES),
         cabundle=tuple(_bytes(each, "cabundle", 1, _MAX_CERTIFICATE_BYTES) for each in bundle),
         public_key=_optional(members["public_key"], "public_key", _MAX_PUBLIC_KEY_BYTES),
-        user_data=_optional(members["user_data"], "user_data", _MAX_DATA_BYTES),
-        nonce=_optional(members["nonce"], "nonce", _MAX_DATA_BYTES),
+        user_data=_optional(members["user_data"], "user_data", max_data),
+        nonce=_optional(members["nonce"], "nonce", max_data),
         payload=payload,
         signature=signature,
+        tpm=tpm,
     )
 
 

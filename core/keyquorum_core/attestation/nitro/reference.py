@@ -1,4 +1,4 @@
-"""The section ``nitro`` of the reference values, for AWS Nitro Enclaves (docs/spec/evidence-nitro.md)."""
+"""The sections ``nitro`` and ``nitro-tpm`` of the reference values, for AWS (docs/spec/evidence-nitro.md)."""
 
 from __future__ import annotations
 
@@ -16,14 +16,16 @@ REQUIRED_PCRS = (0, 1, 2)
 
 _WHAT = "Nitro reference values"
 _PCR_BYTES = 48
-_FURTHER_PCRS = range(3, 32)
+_COMMAND_LINE = 12
+_REQUIRED_OF_TPM = (4, 7, _COMMAND_LINE)
+"""Boot code, Secure Boot, and additions to the kernel's command line. The last is zero if there are none."""
 _MAX_IMAGES = 1024
 _MAX_DOCUMENT_AGE = 3 * 3600
 
 
 @dataclass(frozen=True, slots=True)
 class NitroImage:
-    """An accepted image and its PCRs, 48 bytes each. PCR0, PCR1 and PCR2 are required; PCR3 to PCR31 are optional."""
+    """An accepted image and its PCRs, 48 bytes each."""
 
     name: str
     pcrs: Mapping[int, bytes]
@@ -41,6 +43,8 @@ class NitroReferenceValues:
     images: tuple[NitroImage, ...]
     max_document_age: int
     """Seconds."""
+    tpm: bool = False
+    """Whether the values are for instances with a NitroTPM instead of enclaves."""
 
     @property
     def pinned_roots(self) -> frozenset[str]:
@@ -52,27 +56,27 @@ class NitroReferenceValues:
         return bool(self.development_roots)
 
     @classmethod
-    def parse(cls, value: object) -> NitroReferenceValues:
+    def parse(cls, value: object, *, tpm: bool = False) -> NitroReferenceValues:
         """Read the section from parsed JSON. Raises :class:`MalformedError` that names the wrong or missing member."""
         fields = Fields(value, _WHAT)
         lists, development = pinned_roots(fields, _WHAT, "AWS", roots=AWS_NITRO_ROOTS)
-        images = tuple(_image(each) for each in fields.list("images", min_items=1, max_items=_MAX_IMAGES))
+        images = tuple(_image(each, tpm) for each in fields.list("images", min_items=1, max_items=_MAX_IMAGES))
         max_document_age = fields.integer("max_document_age", 1, _MAX_DOCUMENT_AGE)
         fields.done()
         unique(_WHAT, "images", [each.name for each in images])
-        return cls(lists["roots"], development, images, max_document_age)
+        return cls(lists["roots"], development, images, max_document_age, tpm)
 
 
-def _image(value: object) -> NitroImage:
+def _image(value: object, tpm: bool) -> NitroImage:
     what = f"{_WHAT}.images"
     fields = Fields(value, what)
     name = fields.text("name", max_length=128)
     given = fields.object("pcrs")
     end = until(fields)
     fields.done()
-    pcrs = {index: given.hex(str(index), _PCR_BYTES) for index in REQUIRED_PCRS}
-    pcrs |= {index: given.hex(str(index), _PCR_BYTES) for index in _FURTHER_PCRS if str(index) in given}
+    required = _REQUIRED_OF_TPM if tpm else REQUIRED_PCRS
+    pcrs = {index: given.hex(str(index), _PCR_BYTES) for index in range(32) if index in required or str(index) in given}
     given.done()
-    if not all(any(value) for value in pcrs.values()):
+    if not all(any(value) or (tpm and index == _COMMAND_LINE) for index, value in pcrs.items()):
         raise bad(what, "pcrs", "values that are not all zeros", "zeros")
     return NitroImage(name, MappingProxyType(pcrs), end)

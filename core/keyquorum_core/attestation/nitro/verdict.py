@@ -47,4 +47,4 @@ def judge_nitro(
     findings += located(inventory, [HardwareId("nitro", verified.document.instance_id)], claims)
     if expected_report_data is not None:
         findings.append(check_report_data(verified, expected_report_data))
-    return judged(NITRO, claims, findings)
+    return judged(verified.document.type, claims, findings)

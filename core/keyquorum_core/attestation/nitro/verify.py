@@ -69,7 +69,7 @@ class VerifiedDocument:
             "instance_id": document.instance_id,
             "timestamp": document.timestamp,
             "debug": not any(document.pcrs[0]),
-            "measurement": document.pcrs[0].hex(),
+            "measurement": document.measurement.hex(),
             "pcrs": {str(index): value.hex() for index, value in sorted(document.pcrs.items()) if any(value)},
             "public_key": _shown(document.public_key),
             "user_data": _shown(document.user_data),

@@ -1,6 +1,8 @@
 """NVIDIA GPUs in confidential-computing mode (docs/spec/evidence-nvidia.md).
 
 - ``verify``: verifies the report of one GPU, and compares it with NVIDIA's reference measurements
+- ``switch``: verifies the reports of NVSwitches, and their links to the GPUs
+- ``sdk``: reads the files of NVIDIA's SDK
 - ``evidence``: the evidence of all GPUs of a worker
 - ``report``: parses a GPU's signed report
 - ``certificates``: verifies NVIDIA's certificate chains
@@ -8,5 +10,5 @@
 - ``rim``: verifies NVIDIA's reference integrity manifests
 - ``reference``: the reference values for NVIDIA GPUs
 - ``appraisal``: compares genuine evidence with the reference values
-- ``verdict``: judges a single report
+- ``verdict``: judges files with reports
 """

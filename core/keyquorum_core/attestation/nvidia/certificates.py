@@ -106,7 +106,7 @@ class Device:
     """The facts from a verified chain about a GPU, and about the firmware whose key signs its reports."""
 
     chip: str
-    """``GH100``, ``GB100`` …"""
+    """``GH100``, ``GB100`` …, or ``LS_10`` for a switch."""
     serial: str
     """The device certificate's serial number in hex. It identifies the GPU, and does not change with the firmware."""
     device_info: str
@@ -123,6 +123,11 @@ class Device:
     """The root is not NVIDIA's."""
     chain: tuple[Certificate, ...]
     """From the firmware's certificate to the root."""
+
+    @property
+    def pdi(self) -> str:
+        """The identifier by which linked devices know this one: the last 8 bytes of its serial number, in hex."""
+        return self.serial[-16:]
 
 
 def check_validity(chain: Sequence[Certificate], now: int) -> None:
@@ -195,7 +200,7 @@ def _verify_device(ders: tuple[bytes, ...], pinned_roots: frozenset[str]) -> Dev
     text = _utf8(info[0]) if len(info) == 1 else ""
     manufacturer, _, rest = text.partition(":")
     chip, _, identifier = rest.partition(":")
-    if manufacturer != "NVIDIA" or not chip.isalnum() or not identifier.isalnum():
+    if manufacturer != "NVIDIA" or not chip.replace("_", "").isalnum() or not identifier.isalnum():
         raise _broken("device info", "one NVIDIA:chip:identifier", ascii(text)[:80] if text else "none")
     if not all(each.common_name.startswith(f"{chip} ") for each in (firmware, device)):
         raise _broken("device chain", f"certificates of a {chip}", f"{firmware.common_name}, {device.common_name}")

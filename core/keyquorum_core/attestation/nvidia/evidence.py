@@ -39,7 +39,7 @@ class NvidiaSettings:
 
 @dataclass(frozen=True, slots=True)
 class ShownGpu:
-    """One GPU's raw report, and its chain of five certificates in DER, starting with the firmware's."""
+    """A GPU's or switch's raw report, and its chain of five certificates in DER, starting with the firmware's."""
 
     report: bytes
     chain: tuple[bytes, ...]
@@ -51,23 +51,23 @@ class GpuEvidence:
 
     settings: NvidiaSettings
     gpus: tuple[ShownGpu, ...]
+    switches: tuple[ShownGpu, ...] = ()
+    """Only in protected PCIe mode. Evidence with switches has version 2."""
 
     def to_bytes(self) -> bytes:
         """The evidence as RFC 8785 JSON. All other evidence is bound to its digest
         (:func:`~keyquorum_core.attestation.binding.gpu_digest`)."""
         return jcs.dumps(
             {
-                "v": 1,
+                "v": 2 if self.switches else 1,
                 "settings": {
                     "environment": self.settings.environment,
                     "cc_feature": self.settings.cc_feature,
                     "developer_tools": self.settings.developer_tools,
                     "multi_gpu": self.settings.multi_gpu,
                 },
-                "gpus": [
-                    {"report": _base64(each.report), "chain": [_base64(der) for der in each.chain]}
-                    for each in self.gpus
-                ],
+                "gpus": _listed(self.gpus),
+                **({"switches": _listed(self.switches)} if self.switches else {}),
             }
         )
 
@@ -75,7 +75,7 @@ class GpuEvidence:
     def parse(cls, data: bytes) -> GpuEvidence:
         """Read evidence of at most 256 KiB. Raises :class:`MalformedError` if it is invalid or not canonical."""
         fields = Fields(loads(data, _EVIDENCE, max_bytes=_MAX_EVIDENCE_BYTES, max_depth=6), _EVIDENCE)
-        fields.integer("v", 1, 1)
+        switches = fields.list("switches", min_items=1, max_items=MAX_GPUS) if fields.integer("v", 1, 2) == 2 else []
         settings = fields.object("settings")
         evidence = cls(
             settings=NvidiaSettings(
@@ -85,12 +85,17 @@ class GpuEvidence:
                 multi_gpu=one_of(settings, _EVIDENCE, "multi_gpu", "none", "protected-pcie", "nvlink-encryption"),
             ),
             gpus=tuple(_shown(each) for each in fields.list("gpus", min_items=1, max_items=MAX_GPUS)),
+            switches=tuple(map(_shown, switches)),
         )
         settings.done()
         fields.done()
         if evidence.to_bytes() != data:
             raise MalformedError(Reason.MALFORMED, f"{_EVIDENCE} is not canonical JSON", expected="RFC 8785 bytes")
         return evidence
+
+
+def _listed(devices: tuple[ShownGpu, ...]) -> list[dict[str, object]]:
+    return [{"report": _base64(each.report), "chain": [_base64(der) for der in each.chain]} for each in devices]
 
 
 def _base64(data: bytes) -> str:

@@ -38,6 +38,8 @@ class NvidiaReferenceValues:
     chips: frozenset[str]
     driver_versions: Versions
     vbios_versions: Versions
+    switch_bios_versions: Versions
+    """Empty if protected PCIe mode is not accepted."""
     require_revocation: bool
     max_revocation_age: int
     """Seconds since the update of an OCSP response."""
@@ -67,6 +69,8 @@ class NvidiaReferenceValues:
             "driver_version": dict.fromkeys(_versions(fields, "driver_versions", _DRIVER)),
             "vbios_version": dict.fromkeys(_versions(fields, "vbios_versions", _VBIOS)),
         }
+        if "switch_bios_versions" in fields:
+            versions["switch_bios_version"] = dict.fromkeys(_versions(fields, "switch_bios_versions", _VBIOS))
         for each in fields.list("grace", max_items=_MAX_GRACE):
             _grace(each, versions)
         revocation = one_of(fields, _WHAT, "revocation", "required", "when-given")
@@ -79,6 +83,7 @@ class NvidiaReferenceValues:
             chips=chips,
             driver_versions=MappingProxyType(versions["driver_version"]),
             vbios_versions=MappingProxyType(versions["vbios_version"]),
+            switch_bios_versions=MappingProxyType(versions.get("switch_bios_version", {})),
             require_revocation=revocation == "required",
             max_revocation_age=max_revocation_age,
         )
@@ -97,10 +102,10 @@ def _checked(name: str, value: str, pattern: re.Pattern[str]) -> str:
 
 
 def _grace(value: object, versions: dict[str, dict[str, int | None]]) -> None:
-    """Add one entry of ``grace``: an older version of driver or VBIOS, with the end of its grace period."""
+    """Add one entry of ``grace``: an older version of driver or BIOS, with the end of its grace period."""
     fields = Fields(value, f"{_WHAT}.grace")
-    name = "vbios_version" if "vbios_version" in fields else "driver_version"
-    version = _checked(name, fields.text(name, max_length=32), _VBIOS if name == "vbios_version" else _DRIVER)
+    name = next((each for each in versions if each in fields), "driver_version")
+    version = _checked(name, fields.text(name, max_length=32), _DRIVER if name == "driver_version" else _VBIOS)
     end = fields.integer("until", 1)
     fields.done()
     if version in versions[name]:

@@ -2,7 +2,7 @@
 
 A report is the signed exchange with the GPU: the 37-byte ``GET_MEASUREMENTS`` request, and the ``MEASUREMENTS``
 response. The response ends with a 96-byte ECDSA P-384 signature over everything before it: r ‖ s, big-endian. All other
-numbers are little-endian. Nothing may follow the signature.
+numbers are little-endian. Only zeros may follow the signature: some drivers report a size that is too large.
 
 ===========================  ====================================================================================
 request, 37 bytes            ``11 e0``, attributes 01 (signature wanted), operation ff (all blocks), nonce 32, slot
@@ -34,12 +34,16 @@ __all__ = [
     "DIGEST_BYTES",
     "MAX_REPORT_BYTES",
     "NONCE_BYTES",
+    "PDI_BYTES",
     "REQUEST_BYTES",
     "SIGNATURE_BYTES",
     "Block",
+    "Exchange",
     "Field",
     "Report",
+    "parse_exchange",
     "parse_report",
+    "pdis",
     "read_report",
 ]
 
@@ -49,6 +53,8 @@ REQUEST_BYTES = 37
 NONCE_BYTES = 32
 SIGNATURE_BYTES = 96
 DIGEST_BYTES = 48
+PDI_BYTES = 8
+"""The size of the identifier by which GPUs and switches know each other."""
 
 _REQUEST = struct.Struct("<BBBB32sB")
 _RESPONSE = struct.Struct("<BBBBB3s")
@@ -60,6 +66,7 @@ _MEASUREMENTS = 0x60
 _SIGNATURE_WANTED = 1
 _ALL_BLOCKS = 0xFF
 _DMTF = 1
+_HOPPER = 0x180
 _KNOWN_DATA_VERSIONS = range(2)
 _TEXT = re.compile(rb"[A-Za-z0-9._-]{1,64}")
 _ON, _OFF = 0xAA, 0x55  # NVIDIA's booleans: one flipped bit cannot change one into the other
@@ -93,6 +100,7 @@ class Field(IntEnum):
     FLOORSWEPT_PORTS = 23
     POSITION_ID = 24
     LOCK_SWITCH_STATUS = 25
+    GPU_PDIS = 26
     GPU_LINK_CONN = 32
     SYS_ENABLE_STATUS = 33
     DATA_VERSION = 34
@@ -124,6 +132,18 @@ class Block(NamedTuple):
         return not self.value_type & 0x80 and len(self.value) == DIGEST_BYTES
 
 
+class Exchange(NamedTuple):
+    """The parts that the reports of GPUs and switches have in common. :class:`Report` describes them."""
+
+    nonce: bytes
+    response_nonce: bytes
+    slot: int
+    blocks: Mapping[int, Block]
+    fields: Mapping[Field, bytes]
+    signed: bytes
+    signature: tuple[int, int]
+
+
 @dataclass(frozen=True, slots=True)
 class Report:
     """A parsed attestation report. It is not verified."""
@@ -153,9 +173,20 @@ class Report:
     """0 and 1 mean confidential computing, with one GPU and with several. 2 means protected PCIe. ``None`` if the
     report does not contain it."""
     data_version: int
+    chip_info: str
+    """The chip's name for the driver's RIM. Empty in reports of Hopper and of early drivers."""
+    switches: frozenset[str]
+    """The PDIs of the switches at the ends of the GPU's links, in hex."""
     signed: bytes
     signature: tuple[int, int]
     """r and s."""
+
+    @property
+    def driver_rim_id(self) -> str:
+        """The name of the driver's manifest in NVIDIA's RIM service."""
+        if self.architecture == _HOPPER:
+            return f"NV_GPU_DRIVER_GH100_{self.driver_version}"
+        return f"NV_GPU_CC_DRIVER_{self.chip_info or 'GB100'}_{self.driver_version}"
 
     @property
     def vbios_rim_id(self) -> str:
@@ -181,8 +212,8 @@ def read_report(data: bytes) -> bytes:
         raise _malformed("unknown file format", "a report that is raw, hex or base64", f"{len(data)} bytes") from None
 
 
-def parse_report(data: bytes) -> Report:
-    """Parse exactly one report, without verifying it.
+def parse_exchange(data: bytes) -> Exchange:
+    """Parse exactly one report of a GPU or a switch, without verifying it.
 
     Raises :class:`MalformedError` ``MALFORMED``, ``TOO_LARGE`` or ``UNSUPPORTED``.
     """
@@ -210,8 +241,23 @@ def parse_report(data: bytes) -> Report:
     fields = _fields(body.take(opaque_size, "opaque data"))
     signed_size = body.position
     signature = body.take(SIGNATURE_BYTES, "signature")
-    if body.left:
-        raise _malformed("there are bytes after the signature", "none", f"{body.left} bytes")
+    if any(data[body.position :]):
+        raise _malformed("there are bytes after the signature", "none, or zeros", f"{body.left} bytes")
+    r, s = int.from_bytes(signature[:DIGEST_BYTES], "big"), int.from_bytes(signature[DIGEST_BYTES:], "big")
+    return Exchange(nonce, response_nonce, slot, blocks, fields, data[:signed_size], (r, s))
+
+
+def pdis(data: bytes) -> frozenset[str]:
+    """The PDIs in a list, in hex, without the zeros of unused links. Raises :class:`MalformedError`."""
+    if len(data) % PDI_BYTES:
+        raise _malformed("wrong list of linked devices", f"{PDI_BYTES} bytes for each", f"{len(data)} bytes")
+    return frozenset(data.hex(" ", PDI_BYTES).split()) - {"00" * PDI_BYTES}
+
+
+def parse_report(data: bytes) -> Report:
+    """Parse exactly one report of a GPU, without verifying it. Raises the errors of :func:`parse_exchange`."""
+    nonce, response_nonce, slot, blocks, fields, signed, signature = parse_exchange(data)
+    _check_gpu_fields(fields)
     return Report(
         nonce=nonce,
         response_nonce=response_nonce,
@@ -229,8 +275,10 @@ def parse_report(data: bytes) -> Report:
         protected_pcie=_switch(fields, Field.PROTECTED_PCIE_STATUS) if Field.PROTECTED_PCIE_STATUS in fields else None,
         feature_flag=_integer(fields, Field.FEATURE_FLAG, 2) if Field.FEATURE_FLAG in fields else None,
         data_version=_integer(fields, Field.DATA_VERSION, 2) if Field.DATA_VERSION in fields else 0,
-        signed=data[:signed_size],
-        signature=(int.from_bytes(signature[:DIGEST_BYTES], "big"), int.from_bytes(signature[DIGEST_BYTES:], "big")),
+        chip_info=found[0].decode() if (found := _TEXT.match(fields.get(Field.CHIP_INFO, b""))) else "",
+        switches=pdis(fields.get(Field.SWITCH_PDI, b"")[::-1]),  # GPUs write each PDI in reverse
+        signed=signed,
+        signature=signature,
     )
 
 
@@ -293,6 +341,10 @@ def _fields(opaque: bytes) -> Mapping[Field, bytes]:
         if name in fields:
             raise _malformed("repeated opaque field", "each field once", f"{name.name} twice")
         fields[name] = reader.take(size, f"opaque field {name.name}")
+    return fields
+
+
+def _check_gpu_fields(fields: Mapping[Field, bytes]) -> None:
     missing = [each.name for each in _REQUIRED if each not in fields]
     if missing:
         raise _malformed("missing opaque field", "all fields that identify the board", f"no {', '.join(missing)}")
@@ -303,7 +355,6 @@ def _fields(opaque: bytes) -> Mapping[Field, bytes]:
         )
     if version >= 1 and Field.FEATURE_FLAG not in fields:
         raise _malformed("missing opaque field", "a feature flag, from version 1 on", "none")
-    return MappingProxyType(fields)
 
 
 def _sized(fields: Mapping[Field, bytes], name: Field, size: int) -> bytes:

@@ -12,7 +12,7 @@ checks. None of them can be turned off:
    (:mod:`~keyquorum_core.attestation.nvidia.certificates`)  ``MALFORMED``, ``CHAIN``, ``ROOT_NOT_PINNED``
 5. the digest in the signature matches the manifest without the signature                ``SIGNATURE``
 6. the first certificate's key signed ``SignedInfo``                                     ``SIGNATURE``
-7. the manifest is a complete base RIM for a GPU; each index occurs once, with the stated number of hashes of 48 bytes
+7. the manifest is a base RIM for a GPU or switch; each index occurs once, with the stated number of 48-byte hashes
                                                                                          ``MALFORMED``
 8. at least one golden value is active                                                   ``MEASUREMENT``
 9. all certificates are valid at ``now``                                   ``NOT_YET_VALID``, ``EXPIRED``
@@ -229,8 +229,11 @@ def _manifest(content: bytes, sha256: str, chain: tuple[Certificate, ...]) -> Ri
     _attributes(entity, frozenset({"name", "role"}))
     _attributes(payload, frozenset())
     facts = _attributes(meta, _META_ATTRIBUTES)
-    if {tag["corpus"], tag["patch"], tag["supplemental"]} != {"false"} or facts["edition"] != "GPU":
-        raise _malformed("SoftwareIdentity", "the base RIM of a GPU, not a corpus, patch or supplement", "another kind")
+    edition = "SWITCH" if facts["product"].startswith("LS") else "GPU"
+    if {tag["corpus"], tag["patch"], tag["supplemental"]} != {"false"} or facts["edition"] != edition:
+        raise _malformed(
+            "SoftwareIdentity", "the base RIM of a GPU or switch, not a corpus, patch or supplement", "another kind"
+        )
     product, version = facts["product"], facts["colloquialVersion"]
     if not _PRODUCT.fullmatch(product) or {tag["name"], facts[f"{_TCG}PlatformModel"]} != {product}:
         raise _malformed("product", "the same name of a chip in all three places", ascii(product)[:40])

@@ -29,8 +29,8 @@ engine is disabled. NVIDIA's verifier does the same.
 
 The other functions make one check each:
 
-11. :func:`check_mode`: the report's mode is known, and not protected PCIe; this mode for eight GPUs does not encrypt
-    the links between them, and relies on switches that are not attested                     ``UNSUPPORTED``
+11. :func:`check_mode`: the report's mode is known; it is protected PCIe exactly if there are switches, because this
+    mode does not encrypt the links between the GPUs                                         ``UNSUPPORTED``
 12. :func:`check_nonce`: the report contains the expected nonce, 32 bytes that are not all zero   ``BINDING``
 13. :func:`check_distinct`: each GPU occurs only once                                          ``PROVENANCE``
 
@@ -45,6 +45,7 @@ import hmac
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
+from typing import TYPE_CHECKING
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
@@ -53,7 +54,7 @@ from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 
 from keyquorum_core.attestation.findings import Finding, finding, require
 from keyquorum_core.attestation.nvidia.certificates import Device, check_validity, read_certificates, verify_device
-from keyquorum_core.attestation.nvidia.report import NONCE_BYTES, Report, parse_report, read_report
+from keyquorum_core.attestation.nvidia.report import NONCE_BYTES, Block, Exchange, Report, parse_report, read_report
 from keyquorum_core.attestation.nvidia.rim import Golden, Rim
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
@@ -66,11 +67,16 @@ __all__ = [
     "check_has_nonce",
     "check_mode",
     "check_nonce",
+    "compare_blocks",
     "compare_golden",
     "parse_report",
     "read_report",
+    "signer",
     "verify",
 ]
+
+if TYPE_CHECKING:
+    from keyquorum_core.attestation.nvidia.switch import VerifiedSwitch
 
 NVDEC0_INDEX = 35
 
@@ -94,6 +100,11 @@ class VerifiedGpu:
     def not_after(self) -> int:
         """Unix seconds: the last second in which all certificates are valid."""
         return min(each.not_after for each in self.device.chain)
+
+    def is_described_by(self, rim: Rim) -> bool:
+        """Whether the RIM is for this GPU's driver or VBIOS."""
+        versions = (self.report.driver_version, self.report.vbios_version)
+        return rim.product == self.device.chip and rim.version in versions
 
     def claims(self) -> dict[str, object]:
         """What the report and its chain say, for people and ``--json``."""
@@ -145,23 +156,7 @@ def verify(report: bytes, chain: Sequence[bytes], *, pinned_roots: Collection[st
     Raises :class:`MalformedError` and :class:`RefusedError` with the reasons in the module's list.
     """
     parsed = parse_report(report)
-    device = verify_device(read_certificates(chain), pinned_roots)
-    check_validity(device.chain, now)
-    try:
-        device.public_key.verify(encode_dss_signature(*parsed.signature), parsed.signed, ec.ECDSA(hashes.SHA384()))
-    except (InvalidSignature, ValueError):
-        raise RefusedError(
-            Reason.SIGNATURE,
-            f"the report's signature does not verify with the key of {device.device_info}",
-            next_step="check that the chain belongs to this GPU and to its current firmware",
-        ) from None
-    if parsed.fwid and not hmac.compare_digest(parsed.fwid, device.fwid):
-        raise RefusedError(
-            Reason.MEASUREMENT,
-            "the report and its signing key belong to different firmware",
-            expected=f"FWID {device.fwid.hex()}",
-            actual=parsed.fwid.hex(),
-        )
+    device = signer(parsed, parsed.fwid, chain, pinned_roots, now)
     family = _ARCHITECTURES.get(parsed.architecture)
     if family is None or not device.chip.startswith(family):
         raise RefusedError(
@@ -171,6 +166,30 @@ def verify(report: bytes, chain: Sequence[bytes], *, pinned_roots: Collection[st
             actual=f"{parsed.architecture:#x}, {family or 'unknown'}",
         )
     return VerifiedGpu(parsed, device)
+
+
+def signer(
+    parsed: Report | Exchange, fwid: bytes, chain: Sequence[bytes], pinned_roots: Collection[str], now: int
+) -> Device:
+    """Checks 2 to 5, for GPUs and switches. Returns the device that signed the report."""
+    device = verify_device(read_certificates(chain), pinned_roots)
+    check_validity(device.chain, now)
+    try:
+        device.public_key.verify(encode_dss_signature(*parsed.signature), parsed.signed, ec.ECDSA(hashes.SHA384()))
+    except (InvalidSignature, ValueError):
+        raise RefusedError(
+            Reason.SIGNATURE,
+            f"the report's signature does not verify with the key of {device.device_info}",
+            next_step="check that the chain belongs to this device and to its current firmware",
+        ) from None
+    if fwid and not hmac.compare_digest(fwid, device.fwid):
+        raise RefusedError(
+            Reason.MEASUREMENT,
+            "the report and its signing key belong to different firmware",
+            expected=f"FWID {device.fwid.hex()}",
+            actual=fwid.hex(),
+        )
+    return device
 
 
 def check_golden(verified: VerifiedGpu, rims: Sequence[Rim]) -> GoldenMatch:
@@ -189,11 +208,19 @@ def compare_golden(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[list[Fin
             if index in golden:
                 findings.append(_mismatch(index, f"{index} is in both RIMs", "only one of driver and VBIOS", "both"))
             golden[index] = (role, value)
+    if not verified.report.nvdec0_enabled:
+        golden.pop(NVDEC0_INDEX, None)
+    compared = compare_blocks(verified.report.blocks, golden, findings)
+    return findings, GoldenMatch(roles.get("driver"), roles.get("VBIOS"), compared)
+
+
+def compare_blocks(
+    blocks: Mapping[int, Block], golden: Mapping[int, tuple[str, Golden]], findings: list[Finding]
+) -> Mapping[int, str]:
+    """Check 10, for golden values with the role of their RIM. Adds to ``findings``, and returns the matches' names."""
     compared: dict[int, str] = {}
     for index, (role, value) in sorted(golden.items()):
-        if index == NVDEC0_INDEX and not verified.report.nvdec0_enabled:
-            continue
-        block = verified.report.blocks.get(index + 1)
+        block = blocks.get(index + 1)
         if block is None or not block.is_digest:
             shown = "none" if block is None else f"type {block.value_type:#x}, {len(block.value)} bytes"
             message = f"{index} of the {role} is not in the report as a SHA-384 digest"
@@ -223,26 +250,34 @@ def compare_golden(verified: VerifiedGpu, rims: Sequence[Rim]) -> tuple[list[Fin
                 actual="none",
             )
         )
-    return findings, GoldenMatch(roles.get("driver"), roles.get("VBIOS"), MappingProxyType(compared))
+    return MappingProxyType(compared)
 
 
-def check_mode(verified: VerifiedGpu) -> None:
+def check_mode(verified: VerifiedGpu, *, with_switches: bool = False) -> None:
     """Check 11. Raises :class:`RefusedError` ``UNSUPPORTED``."""
     report = verified.report
-    if report.protected_pcie or report.feature_flag == _PROTECTED_PCIE:
+    protected = report.protected_pcie or report.feature_flag == _PROTECTED_PCIE
+    if protected and not with_switches:
         raise RefusedError(
             Reason.UNSUPPORTED,
-            "the GPU is in protected PCIe mode, which relies on switches that are not attested here",
-            expected="confidential computing",
-            actual="protected PCIe",
+            "the GPU is in protected PCIe mode, which is acceptable only together with the machine's switches",
+            expected="evidence of all GPUs and switches of the machine",
+            actual="protected PCIe without switches",
+        )
+    if with_switches and not protected:
+        raise RefusedError(
+            Reason.UNSUPPORTED,
+            "a GPU is not in the mode of the machine's switches",
+            expected="protected PCIe",
+            actual=verified.claims()["mode"],
         )
     if report.feature_flag not in _MODES:
         raise RefusedError(
-            Reason.UNSUPPORTED, "the GPU is in an unknown mode", expected="0 or 1", actual=report.feature_flag
+            Reason.UNSUPPORTED, "the GPU is in an unknown mode", expected="0, 1 or 2", actual=report.feature_flag
         )
 
 
-def check_has_nonce(verified: VerifiedGpu) -> None:
+def check_has_nonce(verified: VerifiedGpu | VerifiedSwitch) -> None:
     """Check only that the nonce is not zero. Raises :class:`RefusedError` ``BINDING``."""
     if not any(verified.report.nonce):
         raise RefusedError(
@@ -253,7 +288,7 @@ def check_has_nonce(verified: VerifiedGpu) -> None:
         )
 
 
-def check_nonce(verified: VerifiedGpu, expected: bytes) -> None:
+def check_nonce(verified: VerifiedGpu | VerifiedSwitch, expected: bytes) -> None:
     """Check 12. Raises :class:`RefusedError` ``BINDING``, and :class:`MalformedError` if ``expected`` is not a valid
     nonce."""
     if len(expected) != NONCE_BYTES or not any(expected):
@@ -273,7 +308,7 @@ def check_nonce(verified: VerifiedGpu, expected: bytes) -> None:
         )
 
 
-def check_distinct(gpus: Sequence[VerifiedGpu]) -> None:
+def check_distinct(gpus: Sequence[VerifiedGpu | VerifiedSwitch]) -> None:
     """Check 13. Compares the devices' serial numbers, keys and identifiers, because each of them belongs to only one
     GPU.
 
@@ -285,8 +320,8 @@ def check_distinct(gpus: Sequence[VerifiedGpu]) -> None:
             if seen.setdefault(identity, position) != position:
                 raise RefusedError(
                     Reason.PROVENANCE,
-                    f"reports {seen[identity]} and {position} come from the same GPU",
-                    expected="each GPU once",
+                    f"reports {seen[identity]} and {position} come from the same GPU or switch",
+                    expected="each device once",
                     actual=gpu.device.device_info,
                 )
 

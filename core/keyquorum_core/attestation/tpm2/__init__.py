@@ -1,6 +1,7 @@
 """TPM 2.0 quotes, and the enrolment of TPMs (docs/spec/evidence-tpm2.md).
 
 - ``verify``: verifies a quote
+- ``repeats``: verifies further quotes of the same TPM faster
 - ``structures``: parses the TPM's binary structures
 - ``event_log``: replays the firmware's event log
 - ``keys``: attestation keys (AK) and endorsement keys (EK)

@@ -36,7 +36,7 @@ from keyquorum_core.attestation.tpm2.structures import (
 )
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["PublicKey", "check_ak", "check_ek", "key_of", "read_key", "read_spki", "verify_signature"]
+__all__ = ["HASH_OBJECTS", "PublicKey", "check_ak", "check_ek", "key_of", "read_key", "read_spki", "verify_signature"]
 
 _MAX_SPKI_BYTES = 1024
 _MAX_KEY_TEXT = 4096
@@ -45,7 +45,7 @@ _EXPONENT = 65537
 _RSA_BITS = range(2048, 4097)
 _CURVES: dict[int, ec.EllipticCurve] = {0x0003: ec.SECP256R1(), 0x0004: ec.SECP384R1()}  # TPM_ECC_CURVE
 _STRONG = tuple(each for each in HASHES if each.strong)
-_HASH_OBJECTS: dict[str, hashes.HashAlgorithm] = {
+HASH_OBJECTS: dict[str, hashes.HashAlgorithm] = {
     "sha256": hashes.SHA256(),
     "sha384": hashes.SHA384(),
     "sha512": hashes.SHA512(),
@@ -213,7 +213,7 @@ def verify_signature(key: PublicKey, signed: bytes, signature: bytes) -> HashAlg
 
 
 def _verifies(key: PublicKey, signed: bytes, signature: Signature, algorithm: HashAlgorithm, size: int) -> bool:
-    chosen = _HASH_OBJECTS[algorithm.name]
+    chosen = HASH_OBJECTS[algorithm.name]
     try:
         if isinstance(key.key, ec.EllipticCurvePublicKey):
             if signature.scheme is not Scheme.ECDSA or max(map(len, signature.parts)) > size:

@@ -14,6 +14,7 @@ import hashlib
 import struct
 from dataclasses import dataclass
 from enum import IntEnum, IntFlag
+from typing import NamedTuple
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
@@ -139,8 +140,7 @@ class PcrSelection:
     indices: tuple[int, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Quote:
+class Quote(NamedTuple):
     """A ``TPMS_ATTEST`` of type ``TPM_ST_ATTEST_QUOTE``."""
 
     qualified_signer: bytes

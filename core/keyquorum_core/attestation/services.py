@@ -1,0 +1,204 @@
+"""Checks the tokens of attestation services, which a custodian can require in addition to the evidence
+(docs/spec/evidence-services.md).
+
+A token is a JWT (RFC 7519). It is checked after the evidence was accepted, and can only lead to a refusal. Keys come
+from the custodian's configuration: those that a token's header contains or points to are ignored.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
+from cryptography.hazmat.primitives.serialization import load_pem_public_key
+
+from keyquorum_core.attestation.formats.base64url import decode
+from keyquorum_core.attestation.formats.reference_members import bad, one_of
+from keyquorum_core.attestation.formats.x509_guard import x509_guard
+from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+
+__all__ = ["MAX_SERVICES", "MAX_TOKEN", "TYPES", "Service", "Token", "check_tokens"]
+
+MAX_SERVICES = 8
+MAX_TOKEN = 60_000
+TYPES = ("sev-snp", "tdx", "az-snp-vtpm", "az-tdx-vtpm")
+"""The types of evidence that a token can be about."""
+
+_WHAT = "attestation service"
+_CLOCK_SKEW = 60
+_HASHES = {"256": hashes.SHA256(), "384": hashes.SHA384(), "512": hashes.SHA512()}
+_CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
+
+Key = rsa.RSAPublicKey | ec.EllipticCurvePublicKey
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """A service whose token is required for one type of evidence. Dots in a claim's name lead into objects."""
+
+    issuer: str
+    evidence: str
+    keys: tuple[str, ...]
+    """Public keys or certificates in PEM. Only a certificate's key counts."""
+    report_data_claim: str
+    measurement_claim: str
+    claims: Mapping[str, str | int] = field(default_factory=dict)
+    """Further claims, with the values that they must have."""
+
+    @classmethod
+    def parse(cls, value: object) -> Service:
+        """Read one table of the configuration. Raises :class:`MalformedError`."""
+        fields = Fields(value, _WHAT)
+        given = fields.object("claims").rest() if "claims" in fields else {}
+        service = cls(
+            issuer=fields.text("issuer"),
+            evidence=one_of(fields, _WHAT, "evidence", *TYPES),
+            keys=fields.texts("keys", min_items=1, max_items=8, max_length=16 << 10),
+            report_data_claim=fields.text("report_data_claim"),
+            measurement_claim=fields.text("measurement_claim"),
+            claims={name: each for name, each in given.items() if isinstance(each, str | int)},
+        )
+        fields.done()
+        if others := given.keys() - service.claims.keys():
+            raise bad(_WHAT, "claims", "texts, integers or booleans; put names with dots in quotes", min(others))
+        for each in service.keys:
+            _key(each)
+        return service
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    """A parsed token. It is not verified."""
+
+    algorithm: str
+    claims: object
+    signed: bytes = field(repr=False)
+    signature: bytes = field(repr=False)
+
+    @classmethod
+    def parse(cls, text: str) -> Token:
+        """Read the compact form. Raises :class:`MalformedError`."""
+        what = f"the token of an {_WHAT}"
+        if len(text) <= MAX_TOKEN and text.count(".") == 2:
+            head, payload, signature = (decode(each, what) for each in text.split("."))
+            header = Fields(loads(head, what), what)
+            if "crit" not in header:
+                with suppress(ValueError, RecursionError):  # claims can contain fractions, which `loads` refuses
+                    claims = json.loads(payload.decode())
+                    return cls(header.text("alg"), claims, text.rpartition(".")[0].encode(), signature)
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{what} cannot be read",
+            expected=f"a signed JWT of at most {MAX_TOKEN} characters, without critical headers",
+            actual="other text",
+        )
+
+    def claim(self, name: str) -> str | int | float | None:
+        """The value of a claim. ``None`` if it is missing, a list or an object."""
+        value = self.claims
+        for part in name.split("."):
+            value = value.get(part) if isinstance(value, dict) else None
+        return value if isinstance(value, str | int | float) else None
+
+    def is_signed_by(self, key: Key) -> bool:
+        family, chosen = self.algorithm[:2], _HASHES.get(self.algorithm[2:])
+        if chosen is None:
+            return False
+        with suppress(InvalidSignature):
+            if isinstance(key, rsa.RSAPublicKey) and family in ("RS", "PS"):
+                scheme = padding.PKCS1v15() if family == "RS" else padding.PSS(padding.MGF1(chosen), padding.PSS.AUTO)
+                key.verify(self.signature, self.signed, scheme, chosen)
+                return True
+            if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == _CURVES.get(self.algorithm):
+                size = (key.key_size + 7) // 8
+                r, s = int.from_bytes(self.signature[:size], "big"), int.from_bytes(self.signature[size:], "big")
+                key.verify(encode_dss_signature(r, s), self.signed, ec.ECDSA(chosen))
+                return len(self.signature) == 2 * size
+        return False
+
+
+def check_tokens(services: Sequence[Service], shown: bytes, reports: Mapping[str, tuple[str, str]], now: int) -> int:
+    """Check that at least one service is for the worker's evidence, and that each such service vouches for it.
+
+    ``shown`` is the JSON list of tokens. ``reports`` has the report data and the measurement (hex) of each accepted
+    report, by type. Returns the last unix second in which the tokens are valid. Raises :class:`KeyquorumError`.
+    """
+    needed = [each for each in services if each.evidence in reports]
+    if not needed:
+        raise RefusedError(
+            Reason.EVIDENCE_TYPE,
+            "this custodian accepts only evidence for which it has an attestation service",
+            expected=" or ".join(sorted({each.evidence for each in services})),
+            actual=", ".join(reports) or "other types",
+        )
+    listed = Fields({"tokens": loads(shown, "the list of tokens", max_depth=1)}, "service-tokens")
+    tokens = [Token.parse(each) for each in listed.texts("tokens", max_items=MAX_SERVICES, max_length=MAX_TOKEN)]
+    return min(_check(each, tokens, *reports[each.evidence], now) for each in needed)
+
+
+def _check(service: Service, tokens: Sequence[Token], report_data: str, measurement: str, now: int) -> int:
+    what = f"the token of {service.issuer}"
+    own = [each for each in tokens if each.claim("iss") == service.issuer]
+    if len(own) != 1:
+        raise RefusedError(
+            Reason.EVIDENCE_TYPE,
+            f"this custodian also requires {what}",
+            expected="one such token",
+            actual=f"tokens of {', '.join(ascii(each.claim('iss'))[:80] for each in tokens)}" if tokens else "no token",
+            next_step="Check [service-tokens] in worker.toml, and the worker's log",
+        )
+    (token,) = own
+    if not any(token.is_signed_by(_key(each)) for each in service.keys):
+        raise RefusedError(
+            Reason.SIGNATURE,
+            f"{what} is not signed by a pinned key",
+            expected="a signature by a key in the custodian's configuration",
+            actual=f"another signature, with {token.algorithm[:16]!a}",
+        )
+    start, end = token.claim("nbf") or 0, token.claim("exp")
+    if not isinstance(end, int | float) or not now + 1 <= end < 2**53:
+        raise RefusedError(Reason.EXPIRED, f"{what} has expired", expected=f"an end after {now}", actual=ascii(end))
+    if isinstance(start, str) or not start <= now + _CLOCK_SKEW:
+        raise RefusedError(
+            Reason.NOT_YET_VALID, f"{what} is not valid yet", expected=f"a start by {now}", actual=ascii(start)
+        )
+    for name, signed in ((service.report_data_claim, report_data), (service.measurement_claim, measurement)):
+        said = token.claim(name)
+        if not isinstance(said, str) or said.lower() != signed:
+            # A missing claim is a mistake in the configuration, for which a worker must not go into quarantine.
+            reason = Reason.EVIDENCE_TYPE if said is None else Reason.BINDING
+            raise RefusedError(
+                reason, f"{what} is not about this report: {name} differs", expected=signed, actual=_shown(said)
+            )
+    for name, value in service.claims.items():
+        said = token.claim(name)
+        if (type(said), said) != (type(value), value):
+            raise RefusedError(Reason.POLICY, f"{what} has another {name}", expected=_shown(value), actual=_shown(said))
+    return int(end) - 1
+
+
+def _shown(value: object) -> str:
+    return json.dumps(value)[:200]
+
+
+def _key(text: str) -> Key:
+    pem = text.encode()
+    with x509_guard(lambda error: bad(_WHAT, "keys", "public keys or certificates in PEM", error)):
+        key = (
+            x509.load_pem_x509_certificate(pem).public_key()
+            if b"BEGIN CERTIFICATE" in pem
+            else load_pem_public_key(pem)
+        )
+    if isinstance(key, rsa.RSAPublicKey) and key.key_size >= 2048:
+        return key
+    if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name in _CURVES.values():
+        return key
+    raise bad(_WHAT, "keys", "RSA of at least 2048 bits, P-256, P-384 or P-521", "another key")
