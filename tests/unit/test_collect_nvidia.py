@@ -148,10 +148,10 @@ def test_a_driver_without_the_newer_settings_is_asked_for_the_state(collect: Cal
 
 
 def test_settings_are_told_as_they_are(collect: Callable[[Nvml], Any]) -> None:
-    told = GpuEvidence.parse(collect(Nvml(environment=1, cc_feature=0, developer_tools=1, multi_gpu=1)).evidence)
+    told = GpuEvidence.parse(collect(Nvml(environment=1, cc_feature=0, developer_tools=1, multi_gpu=2)).evidence)
     settings = told.settings
     assert (settings.environment, settings.cc_feature, settings.developer_tools, settings.multi_gpu) == (
-        "simulation", False, True, "protected-pcie",
+        "simulation", False, True, "nvlink-encryption",
     )  # fmt: skip
     assert GpuEvidence.parse(collect(Nvml(developer_tools=7)).evidence).settings.developer_tools
 
@@ -230,7 +230,10 @@ def test_protected_pcie_adds_the_switches_and_zeros_are_cut_off(rims, tmp_path, 
     source = NvidiaGpus(rims, nscq=str(tmp_path / "nscq.so"))
     with pytest.raises(UnavailableError, match="library for their switches"):
         source.collect(BINDING)
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", "nscq.so", Path(nvswitch.__file__).with_name("nscq.c")], check=True)
+    subprocess.run(
+        [shutil.which("cc"), "-shared", "-fPIC", "-o", "nscq.so", Path(nvswitch.__file__).with_name("nscq.c")],
+        check=True,
+    )
     for number, switch in enumerate(board.switches):
         with pytest.raises(UnavailableError, match="switches returned no attestation"):
             source.collect(BINDING)

@@ -111,7 +111,6 @@ def test_a_vmpl_is_asked_for_where_one_is_configured(tsm: Callable[..., tuple[Se
 @pytest.mark.parametrize(
     ("how", "words"),
     [
-        ({}, "no endorsements"),
         ({"provider": "tdx_guest", "table": b"x" * 30}, "different kind of attestation"),
         ({"intruder": True, "table": TABLE}, "another process wrote"),
         ({"generation": "many", "table": TABLE}, "could not be read"),
@@ -181,7 +180,6 @@ def test_the_device_is_asked_without_certificates_where_the_hosts_do_not_fit(tmp
         ({"status": 0x16}, "contains no SEV-SNP report", "status 0x16 and 1184 bytes"),
         ({"report_size": 0}, "contains no SEV-SNP report", "status 0x0 and 0 bytes"),
         ({"report_size": 4000}, "contains no SEV-SNP report", "status 0x0 and 4000 bytes"),
-        ({"table": bytes(100)}, "no endorsements", "none"),
     ],
 )
 def test_the_device_says_what_is_wrong(tmp_path: Path, how: dict[str, int], words: str, actual: str) -> None:

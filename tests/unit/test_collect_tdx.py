@@ -247,12 +247,14 @@ def test_the_real_ioctl_on_a_file_that_is_no_device_fails_cleanly(tmp_path: Path
     refused(source, "returned no TDREPORT")
 
 
-def test_the_runtimes_log_and_the_collateral_are_read_for_each_quote(tsm, tmp_path):
-    tsm()
-    section = {"report_dir": "tsm", "collateral": "collateral.json", "event_log": "CCEL", "runtime_log": "events"}
+def test_the_runtimes_log_and_the_collateral_are_read_for_each_quote(tmp_path, monkeypatch):
+    kernel = Tsm(tmp_path, sign, provider="tdx_guest", expected="tdx_guest")
+    kernel.install(monkeypatch)
+    section = {"report_dir": ".", "collateral": "collateral.json", "event_log": "CCEL", "runtime_log": "events"}
     source = Tdx.from_section(Fields(section, "tdx"), tmp_path)()
     (tmp_path / "CCEL").write_bytes(FIRMWARE + bytes(99))
     for fresh, events in ((b"first", b""), (b"second", binary(4))):
         (tmp_path / "collateral.json").write_bytes(fresh)
+        kernel.written.clear()
         (tmp_path / "events").write_bytes(events)
         assert source.collect(BINDING).endorsements == (fresh, FIRMWARE + events)

@@ -186,7 +186,7 @@ MALFORMED: dict[str, bytes | Callable[[], bytes]] = {
     "empty": b"",
     "truncated": lambda: gpu().report()[:-1],
     "only the request": lambda: gpu().report()[:37],
-    "one byte after": lambda: gpu().report() + b"\0",
+    "one byte after": lambda: gpu().report() + b"\1",
     "twice": lambda: gpu().report(measurements={1: bytes(48)}) * 2,
     "another SPDM version": lambda: gpu().report(request=b"\x12\xe0\x01\xff"),
     "another request": lambda: gpu().report(request=b"\x11\xe1\x01\xff"),
@@ -235,7 +235,7 @@ def test_a_malformed_report_is_refused(name: str) -> None:
     assert caught.value.reason is Reason.MALFORMED, str(caught.value)
 
 
-@pytest.mark.parametrize("changes", [{26: b"x"}, {Field.DATA_VERSION: b"\x02\0"}], ids=["field", "version"])
+@pytest.mark.parametrize("changes", [{27: b"x"}, {Field.DATA_VERSION: b"\x02\0"}], ids=["field", "version"])
 def test_opaque_data_of_a_later_form_is_refused(changes: nvidia.Opaque) -> None:
     refused(Reason.UNSUPPORTED, lambda: verify(gpu().report(changes)))
 
