@@ -82,8 +82,7 @@ class Ending:
             self.outcome = "output-too-large"
         elif self.outcome == "completed":
             self.outcome = "failed"
-        if not self.reason:
-            self.reason = str(error)
+        self.reason = "; ".join(filter(None, (self.reason, str(error))))
 
     def sign(self, finished_at: int) -> None:
         text = printable(self.reason).replace("\n", " ")[:1024]

@@ -4,6 +4,7 @@ import os
 
 import pytest
 
+from keyquorum.jobs.results import JobFailedError
 from tests.support.software import write
 
 pytestmark = [
@@ -27,6 +28,10 @@ MPI = """
     print(f"answer {total[-1]}")
     """
 RAY = """
+    import os, pathlib
+    # Without these, Ray looks for a cloud's metadata service and for a route to the internet.
+    os.environ.update(RAY_USAGE_STATS_ENABLED="0", RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0")
+    (pathlib.Path.home() / "ray_bootstrap_config.yaml").write_text("{}")
     import ray
     ray.init(num_cpus=1)
     print("answer", ray.get(ray.remote(lambda data: len(data)).remote(ray.put(bytes(42 << 20)))) >> 20)
@@ -46,11 +51,15 @@ WORKLOADS = {
 
 
 @pytest.mark.parametrize("name", WORKLOADS)
-def test_the_framework_runs_unchanged(running, tmp_path, name):
+def test_the_framework_runs(running, tmp_path, name):
     requirements, entrypoint, code = WORKLOADS[name]
     settings = f'entrypoint = "{entrypoint}"\n[resources]\ncpus = 2\nmemory_mib = 2048\nwall_seconds = 240'
     write(tmp_path, {"requirements.txt": requirements, "main.py": code, "job.toml": settings})
     with running.connect() as client:
         job = client.submit(tmp_path, key=running.key, classification="research", regions=[running.region])
-        with client.result(job.id) as result:
+        try:
+            result = client.result(job.id)
+        except JobFailedError as error:
+            pytest.fail(f"{error}\n{error.result.log.decode()}")
+        with result:
             assert b"answer 42" in result.log

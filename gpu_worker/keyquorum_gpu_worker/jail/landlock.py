@@ -55,7 +55,9 @@ def confine(readable: Iterable[str], writable: Iterable[str], devices: Iterable[
     ruleset = landlock_ruleset(attributes[: 8 if abi < 4 else 16 if abi < 6 else 24])
     try:
         rules = [(path, _READ) for path in readable]
-        rules += [(path, handled) for path in writable] + [(path, _READ | _WRITE_FILE) for path in devices]
+        # The job's own sockets need no right. With it, the machine's folders that are shown in /tmp would have it too.
+        rules += [(path, handled & ~_RESOLVE_UNIX) for path in writable]
+        rules += [(path, _READ | _WRITE_FILE) for path in devices]
         for path, rights in rules:
             if os.path.exists(path):
                 landlock_allow(ruleset, rights & handled & (-1 if os.path.isdir(path) else _ON_FILES), path)

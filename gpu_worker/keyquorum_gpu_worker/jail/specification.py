@@ -140,6 +140,8 @@ def _environment(folder: JobFolder, resources: Resources, gpus: Mapping[int, str
         "PYTHONDONTWRITEBYTECODE": "1",
         "KEYQUORUM_OUTPUT": str(folder.output),
         "KEYQUORUM_CHECKPOINT": str(folder.checkpoint),
+        "UCX_TLS": "^sysv,cma",  # MPI's transports that the seccomp filter refuses
+        "RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES": str((resources.memory_mib << 20) // 3),  # not the machine's third
     }
     for name in ("OMP", "OPENBLAS", "MKL", "NUMEXPR"):
         out[f"{name}_NUM_THREADS"] = threads
