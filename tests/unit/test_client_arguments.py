@@ -125,8 +125,8 @@ def test_profiles_are_found_by_default_and_by_name(tmp_path, monkeypatch, capsys
     monkeypatch.delenv("KEYQUORUM_PROFILE", raising=False)
     with pytest.raises(UnavailableError, match="no default profile"):
         keyquorum.connect()
-    default = the_world().write_profile(tmp_path / "keyquorum", "default.invalid:1")
-    staging = the_world().write_profile(tmp_path / "keyquorum" / "staging", "staging.invalid:1")
+    default = the_world().write_profile(tmp_path / "keyquorum", "localhost:1")
+    staging = the_world().write_profile(tmp_path / "keyquorum" / "staging", "localhost:2")
     assert keyquorum.connect().profile.path == default
     assert keyquorum.connect("staging").profile.path == staging
     assert run(["job", "list", "--profile", "stagin"]) == 1
