@@ -8,6 +8,7 @@ import sys
 import time
 from collections import defaultdict
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -15,7 +16,7 @@ import typer
 
 from keyquorum.cli.ui import durations, output
 from keyquorum.cli.ui.bars import bars
-from keyquorum_core.errors import KeyquorumError, printable
+from keyquorum_core.errors import KeyquorumError, UnavailableError, printable
 
 if TYPE_CHECKING:
     from keyquorum.jobs.job import Job
@@ -121,9 +122,20 @@ def submit(
             return
         if not as_json:
             output.note(f"job {submitted.id}")
+            _explain_delay(client, submitted.id, timeout)
         finished = _finish(client, submitted.id, out, timeout, as_json)
     if as_json:
         output.emit({**submitted.as_dict(), "state": "completed", "result": finished})
+
+
+def _explain_delay(client: Client, job: str, timeout: float | None) -> None:
+    """Says what the job waits for, if it has not started after a few seconds."""
+    try:
+        client.wait(job, timeout=3 if timeout is None else min(3, timeout / 10))
+    except UnavailableError:
+        with suppress(KeyquorumError):  # waiting for the result reports the error
+            if waits_for := client.job(job).waits_for:
+                output.note(f"it waits for {waits_for}")
 
 
 def _show_array(

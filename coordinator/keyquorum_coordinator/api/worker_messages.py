@@ -54,6 +54,7 @@ def machine_from(request: pb.ClaimRequest) -> Machine | None:
         evidence_types=frozenset(map(_word, said.evidence_types[:16])),
         region=_word(said.region) or None,
         features=frozenset(map(_word, said.features[:64])),
+        instance=_word(said.instance),
         cached=frozenset(map(_word, said.cached[:256])),
         provides=_table(said.provides, 32),
         packages=_table(said.packages, 512),

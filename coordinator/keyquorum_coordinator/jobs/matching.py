@@ -72,6 +72,8 @@ class Machine:
     region: str | None = None
     """The region that the worker names, or the one that custodians named when they refused it."""
     features: frozenset[str] = frozenset()
+    instance: str = field(default="", compare=False)
+    """It changes when the worker is restarted."""
     cached: frozenset[str] = field(default=frozenset(), compare=False)
     provides: Mapping[str, str] = field(default_factory=dict, compare=False)
     packages: Mapping[str, str] = field(default_factory=dict, compare=False)

@@ -119,6 +119,10 @@ class Workers:
         record = self.hear(name)
         record.jobs = {job: record.jobs.get(job, {}) for job in (room.running if room else ())}
         record.asking, record.draining, record.named, record.room = True, False, False, room
+        if machine is not None and machine.instance != record.machine.instance:  # its operator may have repaired it
+            record.fault = record.fault and replace(record.fault, until=0)
+            record.refused_region = None
+            record.unsuited.clear()
         record.machine = machine or Machine()
         if record.refused_region is not None and self._clock() < record.refused_region.until:
             record.machine = replace(record.machine, region=record.refused_region.error.actual)

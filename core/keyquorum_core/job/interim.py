@@ -1,4 +1,4 @@
-"""The artifacts of a job that still runs: checkpoints, and pieces of its live log (docs/spec/artifact.md)."""
+"""The artifacts of a job that still runs: checkpoints, and pieces of its live log (docs/spec/interim.md)."""
 
 from __future__ import annotations
 

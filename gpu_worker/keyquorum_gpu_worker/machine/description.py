@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+import secrets
 import sys
 from collections.abc import Iterable
 from pathlib import Path
@@ -28,6 +29,7 @@ def describe(share: Share, region: str, evidence_types: Iterable[str], features:
         features=sorted(features),
         provides={name: value for name, value in provides.items() if value},
         packages=_packages(),
+        instance=secrets.token_hex(8),
     )
 
 

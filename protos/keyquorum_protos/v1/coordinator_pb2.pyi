@@ -1075,7 +1075,7 @@ class Checkpoints(_message.Message):
     STORED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def stored(self) -> _containers.RepeatedCompositeFieldContainer[Global___ArtifactState]:
-        """The job's complete checkpoints, the newest first (docs/spec/artifact.md)."""
+        """The job's complete checkpoints, the newest first (docs/spec/interim.md)."""
 
     def __init__(
         self,
@@ -1092,7 +1092,7 @@ Global___Checkpoints: _TypeAlias = Checkpoints  # noqa: Y015
 
 @_typing.final
 class LogPiece(_message.Message):
-    """A piece of a live log (docs/spec/artifact.md)."""
+    """A piece of a live log (docs/spec/interim.md)."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1944,9 +1944,12 @@ class Machine(_message.Message):
     CACHED_FIELD_NUMBER: _builtins.int
     PROVIDES_FIELD_NUMBER: _builtins.int
     PACKAGES_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
     gpus: _builtins.int
     region: _builtins.str
     """Empty if the worker does not know it."""
+    instance: _builtins.str
+    """Random, and new at each start of the worker."""
     @_builtins.property
     def evidence_types(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1975,10 +1978,11 @@ class Machine(_message.Message):
         cached: _abc.Iterable[_builtins.str] | None = ...,
         provides: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         packages: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        instance: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cached", b"cached", "evidence_types", b"evidence_types", "features", b"features", "gpus", b"gpus", "packages", b"packages", "provides", b"provides", "region", b"region"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cached", b"cached", "evidence_types", b"evidence_types", "features", b"features", "gpus", b"gpus", "instance", b"instance", "packages", b"packages", "provides", b"provides", "region", b"region"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

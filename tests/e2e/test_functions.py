@@ -1,0 +1,46 @@
+"""``@keyquorum.job``."""
+
+import threading
+from fractions import Fraction
+
+import numpy as np
+import pytest
+
+import keyquorum
+
+
+def doubled(value):
+    return 2 * value
+
+
+@keyquorum.job(memory_mib=512, regions=["eu"])
+def power(values, *, times):
+    return {"values": values, "sum": values.sum()} if times == 0 else power(doubled(values), times=times - 1)
+
+
+def test_a_call_runs_as_a_job_with_the_helpers_of_its_module(running, monkeypatch):
+    monkeypatch.setenv("KEYQUORUM_PROFILE", str(running.layout.profile))
+    monkeypatch.setenv("KEYQUORUM_PASSPHRASE", running.layout.owner_passphrase.read_text())
+    monkeypatch.setenv("KEYQUORUM_KEY", running.key)
+    monkeypatch.setenv("KEYQUORUM_CLASSIFICATION", "research")
+    value = power(np.arange(3), times=2)
+    assert (value["values"].tolist(), value["sum"], type(value["sum"])) == ([0, 4, 8], 12, np.int64)
+
+
+def test_mistakes_are_explained_and_objects_need_consent(running):
+    def inverse(number):
+        return Fraction(1, number)
+
+    with pytest.raises(keyquorum.MalformedError, match="gpus"):
+        keyquorum.job(gpu=1)
+    with running.connect() as client:
+        options = {"client": client, "key": running.key, "regions": "eu", "classification": "research"}
+        remote = keyquorum.job(**options)(inverse)
+        for argument in (client, threading.Lock()):
+            with pytest.raises(keyquorum.MalformedError, match="cannot be sent"):
+                remote(argument)
+        with pytest.raises(keyquorum.JobFailedError, match="ZeroDivisionError"):
+            remote(0)
+        with pytest.raises(keyquorum.RefusedError, match="can run code") as caught:
+            remote(3)
+        assert keyquorum.job(allow_pickle=True, **options)(inverse).result(caught.value.details["job"]) == inverse(3)
