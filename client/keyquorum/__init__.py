@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from keyquorum.data.keys import DataFile, DataKey
     from keyquorum.data.sealed.sealing import seal
     from keyquorum.data.store import DataSet
+    from keyquorum.functions.decorator import job
     from keyquorum.jobs.job import Job, JobEvent
     from keyquorum.jobs.results import JobFailedError, Result, ResultFiles
     from keyquorum.jobs.submitted import SubmittedJob
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from keyquorum.status.cluster import ClusterStatus
     from keyquorum.status.findings import Finding
     from keyquorum.status.health import CustodianHealth, KeyHealth
+    from keyquorum.status.workers import WorkerInfo
     from keyquorum.sync import Client, connect
     from keyquorum_core.ceremony.key_policy import KeyPolicy
     from keyquorum_core.drill_report import DrillReport
@@ -87,9 +89,11 @@ __all__ = [
     "Telemetry",
     "TelemetryRecord",
     "UnavailableError",
+    "WorkerInfo",
     "__version__",
     "aio",
     "connect",
+    "job",
     "load_profile",
     "seal",
 ]
@@ -116,6 +120,8 @@ _HOMES = {
     "keyquorum.jobs.results": ("JobFailedError", "Result", "ResultFiles"),
     "keyquorum.jobs.submitted": ("SubmittedJob",),
     "keyquorum.sync": ("Client", "connect"),
+    "keyquorum.functions.decorator": ("job",),
+    "keyquorum.status.workers": ("WorkerInfo",),
     "keyquorum_core.drill_report": ("DrillReport",),
     "keyquorum_core.errors": (
         "KeyquorumError",

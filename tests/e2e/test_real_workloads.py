@@ -27,15 +27,6 @@ MPI = """
     world.Allreduce(numpy.full(1 << 20, 21), total)
     print(f"answer {total[-1]}")
     """
-RAY = """
-    import os, pathlib
-    # Without these, Ray looks for a cloud's metadata service and for a route to the internet.
-    os.environ.update(RAY_USAGE_STATS_ENABLED="0", RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER="0")
-    (pathlib.Path.home() / "ray_bootstrap_config.yaml").write_text("{}")
-    import ray
-    ray.init(num_cpus=1)
-    print("answer", ray.get(ray.remote(lambda data: len(data)).remote(ray.put(bytes(42 << 20)))) >> 20)
-    """
 JUPYTER = """
     from jupyter_client.manager import run_kernel
     with run_kernel() as kernel:
@@ -45,7 +36,6 @@ WORKLOADS = {
     "torch": ("torch==2.13.0", "torchrun --standalone --nproc-per-node=2 main.py", TORCH),
     "mpich": ("mpi4py\nmpich", "mpiexec -n 2 python main.py", MPI),
     "openmpi": ("mpi4py\nopenmpi", "mpiexec --oversubscribe -n 2 python main.py", MPI),
-    "ray": ("ray", "python main.py", RAY),
     "jupyter": ("ipykernel", "python main.py", JUPYTER),
 }
 

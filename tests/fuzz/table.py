@@ -9,10 +9,11 @@ from tests.fuzz.documents import DOCUMENTS
 from tests.fuzz.evidence import EVIDENCE
 from tests.fuzz.inputs import INPUTS
 from tests.fuzz.job_environment import JOB_ENVIRONMENT
+from tests.fuzz.long_jobs import LONG_JOBS
 from tests.fuzz.target import Target
 
 __all__ = ["TARGETS"]
 
 TARGETS: Mapping[str, Target] = {
-    each.name: each for each in (*EVIDENCE, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT)
+    each.name: each for each in (*EVIDENCE, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT, *LONG_JOBS)
 }

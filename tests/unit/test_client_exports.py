@@ -47,9 +47,11 @@ NAMES = [
     "Telemetry",
     "TelemetryRecord",
     "UnavailableError",
+    "WorkerInfo",
     "__version__",
     "aio",
     "connect",
+    "job",
     "load_profile",
     "seal",
 ]

@@ -13,12 +13,15 @@ from pathlib import Path
 from statistics import NormalDist
 from typing import Any
 
+import kubernetes_validate
 import numpy as np
 import pytest
+import yaml
 
 from examples.basket_option import main as basket_option
 from examples.h2_vqe import main as h2_vqe
 from keyquorum_core.job.bundle import read_bundle, write_bundle
+from tests.support.admission import Seat, ask, completed, review, rules
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 NAMES = ["basket_option", "h2_vqe"]
@@ -170,3 +173,11 @@ def test_chunks_do_not_change_the_price() -> None:
 def test_a_badly_described_basket_ends_with_a_reason(changes: dict[str, Any]) -> None:
     with pytest.raises(SystemExit, match=r"params\.json"):
         basket_option.run(load("basket_option", "params.json") | changes)
+
+
+def test_the_kubernetes_job_gets_a_worker_for_its_job_and_fits_the_schema():
+    text = (EXAMPLES / "schedulers" / "kubernetes.yaml").read_text().replace("JOB_ID", "a" * 26)
+    job = completed(yaml.safe_load(text))
+    assert job["spec"]["template"]["spec"]["containers"][0]["args"][-1] == "a" * 26
+    assert not rules(ask(Seat.VALIDATE, review(job)))
+    kubernetes_validate.validate(job, "1.30", strict=True)

@@ -158,7 +158,8 @@ class _CallPickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 def _only_key(client: Client) -> str:
-    names = [each.key_id for each in client.keys()]
+    records = client.keys()
+    names = [each.key_id for each in records]
     if len(names) != 1:
         raise wrong("key", f"an argument of keyquorum.job, or KEYQUORUM_KEY: one of {', '.join(names[:20])}", None)
     return names[0]
