@@ -10,7 +10,7 @@ from keyquorum.jobs.arrays import indexes_of
 from keyquorum.jobs.queue import list_jobs
 from keyquorum_coordinator.jobs.moves import take_all
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
-from keyquorum_core.job.manifest import Resources
+from keyquorum_core.job.manifest import Resources, open_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import to_status
@@ -69,7 +69,8 @@ async def test_small_jobs_do_not_starve_a_large_one(owner, alice, worker):
 
 
 async def test_a_job_goes_where_its_image_is_cached_and_else_to_the_smallest_machine(running, owner, alice):
-    machines = {"large": {}, "small": {"gpus": 1}, "warm": {"cached": [IMAGE]}}
+    manifest, _ = open_manifest(owner.manifest(options=JobOptions(image=IMAGE))[1], owner.identity.public)
+    machines = {"large": {}, "small": {"gpus": 1}, "warm": {"cached": [manifest.software_id]}}
     asking = {
         name: asyncio.create_task(ask(running.caller("worker", name), wait=30, features=["image"], **machine))
         for name, machine in machines.items()

@@ -62,6 +62,9 @@ METHODS = [
     "key_destroy", "key_epochs", "key_repair", "key_rotate", "keys", "result", "revocations", "revoke", "rewrap",
     "logs", "submit_array", "workers",
     "status", "submit", "telemetry", "wait", "watch",
+    "data_deregister", "data_postpone", "data_register", "drill_documents", "key_dependents", "order_destruction",
+    "order_repair", "order_rotation", "order_send",
+    "data_pull", "data_push", "data_remove", "data_rewrap", "data_set", "data_sets",
     "key_export",
 ]  # fmt: skip
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable
+from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from keyquorum import __version__
 from keyquorum.files.keyfiles import PassphraseSource, unlock
 from keyquorum.prepare.budget import PrivacyLedger, ledger_path
 from keyquorum.prepare.extra import require
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 __all__ = ["check", "detokenize", "prepare"]
 
 _Path = str | os.PathLike[str]
-TOOL = f"keyquorum {__version__}"
+TOOL = f"keyquorum {version('keyquorum')}"
 
 
 def _paths(source: _Path | Iterable[_Path]) -> list[Path]:

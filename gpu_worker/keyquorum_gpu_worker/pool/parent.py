@@ -105,7 +105,8 @@ class Pool:
 
     async def _in_process(self, job: pb.Job, share: Share) -> bytes:
         process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "keyquorum_gpu_worker.pool.child", self._directory, *map(str, share.cpus)),
+            *(sys.executable, "-P", "-m", "keyquorum_gpu_worker.pool.child"),
+            *map(str, (self._directory, *share.cpus)),
             stdin=asyncio.subprocess.PIPE,
             stdout=asyncio.subprocess.PIPE,
             env={**os.environ, "CUDA_VISIBLE_DEVICES": ",".join(gpu.name for gpu in share.gpus)},
