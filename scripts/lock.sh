@@ -21,3 +21,4 @@ for pair in custodian/pkcs11 coordinator/postgresql client/prepare client/witnes
     mapfile -t present < <(sed -n 's/^\([a-z0-9.-]*\)==.*/--no-emit-package=\1/p' "$role/requirements.lock")
     lock "$pair.lock" -c requirements.lock --extra "${pair#*/}" "$role/pyproject.toml" "${present[@]}"
 done
+lock protos/tracing.lock -c requirements.lock --extra tracing protos/pyproject.toml # for any role, so it is complete

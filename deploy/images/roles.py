@@ -1,0 +1,65 @@
+"""What each role's image contains and runs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+__all__ = ["DATA", "PREFIX", "ROLES", "STATE", "USER", "Role"]
+
+PREFIX = "/opt/keyquorum"
+STATE = "/var/lib/keyquorum"
+DATA = f"{STATE}/data"  # a role creates its own folder, so that cannot be the mount point
+USER = 65532
+
+
+@dataclass(frozen=True, slots=True)
+class Role:
+    """``folder`` has the role's sources. ``extras`` are lock files. ``health`` is empty if the role is no service."""
+
+    folder: str
+    program: str
+    arguments: tuple[str, ...]
+    health: tuple[str, ...] = ()
+    ports: tuple[int, ...] = ()
+    extras: tuple[str, ...] = ()
+
+
+def _healthz(connection: str) -> tuple[str, ...]:
+    ask = f"c = http.client.{connection}; c.request('GET', '/healthz'); exit(c.getresponse().status != 200)"
+    return "python", "-c", f"import http.client, ssl; {ask}"
+
+
+ROLES = {
+    "custodian": Role(
+        "custodian",
+        "keyquorum-custodian",
+        ("serve", "--dir", DATA),
+        ("keyquorum-custodian", "status", "--dir", DATA),
+        (7443, 9464),
+        ("custodian/pkcs11", "protos/tracing"),
+    ),
+    "coordinator": Role(
+        "coordinator",
+        "keyquorum-coordinator",
+        ("serve", "--dir", DATA),
+        ("keyquorum-coordinator", "status", "--dir", DATA),
+        (7443, 7444, 7480, 9464),
+        ("coordinator/postgresql", "protos/tracing"),
+    ),
+    "worker": Role(
+        "gpu_worker",
+        "keyquorum-worker",
+        ("run", "--dir", DATA, "--health-listen", "127.0.0.1:8080"),
+        _healthz("HTTPConnection('127.0.0.1', 8080)"),
+        extras=("gpu_worker/nvidia", "protos/tracing"),
+    ),
+    "admission": Role(
+        "deploy/kubernetes",
+        "keyquorum-admission",
+        ("serve", "--config", "/etc/keyquorum-admission/admission.toml"),
+        # As the kubelet's probe: the certificate is for the service's name, and nothing secret is sent.
+        _healthz("HTTPSConnection('127.0.0.1', 8443, context=ssl._create_unverified_context())"),
+        (8443,),
+    ),
+    "client": Role("client", "keyquorum", ("--help",), extras=("protos/tracing",)),
+}
