@@ -17,6 +17,7 @@ from dataclasses import dataclass
 import grpc.aio
 
 from keyquorum_core.attestation.evidence import WindowNonce
+from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import Combination
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
@@ -103,9 +104,12 @@ async def obtain_key(
     clock: Callable[[], float] = time.time,
     lease_clock: Callable[[], float] = boottime,
     patience: float = 30.0,
+    parts: Parts | None = None,
     said: Callable[[str, dict[str, object]], None] = lambda event, values: None,
 ) -> tuple[Combination, Grant]:
     """Ask the custodians for the job's key until a quorum has answered. Returns the key and its lease.
+
+    ``parts`` collects the parts of the job's data sets from the same answers.
 
     The worker tries again for up to ``patience`` seconds. The lease starts when this function is called.
     ``said(event, values)`` writes to the log and never gets a secret. Raises the error of :meth:`Answers.failure`, and
@@ -121,6 +125,7 @@ async def obtain_key(
         key_check=documents.opening.key_check_bytes,
         check_confirmed=documents.opening.confirmed,
         terms=documents.terms,
+        parts=parts,
     )
     asked_at = lease_clock()
     deadline = time.monotonic() + patience

@@ -4,6 +4,7 @@ import io
 from functools import cache
 
 from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.sealed.sections import framed, read_sections
 from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.grant import Grant, GrantRevocation
 from keyquorum_core.datasets.header import Header
@@ -34,6 +35,11 @@ DATA_SETS = (
     ),
     Target("data-set-listing", lambda data: list(read_listing(io.BytesIO(data))), lambda: _seeds("listing")),
     Target("data-set-parts", _parts, lambda: [bytes(68)]),
+    Target(
+        "packed-sections",
+        lambda data: [each.read() for each in read_sections(io.BytesIO(data), b"m", 2, "")],
+        lambda: [b"m" + framed(b"a") * 2],
+    ),
     Target("grant", Grant.peek, lambda: _seeds("grant")),
     Target("grant-revocation", GrantRevocation.peek, lambda: _seeds("revocation")),
 )

@@ -65,7 +65,7 @@ METHODS = [
     "data_deregister", "data_postpone", "data_register", "drill_documents", "key_dependents", "order_destruction",
     "order_repair", "order_rotation", "order_send",
     "data_pull", "data_push", "data_remove", "data_rewrap", "data_set", "data_sets",
-    "key_export",
+    "key_export", "grant_create", "grant_digest", "grant_revoke", "grants", "submit_packed", "fetch_packed",
 ]  # fmt: skip
 
 

@@ -108,7 +108,8 @@ def test_the_largest_header_fits_and_larger_committees_are_refused():
 
 
 def test_a_sealing_key_ends_and_names_its_operators():
-    refused(Reason.EXPIRED, sealing.load_sealing_key, replace(TO, not_after=1), TO.operators)
+    about = {"identity": "-", "name": "x", "classification": "x", "operators": TO.operators}
+    refused(Reason.EXPIRED, lambda: sealing.seal("-", "-", to=replace(TO, not_after=1), **about))
     for wrong in ("", "ab" * 32):
         refused(Reason.UNKNOWN_OPERATOR, sealing.load_sealing_key, TO, wrong)
 

@@ -23,6 +23,7 @@ from keyquorum.cli import (
     cluster,
     data_notices,
     drill,
+    grant,
     identity,
     job,
     ledger,
@@ -76,6 +77,7 @@ def build() -> typer.Typer:
     app.add_typer(prepare.app)
     app.add_typer(data_notices.app)  # the group `data`; the module data_notices adds commands to it
     app.add_typer(operator.app)
+    app.add_typer(grant.app)
     app.add_typer(drill.app)
     app.add_typer(revoke.app)
     app.command("seal")(seal.seal)

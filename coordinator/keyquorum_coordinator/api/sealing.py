@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
+import grpc.aio
+
 from keyquorum_coordinator.api.access import Desk
+from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.keys.sealing_keys import SealingKeys
-from keyquorum_core.encoding.names import KEY_ID, check, within
+from keyquorum_core.datasets.grant import GrantRevocation
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check, within
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1 import sealing_pb2_grpc as rpc
+from keyquorum_protos.v1.custodian_pb2 import DataInput, RevokeGrantRequest
+from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.guard import peer_of
 
 __all__ = ["SEALING_ROLES", "SealingService"]
 
 _S = "/keyquorum.v1.Sealing/"
 SEALING_ROLES = {
     f"{_S}GetKey": frozenset({"owner", "operator"}),
+    f"{_S}GetJobData": frozenset({"worker"}),
+    **{_S + name: frozenset({"owner"}) for name in ("FindData", "AddGrant", "ListGrants", "RevokeGrant")},
 }
 _Context = Any
 
@@ -23,8 +33,41 @@ class SealingService(rpc.SealingServicer):
     def __init__(self, desk: Desk, keys: SealingKeys) -> None:
         self._desk = desk
         self._keys = keys
+        self._grants = desk.releases.grants
 
     async def GetKey(self, request: pb.GetSealingKeyRequest, context: _Context) -> pb.GetSealingKeyResponse:
         check(KEY_ID, request.key_id, "key id")
         within(request.epoch, "epoch", 1)
         return pb.GetSealingKeyResponse(file=(await self._keys.get(request.key_id, request.epoch)).encoded)
+
+    async def FindData(self, request: pb.FindDataRequest, context: _Context) -> DataInput:
+        check(PRINCIPAL, request.owner, "owner name")
+        check(KEY_ID, request.name, "name of a data set")
+        return DataInput(header=await self._grants.find(peer_of(context).name, request.owner, request.name))
+
+    async def GetJobData(self, request: pb.GetJobDataRequest, context: _Context) -> pb.GetJobDataResponse:
+        job = await self._desk.jobs.held(request.job_id, peer_of(context).name)
+        return pb.GetJobDataResponse(data=await self._grants.inputs(facts_of(job).manifest))
+
+    async def AddGrant(self, request: pb.AddGrantRequest, context: _Context) -> pb.AddGrantResponse:
+        await self._grants.add(peer_of(context).name, request.grant)
+        return pb.AddGrantResponse()
+
+    async def ListGrants(self, request: pb.ListGrantsRequest, context: _Context) -> pb.ListGrantsResponse:
+        answer = pb.ListGrantsResponse()
+        for grant, owner, name, revoked in await self._grants.page(peer_of(context).name, request.after):
+            answer.grants.add(grant=grant, owner=owner, name=name, revoked=revoked)
+        return answer
+
+    async def RevokeGrant(self, request: RevokeGrantRequest, context: _Context) -> pb.RevokeGrantResponse:
+        await self._grants.revoke(peer_of(context).name, GrantRevocation.peek(request.revocation).grant_id)
+        answer, links = pb.RevokeGrantResponse(), self._desk.fanout.links
+
+        async def tell(name: str) -> None:
+            try:
+                answer.receipts[name] = (await links[name].stub.RevokeGrant(request, timeout=10)).receipt
+            except grpc.aio.AioRpcError as error:
+                answer.problems[name] = str(from_rpc_error(error, f"custodian {name}"))
+
+        await asyncio.gather(*map(tell, links))
+        return answer

@@ -21,6 +21,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, facts_of
+from keyquorum_coordinator.jobs.grants import Grants
 from keyquorum_coordinator.jobs.records import Job
 from keyquorum_coordinator.jobs.states import JobState
 from keyquorum_coordinator.jobs.store import JobStore
@@ -90,6 +91,7 @@ class Releases:
         clock: Callable[[], float] = time.time,
         on_release: Callable[[str, float | None], None] = lambda recipient, seconds: None,
     ) -> None:
+        self.grants = Grants(database, clock)
         self._fanout = fanout
         self._sequencer = sequencer
         self._witnesses = witnesses
@@ -161,16 +163,20 @@ class Releases:
                 expected=f"at most {MAX_PRESENTATION} bytes",
                 actual=len(presentation),
             )
+        data = await self.grants.inputs(facts.manifest)
         leaf = self._leaf(
             job,
             facts.manifest_sha256,
             "worker",
             hashlib.sha256(document.hpke_key).hexdigest(),
             hashlib.sha256(evidence).hexdigest(),
+            data=facts.manifest.options.data_sets,
             development=claims_development(document),
         )
         entry, shown = await self._enter(leaf)
-        request = pb.ReleaseRequest(manifest=job.manifest, evidence=evidence, leaf=leaf, presentation=presentation)
+        request = pb.ReleaseRequest(
+            manifest=job.manifest, evidence=evidence, leaf=leaf, presentation=presentation, data=data
+        )
         quorum = await self._rule(job.key_id, job.epoch)
         await self._show_start(job, request)
         release = await self._witnesses.release(entry, request, quorum)
@@ -236,6 +242,7 @@ class Releases:
         recipient_sha256: str,
         evidence: str,
         *,
+        data: tuple[str, ...] = (),
         development: bool = False,
     ) -> bytes:
         named = job.request if isinstance(job, AdmittedRequest) else job
@@ -249,6 +256,7 @@ class Releases:
             egress=facts_of(job).manifest.options.egress if isinstance(job, Job) else (),
             time=int(self._clock()),
             recipient=recipient,
+            data=data,
             development=development,
         ).to_bytes()
 

@@ -6,20 +6,22 @@ Custodians check who asks, with which code, where and when. The attested worker 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelope, peek_payload, sign
-from keyquorum_core.datasets.header import REGIONS, Description, Header
+from keyquorum_core.datasets.header import REGIONS, Header
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import Cluster, JsonRecord, Sha256, Time, integer, table, text, write_given
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.manifest import Manifest, Subject
+from keyquorum_core.job.options import JobOptions
 
-__all__ = ["GRANT_TYPE", "Grant", "GrantRevocation", "code_digest", "require_place_and_purpose"]
+__all__ = ["GRANT_TYPE", "Grant", "GrantRevocation", "code_digest", "no_grant", "require_usable"]
 
 GRANT_TYPE: Final = "application/vnd.keyquorum.grant.v1+json"
 _REVOCATION_TYPE: Final = "application/vnd.keyquorum.grant-revocation.v1+json"
@@ -28,19 +30,35 @@ _MAX_ENVELOPE: Final = 48 << 10
 _FILE_NAME: Final = replace(text(r"[^\x00-\x1f\ud800-\udfff]{1,255}"), words="file names")
 
 
-def code_digest(manifest: Manifest, data_sha256: str) -> str:
+def code_digest(entrypoint: Sequence[str], subjects: Sequence[Subject], options: JobOptions, data_sha256: str) -> str:
     """The ``entrypoint_sha256`` of a job, for a grant of this data set.
 
     It covers everything that can change what the job does: command, files, options, and the other data sets.
     """
-    options = write_given(replace(manifest.options, sealed_key=b""))
-    options["data"] = {mount: "" if each == data_sha256 else each for mount, each in manifest.options.data.items()}
-    files = [[each.name, each.sha256] for each in manifest.subjects]
-    return H("keyquorum/v1/code", jcs.dumps([list(manifest.entrypoint), files, options])).hex()
+    given = write_given(replace(options, sealed_key=b""))
+    given["data"] = {mount: "" if each == data_sha256 else each for mount, each in options.data.items()}
+    files = [[each.name, each.sha256] for each in sorted(subjects)]
+    return H("keyquorum/v1/code", jcs.dumps([list(entrypoint), files, given])).hex()
 
 
-def require_place_and_purpose(about: Description, manifest: Manifest) -> None:
-    """Raises :class:`RefusedError` (``REGION``, ``POLICY``) unless the data's own header allows this job."""
+def no_grant(header: Header) -> RefusedError:
+    """The error for a job that names another owner's data set without a grant."""
+    return RefusedError(
+        Reason.GRANT,
+        f"the job's owner has no grant for data set {header.description.name}",
+        next_step=f"Ask {header.description.owner} to run `keyquorum grant create`.",
+    )
+
+
+def require_usable(header: Header, manifest: Manifest) -> None:
+    """Raises :class:`RefusedError` (``UNKNOWN_KEY``, ``REGION``, ``POLICY``) unless the header allows this job."""
+    about = header.description
+    if header.key_id != manifest.key_id:  # another key could have longer leases
+        raise RefusedError(
+            Reason.UNKNOWN_KEY,
+            f"data set {about.name} is sealed to another key than the job's",
+            next_step=f"Submit the job with --key {header.key_id}.",
+        )
     _require_regions(about.regions, manifest, f"data set {about.name}")
     if about.purposes and not (manifest.purposes and set(manifest.purposes) <= set(about.purposes)):
         raise RefusedError(
@@ -96,15 +114,12 @@ class Grant(JsonRecord):
         return Grant.parse(peek_payload(envelope, GRANT_TYPE, Grant.NAME, _MAX_ENVELOPE))
 
     @staticmethod
+    @lru_cache(maxsize=32)
     def open(envelope: bytes, header: Header) -> Grant:
         """Verifies that the owner of this data set signed the grant for it. Raises ``SIGNATURE…`` and ``GRANT``."""
         about = header.description
         if not envelope:
-            raise RefusedError(
-                Reason.GRANT,
-                f"the job's owner has no grant for data set {about.name}",
-                next_step=f"Ask {about.owner} to run `keyquorum grant create`.",
-            )
+            raise no_grant(header)
         grant = Grant.parse(open_envelope(envelope, GRANT_TYPE, about.owner_identity, Grant.NAME, _MAX_ENVELOPE))
         if grant.data_sha256 != header.digest:
             raise grant._refusal(Reason.GRANT, "is for another data set", header.digest, grant.data_sha256)
@@ -114,7 +129,8 @@ class Grant(JsonRecord):
         """Raises :class:`RefusedError` (``GRANT``, ``REGION``) unless the grant allows this job."""
         if manifest.owner != self.to:
             raise self._refusal(Reason.GRANT, "is for another owner", self.to, manifest.owner)
-        if self.entrypoint_sha256 and (code := code_digest(manifest, self.data_sha256)) != self.entrypoint_sha256:
+        code = code_digest(manifest.entrypoint, manifest.subjects, manifest.options, self.data_sha256)
+        if self.entrypoint_sha256 and code != self.entrypoint_sha256:
             raise self._refusal(Reason.GRANT, "names other code", self.entrypoint_sha256, code)
         if self.outputs and manifest.options.egress:
             asked = ", ".join(manifest.options.egress)

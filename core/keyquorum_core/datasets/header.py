@@ -12,6 +12,7 @@ import hmac
 import secrets
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
 from cryptography.exceptions import InvalidTag
@@ -122,6 +123,7 @@ class Header:
     encoded: bytes = field(repr=False)
 
     @staticmethod
+    @lru_cache(maxsize=32)  # many jobs use the same data
     def open(encoded: bytes) -> Header:
         """Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, or ``DIGEST`` if a part is
         missing, repeated, moved or changed."""

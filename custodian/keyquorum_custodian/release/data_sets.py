@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.datasets.grant import Grant, require_place_and_purpose
+from keyquorum_core.datasets.grant import Grant, require_usable
 from keyquorum_core.datasets.header import Header
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest, job_inputs
 from keyquorum_core.errors import Reason, RefusedError
@@ -59,10 +59,8 @@ def read_data(signed: Manifest | KeyRequest, inputs: Sequence[DataInput]) -> tup
     for digest, each in zip(digests, inputs, strict=True):
         header, grant = Header.open(each.header), None
         about = header.description
-        # With another key, the job's owner could choose a longer lease than the data's key allows.
-        _require(Reason.UNKNOWN_KEY, "key", signed.key_id, header.key_id)
         _require(Reason.DIGEST, "data", digest, None if about.layout == "job" else header.digest)
-        require_place_and_purpose(about, signed)
+        require_usable(header, signed)
         if digest is None:
             about.require_owner(signed.owner_identity)
             asked = signed.classification, signed.export_control

@@ -3,6 +3,7 @@
 import grpc
 import warnings
 
+from keyquorum_protos.v1 import custodian_pb2 as keyquorum__protos_dot_v1_dot_custodian__pb2
 from keyquorum_protos.v1 import sealing_pb2 as keyquorum__protos_dot_v1_dot_sealing__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
@@ -26,7 +27,8 @@ if _version_not_supported:
 
 
 class SealingStub:
-    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md).
+    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
+    idempotent. Caller role: owner, unless stated.
     """
 
     def __init__(self, channel):
@@ -40,14 +42,74 @@ class SealingStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetSealingKeyRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetSealingKeyResponse.FromString,
                 _registered_method=True)
+        self.FindData = channel.unary_unary(
+                '/keyquorum.v1.Sealing/FindData',
+                request_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.FindDataRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DataInput.FromString,
+                _registered_method=True)
+        self.GetJobData = channel.unary_unary(
+                '/keyquorum.v1.Sealing/GetJobData',
+                request_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataResponse.FromString,
+                _registered_method=True)
+        self.AddGrant = channel.unary_unary(
+                '/keyquorum.v1.Sealing/AddGrant',
+                request_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.AddGrantRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.AddGrantResponse.FromString,
+                _registered_method=True)
+        self.ListGrants = channel.unary_unary(
+                '/keyquorum.v1.Sealing/ListGrants',
+                request_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsResponse.FromString,
+                _registered_method=True)
+        self.RevokeGrant = channel.unary_unary(
+                '/keyquorum.v1.Sealing/RevokeGrant',
+                request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.FromString,
+                _registered_method=True)
 
 
 class SealingServicer:
-    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md).
+    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
+    idempotent. Caller role: owner, unless stated.
     """
 
     def GetKey(self, request, context):
         """The public sealing key of an epoch. Caller roles: owner, operator.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def FindData(self, request, context):
+        """The header of a data set that is the caller's, or was granted to it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def GetJobData(self, request, context):
+        """The headers and grants that the custodians will get. Caller: the worker that holds the job.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def AddGrant(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListGrants(self, request, context):
+        """The grants from the caller and to it.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def RevokeGrant(self, request, context):
+        """Passes a revocation to every custodian. The owner verifies the receipts.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -61,6 +123,31 @@ def add_SealingServicer_to_server(servicer, server):
                     request_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetSealingKeyRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetSealingKeyResponse.SerializeToString,
             ),
+            'FindData': grpc.unary_unary_rpc_method_handler(
+                    servicer.FindData,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.FindDataRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DataInput.SerializeToString,
+            ),
+            'GetJobData': grpc.unary_unary_rpc_method_handler(
+                    servicer.GetJobData,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataResponse.SerializeToString,
+            ),
+            'AddGrant': grpc.unary_unary_rpc_method_handler(
+                    servicer.AddGrant,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.AddGrantRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.AddGrantResponse.SerializeToString,
+            ),
+            'ListGrants': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListGrants,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsResponse.SerializeToString,
+            ),
+            'RevokeGrant': grpc.unary_unary_rpc_method_handler(
+                    servicer.RevokeGrant,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'keyquorum.v1.Sealing', rpc_method_handlers)
@@ -70,7 +157,8 @@ def add_SealingServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Sealing:
-    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md).
+    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
+    idempotent. Caller role: owner, unless stated.
     """
 
     @staticmethod
@@ -90,6 +178,141 @@ class Sealing:
             '/keyquorum.v1.Sealing/GetKey',
             keyquorum__protos_dot_v1_dot_sealing__pb2.GetSealingKeyRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_sealing__pb2.GetSealingKeyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def FindData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Sealing/FindData',
+            keyquorum__protos_dot_v1_dot_sealing__pb2.FindDataRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_custodian__pb2.DataInput.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def GetJobData(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Sealing/GetJobData',
+            keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def AddGrant(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Sealing/AddGrant',
+            keyquorum__protos_dot_v1_dot_sealing__pb2.AddGrantRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_sealing__pb2.AddGrantResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListGrants(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Sealing/ListGrants',
+            keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_sealing__pb2.ListGrantsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def RevokeGrant(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Sealing/RevokeGrant',
+            keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_sealing__pb2.RevokeGrantResponse.FromString,
             options,
             channel_credentials,
             insecure,

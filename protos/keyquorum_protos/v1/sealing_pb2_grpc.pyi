@@ -5,6 +5,7 @@ isort:skip_file
 
 from collections import abc as _abc
 from grpc import aio as _aio
+from keyquorum_protos.v1 import custodian_pb2 as _custodian_pb2
 from keyquorum_protos.v1 import sealing_pb2 as _sealing_pb2
 import abc as _abc_1
 import grpc as _grpc
@@ -27,7 +28,9 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class SealingStub:
-    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md)."""
+    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
+    idempotent. Caller role: owner, unless stated.
+    """
 
     @_typing.overload
     def __new__(cls, channel: _grpc.Channel) -> _Self: ...
@@ -35,17 +38,39 @@ class SealingStub:
     def __new__(cls, channel: _aio.Channel) -> SealingAsyncStub: ...
     GetKey: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.GetSealingKeyRequest, _sealing_pb2.GetSealingKeyResponse]
     """The public sealing key of an epoch. Caller roles: owner, operator."""
+    FindData: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.FindDataRequest, _custodian_pb2.DataInput]
+    """The header of a data set that is the caller's, or was granted to it."""
+    GetJobData: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.GetJobDataRequest, _sealing_pb2.GetJobDataResponse]
+    """The headers and grants that the custodians will get. Caller: the worker that holds the job."""
+    AddGrant: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.AddGrantRequest, _sealing_pb2.AddGrantResponse]
+    ListGrants: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.ListGrantsRequest, _sealing_pb2.ListGrantsResponse]
+    """The grants from the caller and to it."""
+    RevokeGrant: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.RevokeGrantRequest, _sealing_pb2.RevokeGrantResponse]
+    """Passes a revocation to every custodian. The owner verifies the receipts."""
 
 @_typing.type_check_only
 class SealingAsyncStub(SealingStub):
-    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md)."""
+    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
+    idempotent. Caller role: owner, unless stated.
+    """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
     GetKey: _aio.UnaryUnaryMultiCallable[_sealing_pb2.GetSealingKeyRequest, _sealing_pb2.GetSealingKeyResponse]  # type: ignore[assignment]
     """The public sealing key of an epoch. Caller roles: owner, operator."""
+    FindData: _aio.UnaryUnaryMultiCallable[_sealing_pb2.FindDataRequest, _custodian_pb2.DataInput]  # type: ignore[assignment]
+    """The header of a data set that is the caller's, or was granted to it."""
+    GetJobData: _aio.UnaryUnaryMultiCallable[_sealing_pb2.GetJobDataRequest, _sealing_pb2.GetJobDataResponse]  # type: ignore[assignment]
+    """The headers and grants that the custodians will get. Caller: the worker that holds the job."""
+    AddGrant: _aio.UnaryUnaryMultiCallable[_sealing_pb2.AddGrantRequest, _sealing_pb2.AddGrantResponse]  # type: ignore[assignment]
+    ListGrants: _aio.UnaryUnaryMultiCallable[_sealing_pb2.ListGrantsRequest, _sealing_pb2.ListGrantsResponse]  # type: ignore[assignment]
+    """The grants from the caller and to it."""
+    RevokeGrant: _aio.UnaryUnaryMultiCallable[_custodian_pb2.RevokeGrantRequest, _sealing_pb2.RevokeGrantResponse]  # type: ignore[assignment]
+    """Passes a revocation to every custodian. The owner verifies the receipts."""
 
 class SealingServicer(metaclass=_abc_1.ABCMeta):
-    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md)."""
+    """A coordinator's calls for data that is sealed to a quorum (docs/spec/data-set.md, docs/spec/grant.md). All are
+    idempotent. Caller role: owner, unless stated.
+    """
 
     @_abc_1.abstractmethod
     def GetKey(
@@ -54,5 +79,44 @@ class SealingServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_sealing_pb2.GetSealingKeyResponse, _abc.Awaitable[_sealing_pb2.GetSealingKeyResponse]]:
         """The public sealing key of an epoch. Caller roles: owner, operator."""
+
+    @_abc_1.abstractmethod
+    def FindData(
+        self,
+        request: _sealing_pb2.FindDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_custodian_pb2.DataInput, _abc.Awaitable[_custodian_pb2.DataInput]]:
+        """The header of a data set that is the caller's, or was granted to it."""
+
+    @_abc_1.abstractmethod
+    def GetJobData(
+        self,
+        request: _sealing_pb2.GetJobDataRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_sealing_pb2.GetJobDataResponse, _abc.Awaitable[_sealing_pb2.GetJobDataResponse]]:
+        """The headers and grants that the custodians will get. Caller: the worker that holds the job."""
+
+    @_abc_1.abstractmethod
+    def AddGrant(
+        self,
+        request: _sealing_pb2.AddGrantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_sealing_pb2.AddGrantResponse, _abc.Awaitable[_sealing_pb2.AddGrantResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ListGrants(
+        self,
+        request: _sealing_pb2.ListGrantsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_sealing_pb2.ListGrantsResponse, _abc.Awaitable[_sealing_pb2.ListGrantsResponse]]:
+        """The grants from the caller and to it."""
+
+    @_abc_1.abstractmethod
+    def RevokeGrant(
+        self,
+        request: _custodian_pb2.RevokeGrantRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_sealing_pb2.RevokeGrantResponse, _abc.Awaitable[_sealing_pb2.RevokeGrantResponse]]:
+        """Passes a revocation to every custodian. The owner verifies the receipts."""
 
 def add_SealingServicer_to_server(servicer: SealingServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -4,5 +4,8 @@
 - ``sources``: reads a file or folder as one stream, from any position
 - ``sealing``: seals data without a network, and resumes
 - ``file``: reads a ``.kqs`` file, and replaces its header
+- ``grants``: finds the data sets that a job names, and describes grants
+- ``packed``: jobs that are packed without a network, and their results
+- ``sections``: the container of both
 - ``opening``: gets sealing keys, and the key of the owner's data set from the custodians
 """

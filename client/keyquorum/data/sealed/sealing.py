@@ -40,7 +40,7 @@ from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["Sealer", "describe", "load_sealing_key", "seal"]
 
-_HASHERS: Final = 3  # SHA-256 has about a third of the speed of AES-GCM
+_HASHERS: Final = 3  # SHA-256 is several times slower than AES-GCM
 _SAVE_BLOCKS: Final = 64  # an interruption loses at most 512 MiB of work
 
 
@@ -69,17 +69,17 @@ def seal(
     source changes, ``EXISTS`` and ``STORAGE``.
     """
     key = load_sealing_key(to, operators)
+    key.require_current(int(time.time()))
     owner = unlock(Path(identity), "owner", None, passphrase)
     about = describe(key, owner, name, classification, export_control, regions, purposes)
     return Sealer(about, key, owner.identity, progress or silent).seal(source, out)
 
 
 def load_sealing_key(to: str | os.PathLike[str] | SealingKey, operators: str | None = None) -> SealingKey:
-    """Read and verify a ``.kqpub`` file that has not ended."""
+    """Read and verify a ``.kqpub`` file, except its end date."""
     key = to if isinstance(to, SealingKey) else SealingKey.open(read_bytes(Path(to), "the sealing key", MAX_KEY_FILE))
     if operators is not None:
         key.require_operators(operators)
-    key.require_current(int(time.time()))
     return key
 
 

@@ -1,0 +1,134 @@
+"""Stores grants, and finds the headers and grants that a job needs (docs/spec/grant.md).
+
+Custodians check all of this again. The checks here tell an owner at submission why a job cannot run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from sqlalchemy import delete, func, or_, select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.storage.data_tables import DataSetRow
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.sealing import GrantRow
+from keyquorum_core.datasets.grant import Grant, no_grant, require_usable
+from keyquorum_core.datasets.header import Header
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_protos.v1 import custodian_pb2 as pb
+
+__all__ = ["Grants"]
+
+_MAX_GRANTS: Final = 10_000  # of each owner
+_KEPT_SECONDS: Final = 30 * 86400  # after a grant has ended
+_PAGE: Final = 50
+
+
+class Grants:
+    """The grants in the database. ``caller`` is always the name of an owner."""
+
+    def __init__(self, database: Database, clock: Callable[[], float]) -> None:
+        self._database = database
+        self._clock = clock
+
+    async def find(self, caller: str, owner: str, name: str) -> bytes:
+        """The header of a data set that is the caller's or was granted to it. Raises ``NOT_FOUND``."""
+        granted = DataSetRow.digest.in_(select(GrantRow.data_sha256).filter_by(grantee=caller))
+        query = select(DataSetRow.header).filter_by(owner=owner, complete=True)
+        query = query.where(
+            or_(DataSetRow.name == name, DataSetRow.digest == name), or_(DataSetRow.owner == caller, granted)
+        )
+        header = await self._database.read(lambda session: session.scalar(query))
+        if header is None:
+            raise StateError(
+                Reason.NOT_FOUND,
+                f"{owner} has no data set {name}" + ("" if owner == caller else " with a grant for you"),
+                next_step='Push your own data with `keyquorum data push`. Name that of others as "OWNER/NAME"; '
+                "`keyquorum grant list` shows it.",
+            )
+        return header
+
+    async def add(self, caller: str, envelope: bytes) -> None:
+        """Store a grant for the caller's data. Raises ``NOT_FOUND``, ``SIGNATURE…`` and ``QUOTA``."""
+        grant = Grant.open(envelope, Header.open(await self.find(caller, caller, Grant.peek(envelope).data_sha256)))
+
+        def store(session: Session) -> None:
+            own = GrantRow.owner == caller
+            session.execute(delete(GrantRow).where(own, GrantRow.not_after < int(self._clock()) - _KEPT_SECONDS))
+            if session.get(GrantRow, grant.id) is not None:
+                return
+            if session.execute(select(func.count()).where(own)).scalar_one() >= _MAX_GRANTS:
+                raise RefusedError(Reason.QUOTA, "you have too many grants", expected=f"at most {_MAX_GRANTS}")
+            session.add(
+                GrantRow(
+                    grant_id=grant.id,
+                    data_sha256=grant.data_sha256,
+                    owner=caller,
+                    grantee=grant.to,
+                    envelope=envelope,
+                    not_after=grant.not_after,
+                    revoked=False,
+                )
+            )
+
+        await self._database.write(store)
+
+    async def revoke(self, caller: str, grant_id: str) -> None:
+        """Stop using a grant of the caller. Raises ``NOT_FOUND``."""
+
+        def mark(session: Session) -> None:
+            row = session.get(GrantRow, grant_id)
+            if row is None or row.owner != caller:
+                raise StateError(
+                    Reason.NOT_FOUND, "you have made no such grant", next_step="See `keyquorum grant list`."
+                )
+            row.revoked = True
+
+        await self._database.write(mark)
+
+    async def page(self, caller: str, after: str) -> list[tuple[bytes, str, str, bool]]:
+        """The next grants from or to the caller, by id: envelope, owner, the data's name, whether it is revoked."""
+        query = (
+            select(GrantRow.envelope, GrantRow.owner, func.coalesce(DataSetRow.name, ""), GrantRow.revoked)
+            .outerjoin(DataSetRow, DataSetRow.digest == GrantRow.data_sha256)
+            .where(or_(GrantRow.owner == caller, GrantRow.grantee == caller), GrantRow.grant_id > after)
+            .order_by(GrantRow.grant_id)
+            .limit(_PAGE)
+        )
+        return await self._database.read(lambda session: list(session.execute(query).tuples()))
+
+    async def inputs(self, manifest: Manifest) -> list[pb.DataInput]:
+        """The header of each data set of a job, with the newest grant that allows the job now.
+
+        Raises ``NOT_FOUND``, or the reason why the header or the newest grant does not allow the job.
+        """
+        digests = manifest.options.data_sets
+        if not digests:
+            return []
+        return await self._database.read(lambda session: [self._input(session, manifest, each) for each in digests])
+
+    def _input(self, session: Session, manifest: Manifest, digest: str) -> pb.DataInput:
+        stored = session.scalar(select(DataSetRow.header).filter_by(digest=digest, complete=True))
+        if stored is None:
+            raise StateError(
+                Reason.NOT_FOUND, f"there is no data set {digest}", next_step="Push it with `keyquorum data push`."
+            )
+        header = Header.open(stored)
+        require_usable(header, manifest)
+        if header.description.owner_identity == manifest.owner_identity:
+            return pb.DataInput(header=stored)
+        rows = session.scalars(select(GrantRow).filter_by(data_sha256=digest, grantee=manifest.owner))
+        grants = [(Grant.peek(row.envelope), row) for row in rows]
+        refusal = None
+        for grant, row in sorted(grants, key=lambda each: (-each[0].issued_at, each[1].grant_id)):
+            try:
+                grant.require_in_force(int(self._clock()), revoked=row.revoked)
+                grant.require_job(manifest)
+            except RefusedError as error:
+                refusal = refusal or error
+            else:
+                return pb.DataInput(header=stored, grant=row.envelope)
+        raise refusal or no_grant(header)

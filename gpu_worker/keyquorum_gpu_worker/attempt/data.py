@@ -1,0 +1,128 @@
+"""A job's data sets on the worker: their keys, their plaintext, and what their grants let out (docs/spec/grant.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.parts import DataInput, Parts, job_inputs
+from keyquorum_core.encoding.streams import Source
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_gpu_worker.attempt.outputs import Outputs
+from keyquorum_gpu_worker.attempt.surroundings import Surroundings
+from keyquorum_gpu_worker.data_download import read_body
+from keyquorum_gpu_worker.documents import JobDocuments
+from keyquorum_gpu_worker.jail.runner import JobRun
+from keyquorum_gpu_worker.keys import wipe
+from keyquorum_gpu_worker.plaintext import room_for_files
+from keyquorum_gpu_worker.scratch import JobFolder
+from keyquorum_gpu_worker.transfer import Waits
+from keyquorum_protos.v1 import sealing_pb2 as pb
+from keyquorum_protos.wire.data_sets import decrypt_body
+
+__all__ = ["JobData"]
+
+
+class JobData:
+    """The data sets of one attempt. For a job without any, it changes nothing."""
+
+    def __init__(self, around: Surroundings) -> None:
+        self._with = around
+        self._asked = False
+        self._first: Parts | None = None
+        self.granted = False
+        """Whether the job reads data of another owner."""
+        self.limits: dict[str, int] | None = None
+        """The only files that may leave, each with its largest size. None if there is no limit."""
+        self.mounts: dict[str, Path] = {}
+
+    async def parts(self, documents: JobDocuments) -> Parts | None:
+        """The collector for the next release. It gets parts only if custodians have checked these very grants."""
+        link, options, supplied = self._with.link, documents.manifest.options, []
+        if options.data:
+            answer = await link.unary(link.sealing.GetJobData, pb.GetJobDataRequest(job_id=documents.job_id))
+            supplied = [DataInput(each.header, each.grant) for each in answer.data]
+        elif not options.sealed_key:
+            return None
+        inputs = job_inputs(documents.manifest, supplied)
+        parts = await asyncio.to_thread(Parts, inputs, gives_key=bool(options.sealed_key))
+        # Otherwise the coordinator could seal other data itself, and let a corrupt custodian answer with its parts.
+        if tuple(each.digest for each in parts.headers[parts.gives_key :]) != options.data_sets:
+            raise RefusedError(Reason.DIGEST, "the coordinator sent headers of other data sets than the manifest names")
+        grants = [
+            Grant.open(each.grant, header)
+            for each, header in zip(inputs, parts.headers, strict=True)
+            if header.description.owner_identity != documents.manifest.owner_identity
+        ]
+        if not self._asked:
+            self._asked, self._first, self.granted, self.limits = True, parts, bool(grants), _limits(grants)
+        elif _limits(grants) != self.limits:
+            raise RefusedError(
+                Reason.GRANT, "a grant with other outputs has replaced the job's", next_step="Submit the job again."
+            )
+        return parts
+
+    async def decrypt(self, documents: JobDocuments, folder: JobFolder, user: int | None, waits: Waits) -> None:
+        """Download and decrypt the data sets into the job's folder, set :attr:`mounts`, and forget their keys."""
+        parts, self._first, manifest = self._first, None, documents.manifest
+        if parts is None:
+            return
+        size, room = sum(each.description.body_size for each in parts.headers), room_for_files(folder, manifest)
+        if size > room:
+            raise UnavailableError(
+                Reason.STORAGE,
+                "the scratch folder is too small for the job's data sets",
+                expected=f"{size} free bytes besides those for its output",
+                actual=room,
+                next_step="Give the worker more memory, or set another `scratch` folder in worker.toml.",
+            )
+        for number, header in list(enumerate(parts.headers))[parts.gives_key :]:
+            target = folder.path / f"data-{number}"
+            write = partial(_write, parts.key(number), header.description.layout, target, user)
+            await read_body(
+                self._with.link,
+                self._with.config,
+                documents.job_id,
+                header,
+                write,
+                until=manifest.not_after,
+                waits=waits,
+            )
+            self.mounts |= {mount: target for mount, each in manifest.options.data.items() if each == header.digest}
+
+    def screen(self, run: JobRun) -> JobRun:
+        """Remove all text and numbers that the job chose, if its outputs are limited."""
+        if self.limits is not None:
+            wipe(run.log)
+            run.log = bytearray(f"The log is withheld. Grants allow only: {', '.join(sorted(self.limits))}\n".encode())
+            run.exit_code = int(run.exit_code != 0)
+            run.reason = "" if run.outcome == "completed" else "a grant withholds the details"
+        return run
+
+    def allowed(self, outputs: Outputs) -> Outputs:
+        """The outputs that may leave. Under limits, nothing is said about the others."""
+        if self.limits is None:
+            return outputs
+        files = {name: (path, size, False) for name, (path, size, _) in outputs.files.items() if name in self.limits}
+        if any(size > self.limits[name] for name, (_, size, _) in files.items()):
+            raise RefusedError(Reason.TOO_LARGE, "an output is larger than a grant allows")
+        return Outputs(files, "", too_large=False)
+
+
+def _limits(grants: Sequence[Grant]) -> dict[str, int] | None:
+    """The outputs that every grant allows."""
+    limits = [grant.outputs for grant in grants if grant.outputs]
+    if not limits:
+        return None
+    return {name: min(each[name] for each in limits) for name in limits[0] if all(name in each for each in limits)}
+
+
+def _write(key: bytes, layout: str, target: Path, user: int | None, body: Source) -> None:
+    decrypt_body(key, layout, body, target)
+    if user is not None:
+        for path in (*target.rglob("*"), target):
+            os.chown(path, user, user)

@@ -1,0 +1,174 @@
+"""Real custodians open data sets, while the coordinator, the job's owner or a custodian is hostile."""
+
+import asyncio
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.data.key_requests import make_request
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.datasets.grant import Grant, GrantRevocation, code_digest
+from keyquorum_core.datasets.parts import DataInput
+from keyquorum_core.datasets.sealing_key import assemble, endorse
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.manifest import Subject
+from keyquorum_core.release.key_request import sign_key_request
+from keyquorum_custodian.release.data_sets import DataSets
+from keyquorum_gpu_worker.attempt.data import JobData
+from tests.support import gate, policies
+from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.data_sets import FIVE, SECRET, Scene, offers_of, sealing_key_of
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory):
+    made = Scene(tmp_path_factory.mktemp("data-sets"))
+    yield made
+    made.committee.close()
+
+
+@pytest.mark.parametrize("liar", [name for name, _ in FIVE])
+def test_a_lying_custodian_is_blamed_and_the_others_open_the_data(scene, liar, monkeypatch):
+    class WrongPart(DataSets):
+        def open(self, data, computed):
+            return super().open(data, computed)[:-32] + bytes(32)
+
+    monkeypatch.setattr(scene.committee.nodes[liar].gate._data_sets, "__class__", WrongPart)
+    honest = [name for name in scene.committee.ids if name != liar]
+    assert scene.answers(scene.request(), [liar]).blamed == (liar,)
+    assert scene.answers(scene.request(), [liar, *honest[:2]]).failure().reason is Reason.BLAME
+    answers = scene.answers(scene.request(), [liar, *honest[:3]])
+    assert (answers.combination(confirmed=False).blamed, answers.parts.key(0)) == ((liar,), SECRET)
+
+
+def test_a_coordinator_cannot_show_the_worker_a_wider_grant_or_get_custodians_blamed(scene):
+    request = scene.request(grant=scene.grant(outputs={"mean": 8}))
+    answers = scene.answers(request, scene.committee.ids, [DataInput(scene.header.encoded, scene.grant())])
+    assert (answers.combination(confirmed=False), answers.blamed, answers.failure().reason) == (None, (), Reason.DIGEST)
+
+
+def test_a_worker_checks_what_the_coordinator_supplies(scene):
+    class Coordinator:
+        sealing = SimpleNamespace(GetJobData=None)
+
+        async def unary(self, *_):
+            return self
+
+    link = Coordinator()
+    data = JobData(SimpleNamespace(link=link))
+
+    def supply(*inputs):
+        link.data = [DataInput(header.encoded, grant) for header, grant in inputs]
+        asyncio.run(data.parts(SimpleNamespace(job_id="j", manifest=scene.job())))
+
+    refused(Reason.DIGEST, supply)
+    refused(Reason.DIGEST, supply, (scene.sealed(name="other"), scene.grant()))
+    refused(Reason.GRANT, supply, (scene.header, b""))
+    supply((scene.header, scene.grant()))
+    refused(Reason.GRANT, supply, (scene.header, scene.grant(outputs={"mean": 8})))
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"to": "bob"}, "GRANT"),
+        ({"data_sha256": "00" * 32}, "GRANT"),
+        ({"regions": ("DE",)}, "REGION"),
+        ({"not_after": gate.START}, "EXPIRED"),
+        ({"issued_at": gate.START - 1}, "STALE"),
+    ],
+)
+def test_a_grant_that_does_not_fit(scene, changes, reason):
+    scene.refuses(scene.request(grant=scene.grant(**changes)), reason)
+
+
+def test_a_grant_pins_everything_that_changes_the_code(scene):
+    job = scene.job()
+    code = code_digest(job.entrypoint, job.subjects, job.options, scene.header.digest)
+    assert code == "PIN"
+    grant = scene.grant(entrypoint_sha256=code)
+    assert scene.node.gate.release(scene.request(grant=grant))
+    for other in (
+        scene.job(entrypoint=("cat", "/data")),
+        scene.job(subjects=(*job.subjects, Subject("json.py", "00" * 32))),
+        scene.job(options={"env": {"PYTHONPATH": "/data"}}),
+        scene.job(options={"data": {"/other": scene.header.digest}}),
+    ):
+        scene.refuses(scene.request(grant=grant, job=other), "GRANT")
+    limited = Grant.peek(scene.grant(outputs={"mean": 8}))
+    refused(Reason.GRANT, limited.require_job, scene.job(options={"egress": ("lab.example:443",)}))
+
+
+def test_only_the_owner_revokes_and_a_cached_request_is_then_refused(scene):
+    request = scene.request()
+    revocation = GrantRevocation("demo", "hospital", Grant.peek(request.data[0].grant).id)
+    revoke, alice = scene.node.gate.revoked_grants.add, scene.committee.owner.identity
+    refused(Reason.SIGNATURE, revoke, revocation.sign(alice), gate.START)
+    revoke(replace(revocation, owner="alice").sign(alice), gate.START)
+    assert scene.node.gate.release(request)
+    revoke(revocation.sign(scene.hospital.identity), gate.START)
+    scene.refuses(request, "REVOKED")
+
+
+def test_headers_and_leaves_that_do_not_fit(scene):
+    scene.refuses(scene.request(grant=b""), "GRANT")
+    scene.refuses(scene.request(data=()), "LEAF", "leaf")
+    scene.refuses(replace(scene.request(), data=()), "DIGEST")
+    scene.refuses(scene.request(scene.sealed(name="other"), job=scene.job()), "DIGEST")
+    scene.refuses(scene.request(scene.sealed(regions=("DE",))), "REGION")
+    scene.refuses(scene.request(scene.sealed(purposes=("care",))), "POLICY")
+    scene.refuses(scene.request(scene.sealed(to=replace(scene.to, epoch=7))), "EPOCH")
+    scene.refuses(scene.request(scene.sealed(to=replace(scene.to, key_id="other"))), "UNKNOWN_KEY")
+    scene.refuses(scene.request(scene.sealed(replace(scene.committee.owner, name="hospital")), b""), "UNKNOWN_OWNER")
+
+
+def test_the_grantee_never_gets_parts_itself(scene):
+    request = scene.request()
+    scene.refuses(replace(scene.committee.owner_request(request.manifest), data=request.data), "RECIPIENT")
+    for header, reason in ((scene.header, "DIGEST"), (scene.sealed(layout="job"), "UNKNOWN_OWNER")):
+        packed = scene.job(options={"data": {}, "sealed_key": header.encoded})
+        scene.refuses(replace(scene.request(job=packed), data=()), reason)
+
+    def own(owner, **changes):
+        asked = {"key_id": "key-1", "epoch": 1, "purpose": "data", "name": scene.header.digest}
+        asked |= {"classification": "personal", "export_control": "", **changes}
+        envelope = sign_key_request(make_request(owner, owner.recipient, now=gate.START, **asked), owner.identity)
+        return replace(scene.committee.owner_request(envelope), data=request.data)
+
+    assert scene.node.gate.release(own(scene.hospital))
+    scene.refuses(own(scene.committee.owner), "UNKNOWN_OWNER")
+    scene.refuses(own(scene.hospital, classification="public"), "POLICY")
+    scene.refuses(own(scene.hospital, name="files"), "DIGEST")
+
+
+@pytest.mark.parametrize("action", ["open", "release"])
+def test_policies_see_the_classification_of_the_data_whatever_the_job_says(scene, action, monkeypatch):
+    rule = f'@id("no") forbid (principal, action == Action::"{action}", resource)'
+    engine = policies.engine(policies.ALLOW_ALL + rule + ' when { resource.classification == "personal" };')
+    monkeypatch.setattr(scene.node.policy._documents, "engine", lambda: engine)
+    scene.refuses(scene.request(), "POLICY")
+    assert scene.node.gate.release(scene.request(scene.sealed(classification="research")))
+
+
+def test_a_retired_epoch_opens_data_until_it_is_destroyed_but_takes_none(scene):
+    committee = scene.committee
+    committee.generate("old", policy=KeyPolicy(retain_seconds=0))
+    header = scene.sealed(to=sealing_key_of(committee, "old"))
+    Make.rotate(committee, "old").activate()
+    refused(Reason.KEY_STATE, sealing_key_of, committee, "old")
+    request = scene.request(header, job=scene.job(header, key_id="old", epoch=2))
+    assert scene.answers(request, committee.ids[:3]).parts.key(0) == SECRET
+    Destroy(committee, "old", 1).approve().erase()
+    scene.refuses(request, "KEY_STATE")
+
+
+def test_a_custodian_that_endorses_its_own_keys_is_left_out(scene):
+    committee, offers, keys = scene.committee, offers_of(scene.committee), [scene.worker.public] * 6
+    about = {"cluster": "demo", "custodian": "ch-1", "key_id": "key-1", "epoch": 1, "not_after": gate.START + 9}
+    offers["ch-1"] = endorse(scene.node.keystore.identity(), committee.quorum, keys, **about), keys
+    found = assemble(committee.roster_envelope, "key-1", 1, offers, gate.START)
+    assert (found.publics, found.confirmed, scene.to.confirmed) == (scene.to.publics, False, True)
+    assert "ch-1" not in found.signers
+    del offers["de-1"]
+    refused(Reason.NO_QUORUM, assemble, committee.roster_envelope, "key-1", 1, offers, gate.START)

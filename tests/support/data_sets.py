@@ -1,0 +1,96 @@
+"""Sealing keys and data sets of custodians in this process."""
+
+import asyncio
+import secrets
+from dataclasses import replace
+
+from keyquorum.data.sealed.sealing import describe
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.datasets.parts import DataInput, Parts
+from keyquorum_core.datasets.sealing_key import assemble
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.manifest import sign_manifest
+from keyquorum_core.job.options import JobOptions
+from keyquorum_core.release.answers import Answers
+from keyquorum_core.release.key_request import peek_asked
+from keyquorum_core.release.protocol import Leaf
+from keyquorum_custodian.offload import on_the_spot
+from keyquorum_custodian.server.data_sets import DataSetCalls
+from keyquorum_custodian.trust.owners import add_owner
+from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
+from tests.support import gate
+from tests.support.custodian import THREE, build_committee, save_keys
+
+
+def offers_of(committee, key_id="key-1", epoch=1):
+    offers = {}
+    for name, node in committee.open_all().items():
+        calls = DataSetCalls()
+        calls._node, calls._work = node, on_the_spot
+        answer = asyncio.run(calls.Endorse(EndorseRequest(key_id=key_id, epoch=epoch), None))
+        offers[name] = answer.endorsement, list(answer.public_keys)
+    return offers
+
+
+def sealing_key_of(committee, key_id="key-1", epoch=1):
+    offers = offers_of(committee, key_id, epoch)
+    return assemble(committee.roster_envelope, key_id, epoch, offers, int(committee.clock()))
+
+
+SECRET = bytes(range(32))
+FIVE = (*THREE, ("de-1", "DE"), ("se-1", "SE"))
+
+
+class Scene:
+    """A hospital's data set, and jobs of alice."""
+
+    def __init__(self, folder, custodians=FIVE, needed=3):
+        self.committee = build_committee(folder, custodians, {"at_least": needed}, clock=gate.Clock())
+        for name in self.committee.ids[7:]:  # a checkpoint has room for seven cosigners
+            del self.committee.ledger.witnesses[name]
+        self.hospital = save_keys(folder, "hospital", "owner")
+        for name in self.committee.ids:
+            add_owner(self.committee.directory(name) / "owners", (folder / "hospital.pub.json").read_bytes())
+        self.node = self.committee.open_all()["ch-1"]
+        self.committee.generate()
+        self.to = sealing_key_of(self.committee)
+        self.header = self.sealed()
+        self.worker = RecipientKey.generate()
+        self.evidence = self.committee.evidence(self.worker, Identity.generate())
+
+    def sealed(self, owner=None, to=None, **about):
+        owner = owner or self.hospital
+        described = replace(describe(self.to, owner, "cohort", "personal"), **about)
+        return make_header(described, SECRET, to or self.to, owner.identity)
+
+    def grant(self, header=None, **changes):
+        grant = Grant((header or self.header).digest, "alice", gate.START, gate.START + 60, secrets.token_hex(16))
+        return replace(grant, **changes).sign(self.hospital.identity)
+
+    def job(self, header=None, options=(), **changes):
+        data = {"/data": (header or self.header).digest}
+        return self.committee.manifest(options=JobOptions(**{"data": data, **dict(options)}), **changes)
+
+    def request(self, header=None, grant=None, job=None, **leaf):
+        header = header or self.header
+        job = job or self.job(header)
+        envelope = sign_manifest(job, self.committee.owner.identity)
+        request = self.committee.worker_request(self.evidence, envelope, **{"data": job.options.data_sets, **leaf})
+        return replace(request, data=(DataInput(header.encoded, self.grant(header) if grant is None else grant),))
+
+    def answers(self, request, names, shown=None):
+        committee, parts = self.committee, Parts(shown or request.data)
+        binding = peek_asked(request.manifest).binding()
+        answers = Answers(
+            binding, committee.roster, committee.quorum, self.worker, "worker", clock=committee.clock, parts=parts
+        )
+        answers._leaf = request.leaf, Leaf.parse(request.leaf).hash()
+        for node in map(committee.nodes.get, names):
+            answers.take(node.gate.release(request), node.windows.current().statement)
+        return answers
+
+    def refuses(self, request, reason, check="data"):
+        return gate.refused(self.node, request, check, Reason(reason))
