@@ -10,8 +10,8 @@ import os
 import re
 import shutil
 import threading
-from collections import OrderedDict
-from collections.abc import Collection
+from collections import OrderedDict, deque
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -20,6 +20,7 @@ __all__ = ["BlockCache"]
 
 _NAME: Final = re.compile(r"([0-9a-f]{64})\.block")
 _KEEP_FREE: Final = 1 << 30
+_RECENT: Final = 32
 _FLAGS: Final = os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
@@ -30,6 +31,7 @@ class BlockCache:
         self._folder = folder
         self._limit = limit
         self._lock = threading.Lock()
+        self._recent: deque[tuple[str, bytes]] = deque(maxlen=_RECENT)
         found = []
         with suppress(OSError):
             for path in folder.iterdir():
@@ -40,9 +42,15 @@ class BlockCache:
         self._used = sum(self._sizes.values())
         self._make_room(0, ())
 
-    def expect(self, digests: Collection[bytes]) -> None:
-        """Note that these blocks are in use now."""
+    def data_sets(self) -> list[str]:
+        """The digests of recent data sets whose first block is still here. That block is the first to go."""
+        return sorted({name for name, first in self._recent.copy() if first in self._sizes})
+
+    def expect(self, data_set: str, digests: Sequence[bytes]) -> None:
+        """Note that the blocks of a data set are in use now."""
         with self._lock:
+            if (data_set, digests[0]) not in self._recent:
+                self._recent.append((data_set, digests[0]))
             for digest in digests:
                 if digest in self._sizes:
                     self._sizes.move_to_end(digest)

@@ -19,10 +19,15 @@ from keyquorum_gpu_worker.transfer import Waits, patient
 from keyquorum_protos.wire.blocks.layout import split_digests
 from keyquorum_protos.wire.blocks.transfer import CONNECTIONS, Transfer
 
-__all__ = ["read_body"]
+__all__ = ["cache_of", "read_body"]
 
 T = TypeVar("T")
-_cache_in = cache(BlockCache)  # all jobs of this process share it
+_cache_in = cache(BlockCache)
+
+
+def cache_of(config: WorkerConfig) -> BlockCache:
+    """The cache that all jobs of this process share."""
+    return _cache_in(config.cache, config.cache_mib << 20)
 
 
 async def read_body(
@@ -40,7 +45,7 @@ async def read_body(
     Raises its errors, ``DIGEST`` or ``NOT_FOUND`` if the store has changed or lost a block, and the last error if the
     store is away until the unix time ``until``. The thread has ended when this returns, also after a cancellation.
     """
-    kept = await asyncio.to_thread(_cache_in, config.cache, config.cache_mib << 20)
+    kept = cache_of(config)
     async with Transfer(link, header, partial(patient, until), waits, job_id=job_id) as transfer:
         layout, needed = transfer.layout, {transfer.root}
 
@@ -57,7 +62,7 @@ async def read_body(
 
         digests = split_digests(await fetch(layout.count, transfer.root))
         needed.update(digests)
-        await transfer.in_thread(kept.expect, needed)
+        await transfer.in_thread(kept.expect, header.digest, [*digests, transfer.root])
         body = _Body(lambda index: fetch(index, digests[index]), len(digests))
         reader = asyncio.ensure_future(asyncio.to_thread(consume, body))
         try:

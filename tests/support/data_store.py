@@ -1,8 +1,7 @@
-"""Sealed files for the local cluster, and a coordinator whose store is a bucket."""
+"""Sealed files for the local cluster."""
 
 import io
 import os
-from contextlib import contextmanager
 
 import keyquorum
 
@@ -18,23 +17,3 @@ def sealed_file(layout, client, key, path, source):
         name=path.stem,
         classification="research",
     )
-
-
-@contextmanager
-def stored_in(layout, cluster, url):
-    """Restart the coordinator with this store, and afterwards with its own again."""
-    config = layout.coordinator / "coordinator.toml"
-    before = config.read_text()
-
-    def restart(text):
-        config.write_text(text)
-        cluster.coordinator.stop()
-        cluster.start([cluster.coordinator])
-
-    try:
-        restart(
-            "\n".join([f'store = "{url}"', *(line for line in before.split("\n") if not line.startswith("store "))])
-        )
-        yield
-    finally:
-        restart(before)

@@ -23,6 +23,9 @@ class Bucket:
         self.refuse: tuple[int, str] | None = None
         """The HTTP status and the error code of every answer."""
         self.reads = 0
+        self.signed = 0
+        """The number of requests with a signed URL."""
+        self.refuse_signed = False
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -47,7 +50,10 @@ class _Handler(BaseHTTPRequestHandler):
         query = urllib.parse.parse_qs(url.query, keep_blank_values=True)
         key = urllib.parse.unquote(url.path).removeprefix("/bucket").lstrip("/")
         objects = self.bucket.objects
-        if self.bucket.refuse is not None:
+        self.bucket.signed += "X-Amz-Signature" in query
+        if self.bucket.refuse_signed and "X-Amz-Signature" in query:
+            self._answer(403)
+        elif self.bucket.refuse is not None:
             status, code = self.bucket.refuse
             self._answer(status, f"<Error><Code>{code}</Code><Message>refused</Message></Error>".encode())
         elif self.command == "PUT":
