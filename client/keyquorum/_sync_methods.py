@@ -10,6 +10,7 @@ from typing import Any, TypeVar
 from keyquorum.aio import AsyncClient
 from keyquorum.arguments import Duration, JobId, Time
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
+from keyquorum.data.sealed.grants import GrantRecord
 from keyquorum.data.store import DataSet
 from keyquorum.jobs.job import Job, JobEvent
 from keyquorum.jobs.results import Result
@@ -445,6 +446,45 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.key_export(key_id))
 
+    def grant_create(
+        self,
+        data: str,
+        *,
+        to: str,
+        until: Time,
+        entrypoint_sha256: str | None = None,
+        regions: str | Sequence[str] | None = None,
+        outputs: Mapping[str, int] | None = None,
+    ) -> GrantRecord:
+        """Let jobs of the owner ``to`` open your pushed data set. ``data`` is its name or digest.
+
+        ``entrypoint_sha256`` (:meth:`grant_digest`) allows only one job folder. ``outputs`` names the only files that
+        a job may return, each with its largest size in bytes. Without both, ``to`` can copy the data.
+        """
+        return self._run(
+            self._async.grant_create(
+                data, to=to, until=until, entrypoint_sha256=entrypoint_sha256, regions=regions, outputs=outputs
+            )
+        )
+
+    def grant_digest(self, folder: str | os.PathLike[str], *, data: str | None = None) -> str:
+        """Return the ``entrypoint_sha256`` of a job's folder. It covers the command, all files and all options.
+
+        If ``[data]`` in job.toml has several entries, ``data`` is the one that the grant is for.
+        """
+        return self._run(self._async.grant_digest(folder, data=data))
+
+    def grants(self) -> tuple[GrantRecord, ...]:
+        """Return the grants from you and to you, the newest first, as the coordinator reports them."""
+        return self._run(self._async.grants())
+
+    def grant_revoke(self, grant_id: str) -> None:
+        """Revoke a grant permanently. Jobs that use it stop when their lease is not renewed.
+
+        Raises :class:`UnavailableError` (``NO_QUORUM``) unless every custodian signed a receipt. Then call it again.
+        """
+        return self._run(self._async.grant_revoke(grant_id))
+
     def submit(
         self,
         folder: str | os.PathLike[str],
@@ -508,6 +548,21 @@ class SyncMethods(ABC):
         :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before.
         """
         return self._run(self._async.submit_array(folder, array, **options))
+
+    def submit_packed(self, file: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> Job:
+        """Submit a file from ``keyquorum job pack``. This needs no key file. Calling it again is harmless."""
+        return self._run(self._async.submit_packed(file, progress=progress))
+
+    def fetch_packed(
+        self,
+        job_id: JobId,
+        out: str | os.PathLike[str],
+        *,
+        timeout: Duration | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> None:
+        """Wait until a packed job ends, and save its encrypted result for ``keyquorum job unpack``."""
+        return self._run(self._async.fetch_packed(job_id, out, timeout=timeout, progress=progress))
 
     def job(self, job_id: JobId) -> Job:
         """Return one job. Its manifest is verified; its state is what the coordinator reports."""

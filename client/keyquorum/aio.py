@@ -19,6 +19,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,8 @@ from keyquorum._operator_methods import CONFIRM_GRACE
 from keyquorum.arguments import Duration, JobId, Time, command, job_id_of, seconds, unix_time, words
 from keyquorum.connection import Connection
 from keyquorum.data.methods import DataClient
+from keyquorum.data.sealed import packed
+from keyquorum.data.sealed.grants import resolve
 from keyquorum.files.keyfiles import PassphraseSource
 from keyquorum.jobs.arrays import indexes_of, submit_all
 from keyquorum.jobs.folder import JobFolder, read_folder
@@ -39,7 +42,7 @@ from keyquorum.jobs.results import JobFailedError, Result, fetch_result
 from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, gather, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.telemetry import Telemetry, fetch_batches, verify_telemetry
-from keyquorum.jobs.transfer import waiting
+from keyquorum.jobs.transfer import download, waiting
 from keyquorum.jobs.verify import (
     MadeFor,
     OpenedJob,
@@ -56,6 +59,7 @@ from keyquorum.profile import Profile, load_profile
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.status.workers import WorkerInfo, list_workers
 from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Resources
@@ -151,6 +155,7 @@ class AsyncClient(DataClient):
             with connection.waiting(end or time.time() + DEFAULT_WINDOW):
                 record = await self._newest(connection, key)
                 settings = replace(settings, regions=await self._regions.spell(connection, settings.regions))
+                settings = await resolve(self, settings)
             await self._check_usable(record)
             subjects = await asyncio.to_thread(found.subjects)
             prepared = await asyncio.to_thread(
@@ -183,6 +188,23 @@ class AsyncClient(DataClient):
         """
         env = options.pop("env", None) or {}
         return await submit_all(indexes_of(array), lambda own: self.submit(folder, env={**env, **own}, **options))
+
+    async def submit_packed(self, file: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> Job:
+        """Submit a file from ``keyquorum job pack``. This needs no key file. Calling it again is harmless."""
+        return await packed.submit_packed(self._connection("owner"), Path(file), progress or silent)
+
+    async def fetch_packed(
+        self,
+        job_id: JobId,
+        out: str | os.PathLike[str],
+        *,
+        timeout: Duration | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> None:
+        """Wait until a packed job ends, and save its encrypted result for ``keyquorum job unpack``."""
+        job, connection = job_id_of(job_id), self._connection("owner")
+        await self.wait(job, timeout=timeout, progress=progress)
+        await packed.fetch_packed(connection, job, await self._outcome(connection, job), Path(out), progress or silent)
 
     async def _hand_in(
         self,
@@ -361,10 +383,9 @@ class AsyncClient(DataClient):
                 details={"job": job_id},
             )
         key, from_cache = await self._job_key(connection, outcome, owner, report)
+        copy = partial(download, connection, job_id, progress=report, until=manifest.not_after)
         async with self._downloads:
-            result = await fetch_result(
-                connection, outcome, key, from_cache=from_cache, progress=report, only_log=only_log
-            )
+            result = await fetch_result(copy, outcome, key, from_cache=from_cache, progress=report, only_log=only_log)
         if ran != "completed" or result.exit_code != 0:
             raise JobFailedError(result)
         return result
@@ -446,6 +467,8 @@ class AsyncClient(DataClient):
         answers = self._answers(
             binding, made_for, owner.recipient, key_check=check, check_confirmed=outcome.opening.confirmed
         )
+        if header := outcome.manifest.options.sealed_key:
+            answers.parts = Parts([DataInput(header)], gives_key=True)
         opened = await gather(
             connection,
             answers,

@@ -28,6 +28,7 @@ from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import ArtifactDigest
 from keyquorum_core.operators.roster import Roster
+from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.execution import Execution
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
@@ -135,6 +136,7 @@ class _Work:
         self._stop = stop
         self._lost = lost
         self._lose = lose
+        self._data = JobData(surroundings)
         self._started = time.monotonic()
 
     async def run(self) -> JobEnd:
@@ -196,7 +198,9 @@ class _Work:
         try:
             signer = keys.identity.public.fingerprint
             interim = Interim(self._with, self._job, documents, signer, beat, self._telemetry)
-            execution = Execution(self._with, documents, key, end, beat, self._stop, self._telemetry, interim)
+            execution = Execution(
+                self._with, documents, key, end, beat, self._stop, self._telemetry, interim, self._data
+            )
             sealed = await execution.run(files)
             self._telemetry.close("ended", {"outcome": end.outcome, "exit_code": end.exit_code})
         finally:
@@ -240,6 +244,7 @@ class _Work:
             clock=around.clock,
             lease_clock=around.lease_clock,
             patience=around.release_patience,
+            parts=await self._data.parts(documents),
             said=around.said,
         )
 

@@ -44,6 +44,7 @@ class Link:
     ) -> None:
         self._peer = f"coordinator {config.coordinator_name} at {config.coordinator}"
         self._patience = patience
+        self.config = config
         self._tls = CallerTls(
             files,
             config.coordinator,

@@ -12,6 +12,7 @@ from pathlib import Path
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
+from keyquorum_gpu_worker.data_download import cache_of
 from keyquorum_gpu_worker.ending import JobEnd
 from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
 from keyquorum_gpu_worker.job import JobLostError, Surroundings, run_one
@@ -145,7 +146,7 @@ class Worker:
         while True:
             await self._refresh()
             link = self._connect()
-            self._machine.cached[:] = self._provider.shelf.names()
+            self._machine.cached[:] = [*self._provider.shelf.names(), *cache_of(self._config).data_sets()]
             request = pb.ClaimRequest(
                 job_id=job_id,
                 wait_seconds=_CLAIM_SECONDS,

@@ -134,7 +134,7 @@ def test_a_principal_that_the_action_does_not_know_is_no_request() -> None:
 def every_request() -> list[Request]:
     here = p.situation()
     enrolled = p.worker().entity
-    from keyquorum_core.policy.facts import cluster_entity, custodian_entity, key_entity
+    from keyquorum_core.policy.facts import DataFacts, cluster_entity, custodian_entity, key_entity
 
     who = custodian_entity("ch-1", "CH")
     return [
@@ -142,6 +142,7 @@ def every_request() -> list[Request]:
         p.release(),
         here.release(p.job(), None, logged=False),
         here.enrol(enrolled, cluster_entity("demo"), ["olga"]),
+        here.open(DataFacts("cohort", "bob", "research"), p.job(), p.worker()),
         here.enrol(who, cluster_entity("demo"), []),
         here.ceremony("rotate", who, key_entity("demo", 3, 500), ["olga", "per"]),
         here.ceremony("destroy", who, key_entity("demo", 3, 500), []),

@@ -26,6 +26,7 @@ from keyquorum.cli import (
     grant,
     identity,
     job,
+    job_packed,
     ledger,
     operator,
     policy,
@@ -103,7 +104,7 @@ def _jobs() -> typer.Typer:
     """The group ``job``: the owners' commands, and ``revoke`` for operators."""
     if not any(each.name == "revoke" for each in job.app.registered_commands):
         job.app.command("revoke")(revoke.revoke_job)
-    return job.app
+    return job_packed.app  # the same group; this module adds commands to it
 
 
 def _not_installed(name: str, broken: str) -> output.Command:

@@ -42,8 +42,10 @@ def moment(text: str | None, now: float) -> int | None:
 
 @app.command()
 def submit(
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="The job's folder.")],
-    key: Annotated[str, typer.Option(help="Id of the cluster's key that protects the job.")],
+    folder: Annotated[Path, typer.Argument(metavar="DIR", help="The job's folder, or a file from 'job pack'.")],
+    key: Annotated[
+        str | None, typer.Option(help="Id of the cluster's key that protects the job. Required for a folder.")
+    ] = None,
     classification: Annotated[
         str | None, typer.Option(help="Classification of the job's data. Custodians use it to decide.")
     ] = None,
@@ -108,6 +110,15 @@ def submit(
         "not_after": moment(not_after, now),
         "priority": priority,
     }
+    if (folder.suffix == ".kqj" and not folder.is_dir()) or (key is None and folder.is_file()):
+        if any(options.values()) or array or wait or out:
+            raise typer.BadParameter("a packed job takes no options: it is signed already. 'job fetch' waits for it")
+        with output.client_of(profile, None) as client, bars() as report:
+            job = client.submit_packed(folder, progress=report)
+        output.emit(job.as_dict()) if as_json else typer.echo(job.id)
+        return
+    if key is None:
+        raise typer.BadParameter("a folder needs this option", param_hint="--key")
     with output.client_of(profile, passphrase_file) as client:
         if array is not None:
             with bars() as report:

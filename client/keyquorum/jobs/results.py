@@ -8,16 +8,14 @@ import os
 import reprlib
 import tempfile
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import BinaryIO, Self
 
-from keyquorum.connection import Connection
 from keyquorum.files.placing import place
 from keyquorum.jobs.piping import piped
-from keyquorum.jobs.transfer import download
 from keyquorum.jobs.verify import VerifiedOutcome
 from keyquorum.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.derivation import DerivedKey
@@ -241,7 +239,7 @@ class JobFailedError(StateError):
 
 
 async def fetch_result(
-    connection: Connection,
+    copy: Callable[[str, Callable[[bytes], Awaitable[None]], int, bytes], Awaitable[None]],
     outcome: VerifiedOutcome,
     key: DerivedKey,
     *,
@@ -249,7 +247,9 @@ async def fetch_result(
     progress: ProgressCallback,
     only_log: bool = False,
 ) -> Result:
-    """Download and decrypt the artifacts that the worker's statement names.
+    """Decrypt the artifacts that the worker's statement names.
+
+    ``copy(kind, write, size, sha256)`` passes an artifact to ``write``, and raises unless it has this size and digest.
 
     Raises :class:`RefusedError` (``DIGEST``, ``ARTIFACT``, ``BUNDLE``) if an artifact is not the one in the statement,
     and :class:`UnavailableError`.
@@ -268,9 +268,8 @@ async def fetch_result(
             bound = binding(job, kind, outcome.evidence.signing_key)
             take = partial(_keep, log=log) if kind == "log" else partial(_unpack, files=files, limit=limit)
             decrypt = partial(_decrypt, key.purpose_key(purpose), bound, plaintext_size(digest.size), progress, take)
-            sha256, until = bytes.fromhex(digest.sha256), outcome.manifest.not_after
             async with piped(decrypt) as write:
-                await download(connection, job, kind, write, digest.size, sha256, progress, until=until)
+                await copy(kind, write, digest.size, bytes.fromhex(digest.sha256))
     except OSError as error:
         if files is not None:
             files.close()

@@ -38,6 +38,8 @@ class JobSettings:
     options: JobOptions = field(default_factory=JobOptions)
     secrets: Mapping[str, str | Path] = field(default_factory=dict)
     """Where each secret comes from: a variable of this process, or a file."""
+    data: Mapping[str, str] = field(default_factory=dict)
+    """The name or digest of each data set, with the path where the job sees it."""
     packages: str | bool = True
     python: str = Target().python
     architecture: str = Target().architecture
@@ -165,6 +167,15 @@ def _secrets(fields: Fields, name: str) -> dict[str, str | Path]:
     return out
 
 
+def _data(fields: Fields, name: str) -> dict[str, str]:
+    out = {}
+    for data_set, path in fields.object(name).rest().items():
+        if not isinstance(path, str) or not path.startswith("/"):
+            raise _bad(f"{name}.{data_set}", 'a path such as "/data/NAME". Quote a name that has a dot', path)
+        out[data_set] = path.rstrip("/")
+    return out
+
+
 def _egress(fields: Fields, name: str) -> tuple[str, ...]:
     table = fields.object(name)
     allowed = _words(table, "allow") if "allow" in table else ()
@@ -196,6 +207,7 @@ def _architecture(fields: Fields, name: str) -> str:
 _SETTINGS: _Readers = {
     "entrypoint": lambda fields, name: _words(fields, name, shlex.split),
     "secrets": _secrets,
+    "data": _data,
     "packages": _packages,
     "python": _python,
     "architecture": _architecture,

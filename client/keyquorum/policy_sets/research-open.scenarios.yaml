@@ -11,6 +11,12 @@ scenarios:
   - {name: research runs on real hardware, expect: permit, by: [research.release]}
   - {name: research runs anywhere, worker: {region: ap-south-1}, expect: permit, by: [research.release]}
   - {name: research runs on development hardware, worker: {development: true}, expect: permit, by: [research.release]}
+  - name: a job opens a research data set
+    action: open
+    data: {name: cohort, owner: bob, classification: research}
+    expect: permit
+    by: [research.data-sets]
+  - {name: but no internal one, action: open, data: {name: pay, owner: bob, classification: internal}, expect: deny}
   - name: research for a month is too long
     job: {lifetime_seconds: 2592000}
     expect: deny

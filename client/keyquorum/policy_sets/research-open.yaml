@@ -4,10 +4,12 @@ classifications:
   public:
     description: Published data and code. Jobs run anywhere, on any hardware that attests, for up to 30 days.
     development_hardware: true
+    data_sets: true
     maximum_lifetime: 30d
   research:
     description: Unpublished research without personal data. Jobs run anywhere, on any hardware that attests.
     development_hardware: true
+    data_sets: true
     quorum: {custodians: 2}
     maximum_lifetime: 14d
   internal:

@@ -119,6 +119,7 @@ class Desk:
         try:
             new = replace(await self._admit(peer, manifest, admit), priority=priority)
             await self.retention.refuse_deleted(new.job_id)
+            await self.releases.grants.admit(manifest)
             stands = partial(self.withdrawals.require_asker, owner=new.owner_fingerprint, leaf=new.leaf)
             job = await self.jobs.submit(new, stands)
         except RefusedError as error:

@@ -5,6 +5,7 @@ Custodians check all of this again. The checks here tell an owner at submission 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from typing import Final
 
@@ -14,10 +15,11 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.sealing import GrantRow
+from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.datasets.grant import Grant, no_grant, require_usable
 from keyquorum_core.datasets.header import Header
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.manifest import MANIFEST_TYPE, Manifest, parse
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 __all__ = ["Grants"]
@@ -99,6 +101,10 @@ class Grants:
             .limit(_PAGE)
         )
         return await self._database.read(lambda session: list(session.execute(query).tuples()))
+
+    async def admit(self, envelope: bytes) -> None:
+        """Raise the error of :meth:`inputs` for a manifest that was just verified."""
+        await self.inputs(await asyncio.to_thread(lambda: parse(peek_payload(envelope, MANIFEST_TYPE, "manifest"))))
 
     async def inputs(self, manifest: Manifest) -> list[pb.DataInput]:
         """The header of each data set of a job, with the newest grant that allows the job now.

@@ -2,6 +2,7 @@
 
 - ``surroundings``: what a worker uses for all of its jobs
 - ``execution``: unpacks the job, runs it, and encrypts its output
+- ``data``: the job's data sets, and the limits of their grants
 - ``outputs``: chooses the files of the result
 - ``interim``: the live log and the checkpoints of a job that runs
 - ``checkpoints``: when checkpoints are uploaded, and which one is restored

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.parts import DataInput, Parts, job_inputs
 from keyquorum_core.encoding.streams import Source
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_gpu_worker.attempt.outputs import Outputs
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.data_download import read_body
@@ -22,6 +22,7 @@ from keyquorum_gpu_worker.plaintext import room_for_files
 from keyquorum_gpu_worker.scratch import JobFolder
 from keyquorum_gpu_worker.transfer import Waits
 from keyquorum_protos.v1 import sealing_pb2 as pb
+from keyquorum_protos.v1.sealing_pb2_grpc import SealingStub
 from keyquorum_protos.wire.data_sets import decrypt_body
 
 __all__ = ["JobData"]
@@ -44,7 +45,9 @@ class JobData:
         """The collector for the next release. It gets parts only if custodians have checked these very grants."""
         link, options, supplied = self._with.link, documents.manifest.options, []
         if options.data:
-            answer = await link.unary(link.sealing.GetJobData, pb.GetJobDataRequest(job_id=documents.job_id))
+            answer = await link.unary(
+                SealingStub(link.channel).GetJobData, pb.GetJobDataRequest(job_id=documents.job_id)
+            )
             supplied = [DataInput(each.header, each.grant) for each in answer.data]
         elif not options.sealed_key:
             return None
@@ -66,12 +69,18 @@ class JobData:
             )
         return parts
 
+    @property
+    def size(self) -> int:
+        """About how many bytes :meth:`decrypt` will write."""
+        return sum(each.description.body_size for each in self._first.headers) if self._first else 0
+
     async def decrypt(self, documents: JobDocuments, folder: JobFolder, user: int | None, waits: Waits) -> None:
         """Download and decrypt the data sets into the job's folder, set :attr:`mounts`, and forget their keys."""
-        parts, self._first, manifest = self._first, None, documents.manifest
+        parts, size, manifest = self._first, self.size, documents.manifest
+        self._first = None
         if parts is None:
             return
-        size, room = sum(each.description.body_size for each in parts.headers), room_for_files(folder, manifest)
+        room = room_for_files(folder, manifest)
         if size > room:
             raise UnavailableError(
                 Reason.STORAGE,
@@ -85,7 +94,7 @@ class JobData:
             write = partial(_write, parts.key(number), header.description.layout, target, user)
             await read_body(
                 self._with.link,
-                self._with.config,
+                self._with.link.config,
                 documents.job_id,
                 header,
                 write,

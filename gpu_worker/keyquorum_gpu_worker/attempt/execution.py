@@ -11,6 +11,7 @@ from typing import BinaryIO, cast
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
+from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.outputs import collect_outputs
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
@@ -48,6 +49,7 @@ class Execution:
         stop: Stop,
         telemetry: Telemetry,
         interim: Interim,
+        data: JobData,
     ) -> None:
         self._with = around
         self._documents = documents
@@ -57,10 +59,11 @@ class Execution:
         self._stop = stop
         self._telemetry = telemetry
         self._interim = interim
+        self._data = data
 
     async def run(self, files: ExitStack) -> dict[str, Sealed]:
         """Returns the encrypted artifacts; ``files`` closes them. Afterwards, there is no plaintext any more."""
-        around, end = self._with, self._end
+        around, end, data = self._with, self._end, self._data
         user = await asyncio.to_thread(choose_user, around.scratch)
         sealed: dict[str, Sealed] = {}
         with ExitStack() as stack:
@@ -73,9 +76,11 @@ class Execution:
                     around.said("the job's folder is on a disk, not in memory", {"folder": str(around.scratch)})
                 self._enter("downloading")
                 await self._unpack(folder, user, environment)
+                await data.decrypt(self._documents, folder, user, around.waits(self._beat, "downloading"))
                 self._enter("running")
-                async with self._interim.during(self._key, folder, user):
-                    end.take(await self._run(folder, user, environment))
+                log, checkpoints = data.limits is None, not data.granted
+                async with self._interim.during(self._key, folder, user, log=log, checkpoints=checkpoints):
+                    end.take(data.screen(await self._run(folder, user, environment)))
                 self._enter("uploading")
                 sealed["result"] = await self._seal_output(folder, files)
             except JobLostError:
@@ -98,7 +103,7 @@ class Execution:
 
     async def _unpack(self, folder: JobFolder, user: int | None, environment: Environment) -> None:
         opening = self._documents.opening
-        await asyncio.to_thread(environment.make_room, opening.bundle_size)
+        await asyncio.to_thread(environment.make_room, opening.bundle_size + self._data.size)
         room = room_for_files(folder, self._documents.manifest)
         if opening.bundle_size > room:
             raise UnavailableError(
@@ -125,7 +130,7 @@ class Execution:
 
     async def _run(self, folder: JobFolder, user: int | None, environment: Environment) -> JobRun:
         manifest = self._documents.manifest
-        setup = Setup(gpus=take_gpus(self._with.gpus, manifest.resources.gpus))
+        setup = Setup(gpus=take_gpus(self._with.gpus, manifest.resources.gpus), mounts=self._data.mounts)
         # The job runs in a thread. This always waits until the thread ends, so that no job outlives its folder.
         running = asyncio.get_running_loop().run_in_executor(
             None,
@@ -138,7 +143,7 @@ class Execution:
                 # The coordinator's store accepts a log that is only a little larger than the output limit.
                 log_bytes=min(self._with.log_bytes, (manifest.resources.output_mib + 3) << 20),
                 confined=lambda layers: self._with.said("job confined", {"layers": layers}),
-                using=self._telemetry.usage,
+                using=self._telemetry.usage if self._data.limits is None else lambda used: None,
                 printed=self._interim.printed,
                 setup=environment.complete(setup, self._end.log),
             ),
@@ -164,7 +169,7 @@ class Execution:
         """Encrypt the job's output. A failed job's output may show the cause, so it is delivered, too."""
 
         def seal(sink: BinaryIO) -> Sealed:
-            output = collect_outputs(folder, self._documents.manifest.resources.output_mib << 20)
+            output = self._data.allowed(collect_outputs(folder, self._documents.manifest.resources.output_mib << 20))
             self._end.take_outputs(output.summary, too_large=output.too_large)
             bound = binding(self._documents.job_id, "result", self._end.maker)
             return seal_output(self._key.purpose_key("result"), output.files, bound, sink)[0]

@@ -28,7 +28,9 @@ from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["ALWAYS", "Environment", "Provider"]
 
-ALWAYS = frozenset({"env", "packed", platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"})
+ALWAYS = frozenset(
+    {"env", "packed", "sealed_key", platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"}
+)
 """The features that need nothing from the kernel."""
 _NOT_FROM_IMAGES = ("HOME", "TMPDIR", "CUDA_VISIBLE_DEVICES", "KEYQUORUM_OUTPUT", "KEYQUORUM_CHECKPOINT")
 _CONFIG = "config.json"
@@ -62,6 +64,7 @@ class Provider:
             "egress": self.layers["sockets"],
             "packages": executes,
             "image": executes and self.layers["namespaces"],
+            "data": self.layers["namespaces"] and protection_of(self.scratch) != "none",
             "cdi": self.driver,
         }
         return frozenset({*ALWAYS, *(name for name, present in possible.items() if present)})

@@ -27,7 +27,7 @@ from keyquorum.jobs.bundling import EncryptedFolder
 from keyquorum.jobs.folder import JobFolder
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.outcome import no_statement, outcome_from_wire
-from keyquorum.jobs.results import Result, read_result
+from keyquorum.jobs.results import Result, fetch_result
 from keyquorum.jobs.submit import prepare
 from keyquorum.jobs.transfer import download, upload
 from keyquorum.jobs.verify import MadeFor, open_job, verify_outcome
@@ -201,4 +201,4 @@ async def unpack(job: Path, result: Path, roster: Roster, owner: LoadedKeys, pro
             for piece in section.pieces():
                 await write(piece)
 
-        return await read_result(copy, outcome, key, from_cache=True, progress=progress)
+        return await fetch_result(copy, outcome, key, from_cache=True, progress=progress)
