@@ -4,6 +4,8 @@ The floor reads the same source and runs OpenSSL's cipher on one thread. All out
 in other threads, so ``seal_over_floor`` depends on free cores, and ``seal_cpu_over_floor`` counts all threads.
 """
 
+# mypy: allow-untyped-calls
+
 from __future__ import annotations
 
 import hashlib
@@ -43,7 +45,8 @@ def _timed(work: Callable[..., object], *arguments: object) -> tuple[float, floa
 def _rates(scene: Scene) -> dict[str, float]:
     plain, file = os.urandom(_MIB) * (_SIZE // _MIB), io.BytesIO()
     sealer = Sealer(scene.header.description, scene.to, scene.hospital.identity, silent)
-    header, parts = sealer.seal(io.BytesIO(plain), file), {}
+    header = sealer.seal(io.BytesIO(plain), file)
+    parts: dict[int, bytes] = {}
     for node in scene.committee.nodes.values():
         parts |= header.open_parts(sealing_keys(node.epochs.active("key-1", 1), None, keep=True))
     key, sealed = header.unwrap(parts), file.getvalue()

@@ -29,6 +29,7 @@ from keyquorum.connection import Connection
 from keyquorum.data.methods import DataClient
 from keyquorum.data.sealed import packed
 from keyquorum.data.sealed.grants import resolve
+from keyquorum.data.sealed.opening import open_header
 from keyquorum.files.keyfiles import PassphraseSource
 from keyquorum.jobs.arrays import indexes_of, submit_all
 from keyquorum.jobs.folder import JobFolder, read_folder
@@ -59,7 +60,7 @@ from keyquorum.profile import Profile, load_profile
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.status.workers import WorkerInfo, list_workers
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.datasets.parts import DataInput, Parts
+from keyquorum_core.datasets.header import Header
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Resources
@@ -463,12 +464,14 @@ class AsyncClient(DataClient):
         if kept is not None:
             return kept, True
         binding = outcome.binding
+        if header := outcome.manifest.options.sealed_key:
+            key = binding.key_from(await open_header(self, Header.open(header), report))
+            await asyncio.to_thread(self._cache.store, binding, key, owner.recipient)
+            return key, False
         made_for = await self._made_for(connection, binding.key_id, binding.epoch)
         answers = self._answers(
             binding, made_for, owner.recipient, key_check=check, check_confirmed=outcome.opening.confirmed
         )
-        if header := outcome.manifest.options.sealed_key:
-            answers.parts = Parts([DataInput(header)], gives_key=True)
         opened = await gather(
             connection,
             answers,

@@ -6,58 +6,60 @@ read-only or missing only means that less is cached.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import re
 import shutil
 import threading
-from collections import OrderedDict, deque
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+from collections import OrderedDict
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 __all__ = ["BlockCache"]
 
-_NAME: Final = re.compile(r"([0-9a-f]{64})\.block")
+_BLOCK: Final = re.compile(r"[0-9a-f]{64}\.block")
+_DATA_SET: Final = re.compile(r"([0-9a-f]{64})-([0-9a-f]{64}\.block)")  # an empty file that names the first block
 _KEEP_FREE: Final = 1 << 30
 _RECENT: Final = 32
 _FLAGS: Final = os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 class BlockCache:
-    """At most ``limit`` bytes in ``folder``; the blocks that were used longest ago go first. Threads can share it."""
+    """At most ``limit`` bytes in ``folder``; the blocks that were used longest ago go first.
+
+    Threads can share an instance, and the processes of a worker's jobs can share the folder.
+    """
 
     def __init__(self, folder: Path, limit: int) -> None:
         self._folder = folder
         self._limit = limit
         self._lock = threading.Lock()
-        self._recent: deque[tuple[str, bytes]] = deque(maxlen=_RECENT)
-        found = []
-        with suppress(OSError):
-            for path in folder.iterdir():
-                if name := _NAME.fullmatch(path.name):
-                    facts = path.lstat()
-                    found.append((facts.st_mtime_ns, bytes.fromhex(name[1]), facts.st_size))
-        self._sizes = OrderedDict((digest, size) for _, digest, size in sorted(found))
-        self._used = sum(self._sizes.values())
-        self._make_room(0, ())
+        self._id = os.urandom(16)
+        self._sizes: OrderedDict[str, int] = OrderedDict()
+        self._used = 0
 
     def data_sets(self) -> list[str]:
         """The digests of recent data sets whose first block is still here. That block is the first to go."""
-        return sorted({name for name, first in self._recent.copy() if first in self._sizes})
+        with suppress(OSError):
+            return sorted(each[1] for each in self._recent() if (self._folder / each[2]).exists())
+        return []
 
     def expect(self, data_set: str, digests: Sequence[bytes]) -> None:
         """Note that the blocks of a data set are in use now."""
-        with self._lock:
-            if (data_set, digests[0]) not in self._recent:
-                self._recent.append((data_set, digests[0]))
-            for digest in digests:
-                if digest in self._sizes:
-                    self._sizes.move_to_end(digest)
+        with suppress(OSError), self._alone():
+            for name in map(_name, digests):
+                if name in self._sizes:
+                    self._sizes.move_to_end(name)
+            notes = self._folder / "data-sets"
+            open(notes / f"{data_set}-{_name(digests[0])}", "wb", opener=_open).close()
+            for old in sorted((notes / each[0] for each in self._recent()), key=os.path.getmtime)[:-_RECENT]:
+                old.unlink()
 
     def get(self, digest: bytes, size: int) -> bytes:
         """At most ``size`` bytes, NOT VERIFIED. Empty if the block is not cached."""
-        with suppress(OSError), open(self._path(digest), "rb", buffering=0, opener=_open) as file:
+        with suppress(OSError), open(self._folder / _name(digest), "rb", buffering=0, opener=_open) as file:
             os.utime(file.fileno())
             return file.read(size) or b""
         return b""
@@ -66,33 +68,56 @@ class BlockCache:
         """Keep a block, unless one of ``needed`` would have to go for it.
 
         So a data set that is larger than the cache keeps its first blocks, instead of evicting each before its use."""
-        with self._lock:
-            self._drop(digest)
-            if len(data) > self._limit or not self._make_room(len(data), needed):
-                return
-            with suppress(OSError):
-                self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-                if shutil.disk_usage(self._folder).free >= _KEEP_FREE + len(data):
-                    self._sizes[digest] = len(data)
-                    self._used += len(data)
-                    with open(self._path(digest), "xb", opener=_open) as file:
-                        file.write(data)
+        name = _name(digest)
+        with suppress(OSError), self._alone():
+            self._drop(name)
+            fits = len(data) <= self._limit and self._make_room(len(data), needed)
+            if fits and shutil.disk_usage(self._folder).free >= _KEEP_FREE + len(data):
+                self._sizes[name] = len(data)
+                self._used += len(data)
+                with open(self._folder / name, "xb", opener=_open) as file:
+                    file.write(data)
+
+    def _recent(self) -> list[re.Match[str]]:
+        return list(filter(None, map(_DATA_SET.fullmatch, os.listdir(self._folder / "data-sets"))))
+
+    @contextmanager
+    def _alone(self) -> Iterator[None]:
+        """Lock the folder. The lock file names its last user; after another one, the folder is listed again."""
+        (self._folder / "data-sets").mkdir(mode=0o700, parents=True, exist_ok=True)
+        with self._lock, open(_open(f"{self._folder}/lock", os.O_RDWR | os.O_CREAT), "r+b", buffering=0) as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if lock.read(len(self._id)) != self._id:
+                self._list()
+                os.pwrite(lock.fileno(), self._id, 0)
+            yield
+
+    def _list(self) -> None:
+        names = set(os.listdir(self._folder))
+        for name in self._sizes.keys() - names:
+            del self._sizes[name]
+        new = {name: (self._folder / name).lstat() for name in names - self._sizes.keys() if _BLOCK.fullmatch(name)}
+        for name in sorted(new, key=lambda name: new[name].st_mtime_ns):
+            self._sizes[name] = new[name].st_size
+        self._used = sum(self._sizes.values())
+        self._make_room(0, ())
 
     def _make_room(self, size: int, needed: Collection[bytes]) -> bool:
         while self._used + size > self._limit:
             oldest = next(iter(self._sizes))
-            if oldest in needed:
+            if bytes.fromhex(oldest[:64]) in needed:
                 return False
             self._drop(oldest)
         return True
 
-    def _drop(self, digest: bytes) -> None:
-        self._used -= self._sizes.pop(digest, 0)
+    def _drop(self, name: str) -> None:
+        self._used -= self._sizes.pop(name, 0)
         with suppress(OSError):
-            self._path(digest).unlink()
+            (self._folder / name).unlink()
 
-    def _path(self, digest: bytes) -> Path:
-        return self._folder / f"{digest.hex()}.block"
+
+def _name(digest: bytes) -> str:
+    return f"{digest.hex()}.block"
 
 
 def _open(path: str, flags: int) -> int:

@@ -3,13 +3,14 @@
 import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
 from keyquorum.data.key_requests import make_request
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.datasets.grant import Grant, GrantRevocation, code_digest
-from keyquorum_core.datasets.parts import DataInput
+from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import assemble, endorse
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import Subject
@@ -42,6 +43,16 @@ def test_a_lying_custodian_is_blamed_and_the_others_open_the_data(scene, liar, m
     assert (answers.combination(confirmed=False).blamed, answers.parts.key(0)) == ((liar,), SECRET)
 
 
+def test_one_custodian_that_knows_all_parts_does_not_release_a_packed_job(scene):
+    request = scene.request()
+    complete, alone = (scene.answers(request, scene.committee.ids[:count]) for count in (3, 1))
+    alone.parts.add(encode_parts(inputs_digest(request.data), complete.parts._found))
+    alone._terms = complete.lease()
+    alone.parts.gives_key = complete.parts.gives_key = True
+    assert (alone.parts.missing, alone.combination(confirmed=False)) == ((), None)
+    assert complete.combination(confirmed=True).key.root == SECRET
+
+
 def test_a_coordinator_cannot_show_the_worker_a_wider_grant_or_get_custodians_blamed(scene):
     request = scene.request(grant=scene.grant(outputs={"mean": 8}))
     answers = scene.answers(request, scene.committee.ids, [DataInput(scene.header.encoded, scene.grant())])
@@ -50,7 +61,7 @@ def test_a_coordinator_cannot_show_the_worker_a_wider_grant_or_get_custodians_bl
 
 def test_a_worker_checks_what_the_coordinator_supplies(scene):
     class Coordinator:
-        sealing = SimpleNamespace(GetJobData=None)
+        channel = Mock()
 
         async def unary(self, *_):
             return self
@@ -86,7 +97,7 @@ def test_a_grant_that_does_not_fit(scene, changes, reason):
 def test_a_grant_pins_everything_that_changes_the_code(scene):
     job = scene.job()
     code = code_digest(job.entrypoint, job.subjects, job.options, scene.header.digest)
-    assert code == "PIN"
+    assert code == "5097c3a03dc3953de77e7a38ad776e297ddf663b8f4b63097bb54c8764711c48"
     grant = scene.grant(entrypoint_sha256=code)
     assert scene.node.gate.release(scene.request(grant=grant))
     for other in (

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum_core.datasets.body import MAGIC
 from tests.support.cluster import eventually
 from tests.support.mixed import KEY, MixedCluster, mixed_cluster
 
@@ -24,17 +25,26 @@ def test_a_cluster_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
 
         mixed.upgrade("ch-1", "de-1")
         mixed.run_job()
+        mixed.decrypt(mixed.encrypt())
         mixed.refused(lambda client: client.key_rotate(KEY))
 
         mixed.upgrade("coordinator")
         mixed.run_job(old=True)
+        mixed.decrypt(mixed.encrypt(), old=True)
         mixed.refused(lambda client: client.key_rotate(KEY))
 
         mixed.upgrade("is-1", "gpu-1")
+        sealed = mixed.encrypt()
+        assert _is_sealed(sealed), "the first release's epoch gets its sealing key on demand"
         with mixed.connect() as client:
             assert client.key_rotate(KEY).absent == ()
         mixed.decrypt(file)
-        mixed.decrypt(mixed.encrypt(), old=True)
+        mixed.decrypt(sealed)
+
+
+def _is_sealed(file: Path) -> bool:
+    """The first release's client cannot read such a file."""
+    return file.read_bytes().startswith(MAGIC)
 
 
 ORDERS = {
@@ -56,7 +66,7 @@ def test_every_mixture_runs_jobs(tmp_path: Path, order: str) -> None:
             for old in (False, True):
                 mixed.run_job(old=old)
                 for file in files:
-                    mixed.decrypt(file, old=old)
+                    mixed.decrypt(file, old=old and not _is_sealed(file))
             if {"coordinator", *CUSTODIANS} & {*mixed.outdated}:
                 _try_ceremonies(mixed)
         with mixed.connect() as client:

@@ -1,4 +1,4 @@
-"""Blocks in a bucket behind a real coordinator: signed URLs, detours, permissions, and a worker's download and cache."""
+"""Blocks in a bucket behind a real coordinator: signed URLs, detours, permissions, a worker's download and cache."""
 
 import asyncio
 import hashlib
@@ -201,11 +201,16 @@ def test_the_cache_keeps_its_limit_and_the_blocks_in_use(tmp_path):
     for name in (a, b, c):
         cache.put(name, bytes(10), {a, b, c})
     assert [name for name in names if cache.get(name, 10)] == [a, b]
-    cache.expect("set", [a])
+    cache.expect(HEADER.digest, [a])
     cache.put(d, bytes(10), {d})
     assert [name for name in names if cache.get(name, 10)] == [a, d]
-    BlockCache(tmp_path, 10)
-    (left,) = tmp_path.iterdir()
+    of_another_job = BlockCache(tmp_path, 20)
+    assert of_another_job.data_sets() == [HEADER.digest]
+    for each, name in ((of_another_job, b), (cache, c), (of_another_job, d)):
+        each.put(name, bytes(10), {name})
+    assert ([name for name in names if cache.get(name, 10)], cache.data_sets()) == ([c, d], [])
+    BlockCache(tmp_path, 10).expect(HEADER.digest, [a])
+    (left,) = tmp_path.glob("*.block")
     unusable = BlockCache(left, 20)
     unusable.put(a, bytes(10), {a})
     assert unusable.get(a, 10) == b""

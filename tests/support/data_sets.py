@@ -1,5 +1,7 @@
 """Sealing keys and data sets of custodians in this process."""
 
+# mypy: ignore-errors
+
 import asyncio
 import secrets
 from dataclasses import replace

@@ -7,18 +7,17 @@ one with the same digest.
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import logging
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from io import FileIO
 from pathlib import Path
 from typing import Final
 
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import DataSet, Store
-from keyquorum.files.atomic import sync_file
+from keyquorum.files.atomic import exclusive, sync_file
+from keyquorum.files.placing import open_unfollowed
 from keyquorum.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
 from keyquorum_core.datasets.header import Header
@@ -34,8 +33,8 @@ _LOG = logging.getLogger("keyquorum")
 
 async def push(store: Store, path: Path, *, connections: int, verify: bool, progress: ProgressCallback) -> DataSet:
     """Upload the blocks that the store lacks. With ``verify``, also read each block back, and replace changed ones."""
-    with _using(path), FileIO(path) as file:
-        header = await asyncio.to_thread(read_sealed, file)
+    with _using(path):
+        header = await asyncio.to_thread(read_sealed, path)
         meter = _Meter(progress, Stage.UPLOAD, header)
         async with _transfer(store, header, connections, meter) as transfer:
             layout = transfer.layout
@@ -58,7 +57,7 @@ async def push(store: Store, path: Path, *, connections: int, verify: bool, prog
                     await transfer.read(index, digest)
 
             async def one(index: int) -> None:
-                data, digests[index] = await transfer.in_thread(_read, file, transfer, index)
+                data, digests[index] = await transfer.in_thread(_read, path, transfer, index)
                 await send(index, digests[index], data)
                 meter.add(len(data))
 
@@ -68,23 +67,21 @@ async def push(store: Store, path: Path, *, connections: int, verify: bool, prog
                 raise _damaged(path)
             complete = False  # this copy is intact, so the stored blocks that differ are wrong
             for index in differing:
-                await send(index, digests[index], (await transfer.in_thread(_read, file, transfer, index))[0])
+                await send(index, digests[index], (await transfer.in_thread(_read, path, transfer, index))[0])
             await send(layout.count, transfer.root, listed)
     return (await store.complete(header)).facts
 
 
 async def pull(store: Store, name: str, out: Path, *, connections: int, progress: ProgressCallback) -> DataSet:
     """Download a data set into the new sealed file ``out``, which appears when it is complete."""
-    if await asyncio.to_thread(os.path.lexists, out):
-        raise StateError(Reason.EXISTS, f"{out} already exists", expected="a new file", next_step="Move it away first.")
+    await asyncio.to_thread(_require_new, out)
     entry = await store.get(name)
-    header, unfinished = entry.header, out.with_name(f".{out.name}.download")
+    header, file = entry.header, out.with_name(f".{out.name}.download")
     meter = _Meter(progress, Stage.DOWNLOAD, header)
-    with _using(out), _exclusive(unfinished) as file:
+    with _using(out), _unfinished(file) as earlier:
         async with _transfer(store, header, connections, meter) as transfer:
             layout = transfer.layout
             digests = split_digests(await transfer.read(layout.count, transfer.root))
-            earlier = os.fstat(file.fileno()).st_size
 
             async def one(index: int) -> None:
                 at = len(MAGIC) + index * BLOCK_BYTES
@@ -93,7 +90,7 @@ async def pull(store: Store, name: str, out: Path, *, connections: int, progress
                 meter.add(layout.size(index))
 
             await transfer.each_block(one)
-            await transfer.in_thread(_publish, file, header, unfinished, out)
+            await transfer.in_thread(_publish, file, header, out)
     return entry.facts
 
 
@@ -123,41 +120,48 @@ def _transfer(store: Store, header: Header, connections: int, meter: _Meter) -> 
     return Transfer(store.connection, header, store.connection.backoff, meter.waits, connections=connections)
 
 
-def _read(file: FileIO, transfer: Transfer, index: int) -> tuple[bytes, bytes]:
-    """A block of the file, and its digest."""
-    data = os.pread(file.fileno(), transfer.layout.size(index), len(MAGIC) + index * BLOCK_BYTES)
+def _read(path: Path, transfer: Transfer, index: int) -> tuple[bytes, bytes]:
+    """A block of the file, and its digest. Each thread opens the file itself, because Windows has no ``pread``."""
+    with path.open("rb") as file:
+        file.seek(len(MAGIC) + index * BLOCK_BYTES)
+        data = file.read(transfer.layout.size(index))
     return data, transfer.layout.digest(index, data)
 
 
-def _write(file: FileIO, data: bytes, at: int) -> None:
-    done = 0
-    while done < len(data):
-        done += os.pwrite(file.fileno(), memoryview(data)[done:], at + done)
-    if hasattr(os, "posix_fadvise"):  # Linux then starts to write, so that the final sync is short
-        os.posix_fadvise(file.fileno(), at, done, os.POSIX_FADV_DONTNEED)
+def _write(path: Path, data: bytes, at: int) -> None:
+    with open(path, "r+b", opener=open_unfollowed) as file:
+        file.seek(at)
+        file.write(data)
+        if hasattr(os, "posix_fadvise"):  # Linux then starts to write, so that the final sync is short
+            os.posix_fadvise(file.fileno(), at, len(data), os.POSIX_FADV_DONTNEED)
 
 
-def _publish(file: FileIO, header: Header, unfinished: Path, out: Path) -> None:
+def _publish(path: Path, header: Header, out: Path) -> None:
     size = header.description.body_size
-    file.truncate(len(MAGIC) + size)
-    _write(file, MAGIC, 0)
-    _write(file, trailer(header.encoded, size), len(MAGIC) + size)
-    os.fsync(file.fileno())
-    os.link(unfinished, out)
-    unfinished.unlink()
+    with open(path, "r+b", opener=open_unfollowed) as file:
+        file.write(MAGIC)
+        file.seek(len(MAGIC) + size)
+        file.write(trailer(header.encoded, size))
+        file.truncate()
+        os.fsync(file.fileno())
+    _require_new(out)
+    path.rename(out)  # not a link: removable disks often have none
     sync_file(out.parent)
 
 
+def _require_new(out: Path) -> None:
+    if os.path.lexists(out):
+        raise StateError(Reason.EXISTS, f"{out} already exists", expected="a new file", next_step="Move it away first.")
+
+
 @contextmanager
-def _exclusive(path: Path) -> Iterator[FileIO]:
-    with FileIO(os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600), "r+") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise StateError(Reason.STATE, f"another process is writing {path}") from None
-        if os.fstat(file.fileno()).st_nlink != 1:  # after a crash in _publish
-            raise StateError(Reason.EXISTS, f"{path} is a link to another file", next_step="Delete it.")
-        yield file
+def _unfinished(path: Path) -> Iterator[int]:
+    """Reserve the file of a download. Yields the size that earlier attempts gave it."""
+    with exclusive(path, "keyquorum data pull"):
+        with suppress(FileExistsError):
+            path.touch(mode=0o600, exist_ok=False)
+        yield path.lstat().st_size
+    path.with_name(path.name + ".lock").unlink(missing_ok=True)
 
 
 @contextmanager

@@ -80,7 +80,7 @@ class Execution:
                 self._enter("running")
                 log, checkpoints = data.limits is None, not data.granted
                 async with self._interim.during(self._key, folder, user, log=log, checkpoints=checkpoints):
-                    end.take(data.screen(await self._run(folder, user, environment)))
+                    end.take(await self._run(folder, user, environment))
                 self._enter("uploading")
                 sealed["result"] = await self._seal_output(folder, files)
             except JobLostError:
@@ -149,7 +149,7 @@ class Execution:
             ),
         )
         try:
-            run = await asyncio.shield(running)
+            run = self._data.screen(await asyncio.shield(running))
         except asyncio.CancelledError:
             self._stop.set()
             await asyncio.wait([running])

@@ -38,8 +38,8 @@ _DETOUR_SECONDS: Final = 60.0  # after a failure, until the direct way is tried 
 class Coordinator(Protocol):
     """A client's or worker's connection."""
 
-    channel: grpc.aio.Channel
-
+    @property
+    def channel(self) -> grpc.aio.Channel: ...
     def error(self, error: grpc.aio.AioRpcError) -> KeyquorumError: ...
     def transient(self, error: grpc.aio.AioRpcError) -> bool: ...
 
