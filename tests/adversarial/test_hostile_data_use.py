@@ -1,6 +1,7 @@
 """Real custodians open data sets, while the coordinator, the job's owner or a custodian is hostile."""
 
 import asyncio
+import hashlib
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -14,7 +15,7 @@ from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import assemble, endorse
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import Subject
-from keyquorum_core.release.key_request import sign_key_request
+from keyquorum_core.release.key_request import peek_asked, sign_key_request
 from keyquorum_custodian.release.data_sets import DataSets
 from keyquorum_gpu_worker.attempt.data import JobData
 from tests.support import gate, policies
@@ -145,7 +146,9 @@ def test_the_grantee_never_gets_parts_itself(scene):
         asked = {"key_id": "key-1", "epoch": 1, "purpose": "data", "name": scene.header.digest}
         asked |= {"classification": "personal", "export_control": "", **changes}
         envelope = sign_key_request(make_request(owner, owner.recipient, now=gate.START, **asked), owner.identity)
-        return replace(scene.committee.owner_request(envelope), data=request.data)
+        job, recipient = peek_asked(envelope).binding(), hashlib.sha256(owner.recipient.public).hexdigest()
+        named = {"job_id": job.job_id, "manifest_sha256": job.subject.hex(), "recipient_sha256": recipient}
+        return replace(scene.committee.owner_request(request.manifest, **named), manifest=envelope, data=request.data)
 
     assert scene.node.gate.release(own(scene.hospital))
     scene.refuses(own(scene.committee.owner), "UNKNOWN_OWNER")

@@ -136,11 +136,11 @@ def test_a_job_is_packed_offline_and_a_courier_without_the_key_file_carries_it(
     courier.write_text(profile.read_text().replace("hospital.key.json", "missing.key.json"))
     inside = f"--to demo.kqpub --identity {root}/hospital.key.json"
     hospital(f"key export {running.key} --out demo.kqpub", courier)
-    packed = hospital(f"job pack job --region {running.region} --out job.kqj {inside}", None)["job"]
-    assert hospital(f"job verify job.kqj --owner {root}/hospital.pub.json --folder job", None)["job"] == packed
+    packed = hospital(f"job pack job --region {running.region} --out job.kqj {inside}", None)["job_id"]
+    assert hospital(f"job verify job.kqj --owner {root}/hospital.pub.json --folder job", None)["job_id"] == packed
     hospital(f"job verify job.kqj --owner {root}/alice.pub.json", None, "SIGNATURE")
     for _ in range(2):
-        assert hospital("job submit job.kqj", courier)["job"] == packed
+        assert hospital("job submit job.kqj", courier)["job_id"] == packed
     hospital(f"job fetch {packed} --out result.kqr", courier)
     hospital(f"job unpack job.kqj result.kqr --out results {inside}", None)
     hospital(f"job result {packed} --out online")

@@ -53,7 +53,7 @@ def pack(
     owner = unlock(key_file, "owner", None, output.passphrase_source(passphrase_file))
     with bars() as report:
         job = packed.pack(found, out, key, owner, end, report)
-    output.emit({"job": job, "output": str(out)}) if as_json else output.line(job)
+    output.emit({"job_id": job, "output": str(out)}) if as_json else output.line(job)
 
 
 @app.command()
@@ -82,7 +82,7 @@ def verify(
     if as_json:
         facts = {each: getattr(manifest, each) for each in ("owner", "entrypoint", "classification", "not_after")}
         output.emit(
-            {"job": packed.binding.job_id, **facts, "files": {each.name: each.sha256 for each in manifest.subjects}}
+            {"job_id": packed.binding.job_id, **facts, "files": {each.name: each.sha256 for each in manifest.subjects}}
         )
     else:
         output.line(f"{manifest.owner} signed job {packed.binding.job_id}: {shlex.join(manifest.entrypoint)}")
@@ -99,7 +99,7 @@ def fetch(
     """Wait until a packed job ends, and save its encrypted result for 'job unpack'."""
     with output.client_of(profile, None) as client, bars() as report:
         client.fetch_packed(job_id, out, timeout=timeout, progress=report)
-    output.emit({"job": job_id, "output": str(out)}) if as_json else output.line(f"wrote {out}")
+    output.emit({"job_id": job_id, "output": str(out)}) if as_json else output.line(f"wrote {out}")
 
 
 @app.command()
@@ -131,7 +131,7 @@ def unpack(
         raise JobFailedError(found)
     if as_json:
         output.emit(
-            {"job": found.job_id, "custodians": found.custodians, "development": found.development, "saved": saved}
+            {"job_id": found.job_id, "custodians": found.custodians, "development": found.development, "saved": saved}
         )
     else:
         output.line("\n".join([f"job {found.job_id} completed; released by {', '.join(found.custodians)}", *saved]))
