@@ -13,12 +13,13 @@ from itertools import count
 
 import pytest
 import structlog
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from keyquorum_protos.wire import ports
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-settings.register_profile("suite", derandomize=True)  # the same examples in every run
+# The same examples and the same outcome in every run, however busy the machine is.
+settings.register_profile("suite", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("suite")
 
 

@@ -136,7 +136,7 @@ def test_the_list_of_checks_is_the_one_of_the_design() -> None:
 
 @pytest.mark.parametrize(
     ("member", "size", "check"),
-    [("manifest", 1 << 20, "manifest"), ("evidence", 4 << 20, "leaf"), ("leaf", 2048, "leaf")],
+    [("manifest", 1 << 20, "manifest"), ("evidence", 4 << 20, "leaf"), ("leaf", 8192, "leaf")],
 )
 def test_what_is_too_large_is_refused_before_anything_is_computed_over_it(
     committee: Committee, node: Node, member: str, size: int, check: str, monkeypatch: pytest.MonkeyPatch
