@@ -65,6 +65,7 @@ from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.wire.tracing import ROOT, Span
 
 __all__ = ["AsyncClient", "connect"]
 
@@ -173,7 +174,8 @@ class AsyncClient(DataClient):
             )
             request = pb.SubmitRequest(manifest=prepared.envelope, priority=priority_of(priority))
             try:
-                with connection.waiting(prepared.manifest.not_after):
+                span = Span("client", "submit", prepared.binding.job_id, label=ROOT)
+                with span, connection.waiting(prepared.manifest.not_after):
                     return await self._hand_in(request, prepared, found, record, report)
             except KeyquorumError as error:
                 error.details.setdefault("job", prepared.binding.job_id)
@@ -355,7 +357,7 @@ class AsyncClient(DataClient):
         """
         until = time.time() + seconds(timeout, "timeout")
         await self.wait(job_id, timeout=timeout, progress=progress)
-        with Connection.waiting(until):
+        with Span("client", "result", job_id_of(job_id)), Connection.waiting(until):
             return await self._result(job_id_of(job_id), progress or silent)
 
     async def _result(self, job_id: str, report: ProgressCallback, *, only_log: bool = False) -> Result:

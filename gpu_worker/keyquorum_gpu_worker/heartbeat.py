@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections.abc import Callable
 from types import TracebackType
 from typing import Self
@@ -11,6 +12,7 @@ from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_gpu_worker.link import Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.retry import may_pass
+from keyquorum_protos.wire.tracing import Span
 
 __all__ = ["HEARTBEAT_SECONDS", "Heartbeat"]
 
@@ -22,6 +24,7 @@ class Heartbeat:
     It calls ``cancel`` if only the job's program must end.
 
     If the coordinator cannot be reached, the reports continue: it may be restarting, and still knows the job then.
+    The block and each step are also spans in the job's trace.
     """
 
     def __init__(
@@ -44,9 +47,15 @@ class Heartbeat:
         self._detail = ""
         self._changed = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
+        self._label = secrets.token_hex(8)
+        self._attempt = Span("worker", "attempt", job_id, label=self._label)
+        self._step = Span("worker", self._state, job_id, parent=self._label)
 
     def enter(self, state: str, detail: str = "") -> None:
         """Report at once that the job enters another step: attesting, downloading, running or uploading."""
+        if state != self._state:
+            self._step.end()
+            self._step = Span("worker", state, self._job_id, parent=self._label)
         self._state, self._detail = state, detail
         self._changed.set()
 
@@ -57,6 +66,8 @@ class Heartbeat:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        self._step.end(error)
+        self._attempt.end(error)
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait([self._task])

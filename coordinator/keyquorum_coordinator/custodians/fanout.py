@@ -8,6 +8,7 @@ reasons of all custodians, when there can be no quorum. This module can be used 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import secrets
 import time
 from collections import deque
@@ -26,7 +27,9 @@ from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedEr
 from keyquorum_core.operators.roster import Roster, RosterCustodian
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import by_custodian, in_words
+from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.wire import tracing
 from keyquorum_protos.wire.certificates import TlsSource, dns_name
 from keyquorum_protos.wire.errors import from_status, to_status
 from keyquorum_protos.wire.tls import open_channel
@@ -65,6 +68,7 @@ class Release:
         self._shares: set[str] = set()
         self._failures: dict[str, KeyquorumError] = {}
         self._refusals: dict[str, pb.ReleaseAnswer] = {}
+        self.span: tracing.Span | None = None
         self._started = time.monotonic()
         self._quorum_after: float | None = None
         self._timer = asyncio.get_running_loop().call_later(deadline, self._expire, deadline)
@@ -158,6 +162,8 @@ class Release:
     def _arrive(self, arrival: Arrival) -> None:
         self._outstanding.discard(arrival.custodian)
         self._arrived.append(arrival)
+        if self.span is not None:
+            self.span.event("share" if arrival.window_statement else "no share", custodian=arrival.custodian)
         if not self._outstanding:
             self._timer.cancel()
             self._fanout.ended(self)
@@ -199,6 +205,7 @@ class Fanout:
         self._deadline = deadline
         self._max_releases = max_releases
         self._running: set[Release] = set()
+        self._traced = tracing.enabled("coordinator")
         self.precedence = Precedence()
         self.accepted = accepted or AcceptedCertificates(roster)
 
@@ -287,12 +294,20 @@ class Fanout:
         data = request.SerializeToString()
         release = Release(self, request_id, self._deadline, again, quorum or self.quorum)
         self._running.add(release)
+        if self._traced:
+            with contextlib.suppress(KeyquorumError):  # a request without a valid leaf names no job
+                leaf = Leaf.parse(request.leaf)
+                release.span = tracing.Span(
+                    "coordinator", f"release to {leaf.recipient}", leaf.job_id, label=request_id
+                )
         for link in self.ranked():
             link.ask(request_id, data + (updates or {}).get(link.id, b""), release)
         return release
 
     def ended(self, release: Release) -> None:
         self._running.discard(release)
+        if release.span is not None:
+            release.span.end(Reason.NO_QUORUM if release.quorum_after is None else None)
 
     @property
     def running(self) -> int:

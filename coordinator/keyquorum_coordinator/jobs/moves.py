@@ -5,7 +5,7 @@ Every change of state is recorded as an event, and the end of a job also as a le
 
 from __future__ import annotations
 
-from sqlalchemy import select
+from sqlalchemy import event, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.interim import distrust_checkpoints, made_progress
@@ -16,6 +16,7 @@ from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_protos.wire import tracing
 
 __all__ = [
     "MAX_EVENTS_PER_ATTEMPT",
@@ -89,6 +90,10 @@ def move(
     append(session, row, now, detail, error)
     if to in FINAL:
         enter(session, result_leaf(session, row, now, error), row.job_id)
+    if tracing.enabled("coordinator"):
+        span = tracing.Span("coordinator", f"job {to}", row.job_id, worker=row.worker or "")
+        failure = error or (Reason.JOB_FAILED if to is JobState.FAILED else None)
+        event.listen(session, "after_commit", lambda _: span.end(failure))  # a span that never ends is not sent
 
 
 def cancel(session: Session, row: JobRow, now: int, why: str) -> None:

@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.release.protocol import Answer
+from keyquorum_core.release.protocol import Answer, Leaf
 from keyquorum_custodian.keys.from_token import Computed, TokenNeeded
 from keyquorum_custodian.ledger.witness import CheckpointUpdate, CosignedNote, Inclusion
 from keyquorum_custodian.metrics import Metrics
@@ -21,7 +21,8 @@ from keyquorum_custodian.node import Node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, FirstLeaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from keyquorum_protos.wire.errors import to_status
+from keyquorum_protos.wire import tracing
+from keyquorum_protos.wire.errors import from_status, to_status
 from keyquorum_protos.wire.logs import logger, report
 
 __all__ = ["MAX_GROUP", "Answering", "report"]
@@ -37,6 +38,7 @@ class Answering:
         self._node = node
         self._metrics = metrics
         self._log = logger()
+        self._traced = tracing.enabled("custodian")
 
     def answer(self, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
         """Answer a message. This never raises: the answer then contains a refusal."""
@@ -63,7 +65,7 @@ class Answering:
         for position, outcome in zip(again, self._outcomes([asked[each] for each in again], computed), strict=True):
             outcomes[position] = outcome
         answers = [self._released(*each) for each in zip(asked, outcomes, strict=True)]
-        self._measure(answers, started)
+        self._measure(asked, answers, started)
         return pb.ReleaseAnswer(group=answers) if request.group else answers[0]
 
     def _answers(self, requests: Sequence[pb.ReleaseRequest]) -> list[pb.ReleaseAnswer]:
@@ -88,14 +90,17 @@ class Answering:
             return []
         started = time.perf_counter()
         answers = [self._released(*each) for each in zip(requests, self._outcomes(requests), strict=True)]
-        self._measure(answers, started)
+        self._measure(requests, answers, started)
         return answers
 
-    def _measure(self, answers: Sequence[pb.ReleaseAnswer], started: float) -> None:
+    def _measure(self, asked: Sequence[pb.ReleaseRequest], answers: Sequence[pb.ReleaseAnswer], started: float) -> None:
         seconds = time.perf_counter() - started
         for answer in answers:
             if answer.HasField("share"):
                 self._metrics.release_seconds.observe(seconds)
+        if self._traced:
+            for request, answer in zip(asked, answers, strict=True):
+                _trace(request, answer, seconds)
 
     def _outcomes(
         self, requests: Sequence[pb.ReleaseRequest], computed: Computed | None = None
@@ -150,6 +155,23 @@ class Answering:
             custodian=self._node.config.id,
             cosignatures="".join(line.line() for line in lines).encode(),
         )
+
+
+def _trace(request: pb.ReleaseRequest, answer: pb.ReleaseAnswer, seconds: float) -> None:
+    try:
+        job = Leaf.parse(request.leaf).job_id
+    except KeyquorumError:
+        return  # the request names no job
+    refusal = from_status(answer.refusal) if answer.HasField("refusal") else None
+    tracing.Span(
+        "custodian",
+        "decide",
+        job,
+        parent=request.request_id,
+        seconds=seconds,
+        custodian=answer.custodian,
+        check=str(refusal.details.get("check", "")) if refusal else "",
+    ).end(refusal)
 
 
 def _group_too_large(size: int) -> MalformedError:

@@ -18,6 +18,7 @@
 - ``data_sets``: decrypts a data set into a file or folder
 - ``timestamps``: times as text
 - ``logs``: structured logs of the services
+- ``tracing``: OpenTelemetry traces of jobs
 - ``process``: protects the memory of a process with secrets
 - ``refusals``: shows errors of commands
 - ``help_texts``: formats the help of commands
