@@ -56,7 +56,7 @@ explore: $(STAMP)
 lint: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/mypy $(MEMBERS) distribution examples benchmarks scripts
+	$(BIN)/mypy $(MEMBERS) deploy/images distribution examples benchmarks scripts
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/gen_protos.py --check
 	$(BIN)/python scripts/gen_sync_client.py --check
@@ -74,6 +74,16 @@ lock: $(STAMP)
 # A wheel for each role and library, to install on other machines (docs/install.md).
 dist: $(STAMP)
 	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation -w dist $(MEMBERS:%=./%)
+
+# An OCI image for each role, in dist/images. Without BASE, the base is made from Debian packages (docs/deployment.md).
+.PHONY: images test-images
+images: $(STAMP)
+	$(BIN)/python -m deploy.images $(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)
+
+# Runs a job in a cluster of these images, and builds them again to compare the bytes. It needs root, and takes minutes.
+test-images: images
+	KEYQUORUM_IMAGES=dist/images KEYQUORUM_IMAGE_OPTIONS="$(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)" \
+		$(BIN)/python -m pytest tests/deploy/test_images.py
 
 clean:
 	rm -rf $(VENV) build dist bench-results

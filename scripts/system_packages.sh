@@ -38,4 +38,15 @@ if [ -n "$pytss" ]; then
         -r gpu_worker/tpm.lock >/dev/null 2>&1 ||
         echo "tpm2-pytss could not be built, so the tests of a worker with a real TPM will be skipped" >&2
 fi
+# Only promtool is taken from Debian's Prometheus: installing the package would start a server. Debian has no Helm.
+tools=$(mktemp -d)
+if ! PATH=.venv/bin:$PATH command -v promtool >/dev/null; then
+    (cd "$tools" && { apt-get download promtool || apt-get download prometheus; } && dpkg-deb -x ./*.deb .) >/dev/null 2>&1 &&
+        cp "$tools/usr/bin/promtool" .venv/bin/ || echo "promtool is missing, so the alerts will not be evaluated" >&2
+fi
+if ! PATH=.venv/bin:$PATH command -v helm >/dev/null; then
+    micromamba create -y -p "$tools/helm" -c conda-forge kubernetes-helm >/dev/null 2>&1 &&
+        cp "$tools/helm/bin/helm" .venv/bin/ || echo "helm is missing, so the chart will not be rendered" >&2
+fi
+rm -rf "$tools"
 exit 0

@@ -20,10 +20,10 @@ _EPOCH = "1000000000"  # the time of every file; with it set, Python validates b
 _PACKAGES = "python3,ca-certificates,libstdc++6,netbase,tzdata"
 _DEBIAN = "http://deb.debian.org/debian"
 _LEFT_OUT = ("doc", "info", "locale", "man")
-_CLEAN_BASE = """
-rm -f "$1/etc/hostname" "$1/etc/resolv.conf" "$1/etc/apt/sources.list"
-find "$1" -xdev -type f -perm /6000 -exec chmod ug-s {} +
-"""
+_CLEAN_BASE = (
+    'rm -f "$1/etc/hostname" "$1/etc/resolv.conf" "$1/etc/apt/sources.list" && '
+    'find "$1" -xdev -type f -perm /6000 -exec chmod ug-s {} +'
+)
 _VERSION = """
 import sys
 if sys.version_info < (3, 11):
@@ -52,6 +52,7 @@ class Builder:
         files = self._work / "base.tar"
         mirrors = mirrors or (_DEBIAN, f"deb {_DEBIAN}-security {suite}-security main")
         command = ["mmdebstrap", "--quiet", "--variant=essential", f"--include={_PACKAGES}"]
+        command += ["--dpkgopt=force-unsafe-io"]
         command += [f"--dpkgopt=path-exclude=/usr/share/{name}/*" for name in _LEFT_OUT]
         command += ["--dpkgopt=path-include=/usr/share/doc/*/copyright", f"--customize-hook={_CLEAN_BASE}"]
         environment = os.environ | {"SOURCE_DATE_EPOCH": _EPOCH, "PYTHONHASHSEED": "0", "PYTHONDONTWRITEBYTECODE": "1"}

@@ -61,6 +61,9 @@ def run(
     drain: Annotated[
         float, typer.Option(min=0, help="After SIGTERM, let the current job run for at most this many seconds.")
     ] = 25,
+    health_listen: Annotated[
+        str | None, typer.Option(metavar="HOST:PORT", help="Answer HTTP probes here while the worker runs.")
+    ] = None,
     as_json: AsJson = False,
 ) -> None:
     """Run one job, or take jobs from the queue until the worker is stopped.
@@ -92,7 +95,7 @@ def run(
         worker = Worker(load_config(directory))
         _print_json(worker.prepare())
         server = worker if jobs == 1 else Pool(worker, directory, jobs)
-        end = asyncio.run(_run(worker, server, job_id if once else None, drain, as_json))
+        end = asyncio.run(_run(worker, server, job_id if once else None, drain, as_json, health_listen))
     except KeyquorumError as error:
         show_refusal(error, as_json)
         raise typer.Exit(_WORKER_FAILED if job else 1) from None
@@ -106,8 +109,11 @@ def _exit_status(end: JobEnd) -> int:
     return end.exit_code or int(end.outcome != "completed")
 
 
-async def _run(worker: Worker, server: Worker | Pool, only: str | None, drain: float, as_json: bool) -> JobEnd | None:
+async def _run(
+    worker: Worker, server: Worker | Pool, only: str | None, drain: float, as_json: bool, health: str | None
+) -> JobEnd | None:
     """Returns the end of the last job. ``only`` is the one job to run, or empty for any one job."""
+    from keyquorum_gpu_worker.health import answering_probes
     from keyquorum_gpu_worker.stopping import run_until_stopped
 
     last = None
@@ -125,7 +131,8 @@ async def _run(worker: Worker, server: Worker | Pool, only: str | None, drain: f
             ended(await worker.one(only))
 
     try:
-        await run_until_stopped(work(), drain=server.drain, seconds=drain)
+        async with answering_probes(health):
+            await run_until_stopped(work(), drain=server.drain, seconds=drain)
     finally:
         await worker.close()
     return last

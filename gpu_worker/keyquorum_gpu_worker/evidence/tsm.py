@@ -42,7 +42,7 @@ class TsmReports:
 
     @property
     def exists(self) -> bool:
-        return self.root.is_dir()
+        return os.path.isdir(self.root)  # also false if the systemd unit has closed configfs
 
     def read(self, report_data: bytes, privilege: int | None = None) -> TsmReport:
         """Read a report that contains the 64 bytes of ``report_data``. Raises :class:`UnavailableError`

@@ -1,0 +1,147 @@
+# Made by scripts/gen_manifests.sh. In your copy, set the image and the arguments of the container "join".
+---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: keyquorum-coordinator
+  labels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - from: []
+      ports:
+        - port: 7443
+        - port: 7444
+        - port: 7480
+    - from:
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: "monitoring"}}
+      ports:
+        - port: 9464
+  egress:
+    - to: []
+      ports:
+        - port: 7443
+    - to:
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}
+      ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: keyquorum-coordinator
+  labels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+spec:
+  maxUnavailable: 0
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: keyquorum-coordinator-pods
+  labels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+spec:
+  clusterIP: None
+  selector: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+  ports:
+    - {name: metrics, port: 9464}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: keyquorum-coordinator
+  labels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+spec:
+  type: LoadBalancer
+  externalTrafficPolicy: Local # the network policy needs the caller's address
+  publishNotReadyAddresses: true # there is no other pod, and members join before a coordinator is ready
+  selector: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+  ports:
+    - {name: api, port: 7443}
+    - {name: board, port: 7444}
+    - {name: ledger, port: 7480}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: keyquorum-coordinator
+  labels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+spec:
+  serviceName: keyquorum-coordinator-pods
+  replicas: 1
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 40
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch # otherwise each start would open the key files to the group
+        seccompProfile: {type: RuntimeDefault}
+      initContainers:
+        - name: join
+          args:
+            - start
+            - "--cluster=demo"
+            - --board-listen=0.0.0.0:7444
+            - --ledger-listen=0.0.0.0:7480
+            - "--address=HOST:7443"
+            - --listen=0.0.0.0:7443
+            - --metrics-listen=0.0.0.0:9464
+            - --dir=/var/lib/keyquorum/data
+            - --no-start
+          image: registry.example/keyquorum-coordinator@sha256:0000000000000000000000000000000000000000000000000000000000000000
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+          resources: {"requests":{"cpu":"250m","memory":"256Mi"}}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: state, mountPath: /var/lib/keyquorum}
+            - {name: tmp, mountPath: /tmp}
+      containers:
+        - name: coordinator
+          args: [serve, --dir=/var/lib/keyquorum/data]
+          startupProbe:
+            tcpSocket: {port: 7444} # the only port until the first roster is signed
+            timeoutSeconds: 15
+            failureThreshold: 60
+          livenessProbe:
+            tcpSocket: {port: 7444} # the only port until the first roster is signed
+            periodSeconds: 60
+            timeoutSeconds: 15
+          readinessProbe:
+            exec: {command: [keyquorum-coordinator, status, --dir=/var/lib/keyquorum/data]}
+            periodSeconds: 30
+            timeoutSeconds: 15
+          image: registry.example/keyquorum-coordinator@sha256:0000000000000000000000000000000000000000000000000000000000000000
+          env:
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+          resources: {"requests":{"cpu":"250m","memory":"256Mi"}}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: state, mountPath: /var/lib/keyquorum}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        - {name: tmp, emptyDir: {medium: Memory, sizeLimit: 256Mi}}
+  volumeClaimTemplates:
+    - metadata: {name: state}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: 10Gi}}
