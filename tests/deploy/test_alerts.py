@@ -1,0 +1,73 @@
+"""Prometheus itself evaluates the rules: none fires in a healthy cluster, and each fault fires exactly its alert."""
+
+import re
+
+import yaml
+
+from tests.support.deployment import DEPLOY, ROOT, tool
+
+FILE = DEPLOY / "monitoring" / "alerts.yaml"
+RULES = [rule for group in yaml.safe_load(FILE.read_text())["groups"] for rule in group["rules"]]
+CO, CU = "keyquorum_coordinator_", "keyquorum_custodian_"
+# One value a minute. Prometheus's clock begins at 0 in tests.
+ZERO, ONE, NOW, FAR, SOON = "0+0x30", "1+0x30", "0+60x30", "9000000+0x30", "90000+0x30"
+RISES, APPEARS = "1+0x25 2+0x4", "_x25 1+0x5"
+CASES = [  # series, when healthy, with the fault, alert
+    ('up{job="keyquorum"}', ONE, ZERO, "ProcessDown"),
+    (CO + 'key_losses_survivable{key="k"}', ONE, "-1+0x30", "KeyHasNoQuorum"),
+    (CO + 'key_losses_survivable{key="k"}', ONE, ZERO, "KeySurvivesNoLoss"),
+    (CO + 'custodian_reachable{custodian="a"}', "1+0x28 0 0", ZERO, "CustodianUnreachable"),
+    (CO + 'custodian_circuit{custodian="a"}', ZERO, ONE, "CustodianUnreachable"),
+    (CO + 'release_failures_total{recipient="owner"}', ONE, RISES, "ReleasesFail"),
+    (CO + 'release_failures_total{recipient="owner"}', ONE, APPEARS, "ReleasesFail"),
+    (CO + "ledger_checkpoint_time", NOW, ZERO, "LedgerStandsStill"),
+    (CO + "workers_quarantined_total", ZERO, RISES, "WorkerQuarantined"),
+    (CO + "jobs_waiting_seconds", ONE, SOON, "JobsWait"),
+    (CO + "drill_passed", ONE, ZERO, "DrillFailed"),
+    (CO + "certificate_expires", FAR, SOON, "CoordinatorCertificateExpires"),
+    (CU + "ledger_alarms", ZERO, ONE, "LedgerAlarm"),
+    (CU + "quarantined", ZERO, ONE, "Quarantine"),
+    (CU + "operator_recovery", ZERO, SOON, "OperatorsBeingReplaced"),
+    (CU + "development_hardware_trusted", ZERO, ONE, "DevelopmentHardwareTrusted"),
+    (CU + "sealed", ZERO, ONE, "Sealed"),
+    (CU + "serving", ONE, ZERO, "NotServing"),
+    (CU + "ledger_witnessed", NOW, ZERO, "LedgerNotCosigned"),
+    (CU + "ledger_decided", NOW, "-50000+0x30", "LedgerNotDecided"),
+    (CU + 'refusals_total{reason="BINDING"}', ONE, RISES, "ForgedRequests"),
+    (CU + 'refusals_total{reason="BINDING"}', ONE, APPEARS, "ForgedRequests"),
+    (CU + "window", NOW, ONE, "ClockStandsStill"),
+    (CU + 'bulletin_refused{kind="policy"}', ZERO, ONE, "DocumentRefused"),
+    (CU + "owner_files_skipped", ZERO, ONE, "DocumentRefused"),
+    (CU + 'bulletin_expires{kind="policy"}', FAR, SOON, "DocumentExpires"),
+    (CU + 'bulletin_expires{kind="revocations"}', ZERO, SOON, "DocumentExpires"),
+    (CU + "certificate_expires", FAR, SOON, "CustodianCertificateExpires"),
+    ("keyquorum_admission_certificate_expires", FAR, SOON, "WebhookCertificate"),
+    ("keyquorum_admission_certificate_refused", ZERO, ONE, "WebhookCertificate"),
+]
+HEALTHY = {series: values for series, values, _, _ in CASES}
+HEALTHY |= {CO + 'jobs{state="running"}': ONE, CU + 'refusals_total{reason="POLICY"}': RISES}
+
+
+def case(changes, *alerts):
+    firing = {
+        "expr": 'count by (alertname) (ALERTS{alertstate="firing"})',
+        "eval_time": "30m",
+        "exp_samples": [{"labels": f'{{alertname="Keyquorum{name}"}}', "value": 1} for name in alerts],
+    }
+    series = [{"series": name, "values": values} for name, values in (HEALTHY | changes).items()]
+    return {"interval": "1m", "input_series": series, "promql_expr_test": [firing]}
+
+
+def test_each_fault_fires_its_alert_and_no_other(tmp_path):
+    assert {f"Keyquorum{each[3]}" for each in CASES} == {rule["alert"] for rule in RULES}
+    sealed = {CU + name: ZERO for name in ("serving", "window", "ledger_witnessed")} | {CU + "sealed": ONE}
+    tests = [case({}), case(sealed, "Sealed"), *(case({series: values}, alert) for series, _, values, alert in CASES)]
+    (tmp_path / "tests.yaml").write_text(yaml.safe_dump({"rule_files": [str(FILE)], "tests": tests}))
+    assert "SUCCESS" in tool("promtool", "test", "rules", tmp_path / "tests.yaml").stdout
+
+
+def test_each_alert_names_a_part_of_the_manual():
+    for rule in RULES:
+        page, _, anchor = rule["annotations"]["manual"].partition("#")
+        headings = re.findall(r"^#+ (.*)", (ROOT / page).read_text(), re.MULTILINE)
+        assert anchor in ["", *(each.lower().replace(" ", "-") for each in headings)]
