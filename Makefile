@@ -60,6 +60,9 @@ lint: $(STAMP)
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/gen_protos.py --check
 	$(BIN)/python scripts/gen_sync_client.py --check
+	$(BIN)/python scripts/gen_api.py --check
+	$(BIN)/mypy --disable-error-code top-level-await --disable-error-code await-not-async \
+		-c "$$(awk '/^```/ { inside = /python/; next } inside' docs/client.md)"
 
 fmt: $(STAMP)
 	$(BIN)/ruff check --fix .

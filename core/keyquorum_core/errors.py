@@ -156,8 +156,10 @@ class KeyquorumError(Exception):
 
     def __str__(self) -> str:
         text = f"{self.reason}: {self.message}"
-        if self.expected or self.actual:
-            text += f" (expected {self.expected or 'nothing'}, got {self.actual or 'nothing'})"
+        if self.expected:
+            text += f" (expected {self.expected}, got {self.actual or 'nothing'})"
+        elif self.actual:
+            text += f" (got {self.actual})"
         if self.next_step:
             text += f". {self.next_step}"
         return text

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -42,7 +43,8 @@ def test_a_client_works_after_a_fork_or_says_what_to_do(running):
 
 def test_a_job_runs_with_its_region_in_capitals_and_is_deleted(running, job):
     with running.connect() as client:
-        submitted = client.submit(job, key=running.key, regions=running.region.upper())
+        week = {"wall_seconds": 7 * 86400}  # the policy allows a window of two weeks
+        submitted = client.submit(job, key=running.key, regions=running.region.upper(), resources=week)
         with client.result(submitted, timeout="90s") as result:
             assert "result.json" in result.files
         assert list(running.layout.root.rglob(f"{submitted.id}*"))
@@ -64,3 +66,14 @@ def test_a_client_that_knows_an_older_epoch_gets_the_key_of_the_newest(running):
         assert check() == first
         rotated = client.key_rotate("library")
         assert check() == check(rotated.epoch) != first == check(1)
+
+
+async def test_errors_name_the_valid_keys_and_the_clock_that_differs(running, job):
+    profile = keyquorum.load_profile(running.layout.profile)
+    async with keyquorum.AsyncClient(profile, clock=lambda: time.time() + 3650) as client:
+        with pytest.raises(keyquorum.StateError, match=(await client.keys())[0].key_id):
+            await client.submit(job, key="missing", regions=running.region)
+        with pytest.raises(keyquorum.RefusedError) as refused:
+            await client.submit(job, key=running.key, regions=running.region)
+    assert "the owner's clock is 36" in refused.value.next_step
+    assert "s ahead of the coordinator's" in refused.value.next_step

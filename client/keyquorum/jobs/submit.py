@@ -92,7 +92,9 @@ def prepare(
     if end is not None and not_before is None:
         start = min(now, max(start, end - MAX_LIFETIME))  # so that "30d" fits
     if end is None:
-        end = min(now + max(DEFAULT_WINDOW, 2 * settings.resources.wall_seconds), start + MAX_LIFETIME)
+        # Policies measure the window from its start: a job of 7 days must fit into a limit of 14.
+        twice = max(start, now - CLOCK_SKEW) + 2 * settings.resources.wall_seconds
+        end = min(max(now + DEFAULT_WINDOW, twice), start + MAX_LIFETIME)
     _check_window(start, end, now)
     manifest = Manifest(
         subjects=subjects,

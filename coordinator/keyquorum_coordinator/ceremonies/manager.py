@@ -165,7 +165,9 @@ class Ceremonies:
             return found[0]
         known = await self.keys(key_id) if epoch and key_id else []
         if not known:
-            raise StateError(Reason.UNKNOWN_KEY, "no such key", actual=key_id[:64])
+            names = ", ".join(each.key_id for each in await self.keys(newest=True, limit=10)) or "a created key"
+            advice = "`keyquorum key list` shows all keys. Operators add one with `keyquorum key create`."
+            raise StateError(Reason.UNKNOWN_KEY, "no such key", expected=names, actual=key_id[:64], next_step=advice)
         raise StateError(
             Reason.EPOCH,
             f"key {key_id} has no such epoch",

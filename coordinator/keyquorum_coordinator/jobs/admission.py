@@ -25,6 +25,7 @@ from keyquorum_core.job.manifest import Manifest, ResultStatement
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy import facts as policy_facts
 from keyquorum_core.policy.engine import Decision
+from keyquorum_core.release.clocks import compared
 from keyquorum_core.release.key_request import KEY_REQUEST_TYPE, KeyRequest, open_key_request
 
 __all__ = [
@@ -92,7 +93,7 @@ def admit(
     claimed = manifests.parse(peek_payload(envelope, manifests.MANIFEST_TYPE, "manifest"))
     manifest, payload = manifests.open_manifest(envelope, claimed.owner_identity)
     _check_caller(manifest.owner, caller)
-    manifests.check_window(manifest, now)
+    _check_window(manifest, now)
     _check_epoch(manifest, epochs)
     job_id = manifests.job_id(payload)
     decision = decide(policy_facts.JobFacts.of(manifest, job_id))
@@ -131,7 +132,7 @@ def admit_key_request(
     claimed = KeyRequest.parse(peek_payload(envelope, KEY_REQUEST_TYPE, "key request"))
     request = open_key_request(envelope, claimed.owner_identity)
     _check_caller(request.owner, caller)
-    manifests.check_window(request, now)
+    _check_window(request, now)
     _check_epoch(request, epochs)
     payload = request.payload()
     job_id = manifests.job_id(payload)
@@ -158,6 +159,18 @@ def _check_caller(owner: str, caller: str) -> None:
             expected=caller,
             actual=owner,
         )
+
+
+def _check_window(manifest: Manifest | KeyRequest, now: int) -> None:
+    try:
+        manifests.check_window(manifest, now)
+    except RefusedError as error:
+        if manifest.not_before <= manifest.issued_at:  # it was valid by the owner's clock
+            error.next_step = (
+                f"If it was signed just now, the owner's clock is {compared(manifest.issued_at - now)} the"
+                f" coordinator's: correct the wrong one. Otherwise: {error.next_step}"
+            )
+        raise
 
 
 def _check_epoch(manifest: Manifest | KeyRequest, epochs: Epochs) -> None:

@@ -14,8 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-import yaml
-
+from keyquorum_core.encoding.plain_yaml import load_all
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.wire.files import read_bytes
 
@@ -24,6 +23,7 @@ __all__ = ["CDI_FOLDERS", "LIBRARIES", "PROGRAMS", "Driver", "find_driver", "par
 CDI_FOLDERS = (Path("/var/run/cdi"), Path("/etc/cdi"))
 LIBRARIES = "/usr/local/nvidia/lib64"
 PROGRAMS = "/usr/local/nvidia/bin"
+_MAX_BYTES = 1 << 20
 _KIND = "nvidia.com/gpu"
 _ELF_64 = b"\x7fELF\x02"
 
@@ -40,7 +40,7 @@ def find_driver(folders: Iterable[Path]) -> Driver | None:
     """The first specification for NVIDIA's GPUs. Raises :class:`MalformedError` if a file cannot be parsed."""
     for folder in folders:
         for path in sorted([*folder.glob("*.json"), *folder.glob("*.yaml")]):
-            if driver := parse_driver(read_bytes(path, str(path), 1 << 20), str(path)):
+            if driver := parse_driver(read_bytes(path, str(path), _MAX_BYTES), str(path)):
                 return driver
     return None
 
@@ -48,9 +48,10 @@ def find_driver(folders: Iterable[Path]) -> Driver | None:
 def parse_driver(data: bytes, what: str) -> Driver | None:
     """None for another kind of device. Raises :class:`MalformedError`."""
     try:
-        document = yaml.safe_load(data)
+        document: Any
+        (document,) = load_all(data, what, max_bytes=_MAX_BYTES, octal=["fileMode"])
         return _driver(document["containerEdits"]) if document["kind"] == _KIND else None
-    except (yaml.YAMLError, AttributeError, KeyError, OSError, RecursionError, TypeError, ValueError) as error:
+    except (AttributeError, KeyError, OSError, TypeError, ValueError) as error:
         raise MalformedError(
             Reason.MALFORMED,
             f"{what} does not describe this machine's devices",
