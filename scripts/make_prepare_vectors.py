@@ -18,7 +18,7 @@ PATH = Path(__file__).resolve().parents[1] / "docs" / "spec" / "vectors" / "prep
 KEY = bytes(range(32))
 NORMAL_FORMS = (
     ("Mu\u0308ller ", "M\xfcller"),
-    ("\ufeff\xa0a  B\t\0", "a  B"),
+    ("\ufeff\xa0a\xa0\u202fB\t\0", "a  B"),
     ("a\r\nb\rc\n", "a\nb\nc"),
     ("\u1112\u1161\u11ab", "\ud55c"),
     ("\u212b\ufb01\uff11", "\xc5\ufb01\uff11"),

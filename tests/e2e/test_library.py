@@ -69,8 +69,8 @@ def test_a_client_that_knows_an_older_epoch_gets_the_key_of_the_newest(running):
 
 
 async def test_errors_name_the_valid_keys_and_the_clock_that_differs(running, job):
-    profile = keyquorum.load_profile(running.layout.profile)
-    async with keyquorum.AsyncClient(profile, clock=lambda: time.time() + 3650) as client:
+    profile, secret = keyquorum.load_profile(running.layout.profile), running.layout.owner_passphrase.read_text()
+    async with keyquorum.AsyncClient(profile, passphrase=secret, clock=lambda: time.time() + 3650) as client:
         with pytest.raises(keyquorum.StateError, match=(await client.keys())[0].key_id):
             await client.submit(job, key="missing", regions=running.region)
         with pytest.raises(keyquorum.RefusedError) as refused:

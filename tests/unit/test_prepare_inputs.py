@@ -51,6 +51,7 @@ SAVED = {
     **{ascii(end): CLEAN.replace("\n", end) for end in ("\r\n", "\r", "\r\r\n", ",\n", " \n", "\n,,,,\n", "\n \n")},
     "no last line break": CLEAN.strip(),
     "decomposed": unicodedata.normalize("NFD", CLEAN),
+    "no-break space": CLEAN.replace(", A", ",\xa0A"),
     "title": "Payments; all\nid,17\n\n" + CLEAN,
     "capitals": CLEAN.replace("true", "TRUE").replace("who", "Who "),
     "spaces": CLEAN.replace(",", ", ").replace(",  ", ", "),

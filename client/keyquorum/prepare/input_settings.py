@@ -29,7 +29,8 @@ _CHOICES: Final = {
 
 def normal(text: str) -> str:
     """The normal form ``nfc-trim`` (docs/spec/provenance.md)."""
-    return unicodedata.normalize("NFC", re.sub(r"\r\n?", "\n", text.strip(SPACES)))
+    spaced = re.sub("[\xa0\u202f]", " ", text.strip(SPACES))
+    return unicodedata.normalize("NFC", re.sub(r"\r\n?", "\n", spaced))
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,9 +63,9 @@ def normalised(array: Any) -> Any:
     if not len(data) or (data.min() > 0x20 and data.max() < 0x80):
         return array
     array = pc.utf8_trim(array, SPACES)
-    if data.max() < 0xCC and 0x0D not in data:  # NFC changes nothing below U+0300
+    if data.max() < 0xCC and 0x0D not in data and 0xA0 not in data:  # NFC changes nothing below U+0300
         return array
-    unsure = pc.fill_null(pc.match_substring_regex(array, r"[\r\x{300}-\x{10ffff}]"), False)
+    unsure = pc.fill_null(pc.match_substring_regex(array, r"[\r\x{a0}\x{300}-\x{10ffff}]"), False)
     return pc.replace_with_mask(array, unsure, _each(array.filter(unsure), normal, pa.string()))
 
 
