@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +40,11 @@ _SPAN = re.compile(rf"`({_PROGRAM} [^`]+)`")
 _LINE = re.compile(rf"^ *(?:[A-Z_]+=\S+ )?((?:\S+/bin/)?{_PROGRAM} .+)$", re.MULTILINE)
 
 
+@cache
+def command_of(program):
+    return typer.main.get_command(PROGRAMS[program])
+
+
 def in_blocks(text: str) -> list[str]:
     blocks = "".join(re.findall(r"```\w*\n(.*?)```", text, re.DOTALL)).replace("\\\n", " ")
     return _LINE.findall(blocks)
@@ -57,7 +63,7 @@ def every_command(name: str, here: Any) -> Iterator[tuple[str, Any]]:
 
 def check(line: str) -> None:
     program, *words = shlex.split(line, comments=True)
-    here: Any = typer.main.get_command(PROGRAMS[program.rpartition("/")[2]])
+    here: Any = command_of(program.rpartition("/")[2])
     while words and hasattr(here, "commands"):
         if here.invoke_without_command and words[0].startswith("-"):
             break  # a group that does something by itself
@@ -91,7 +97,7 @@ def test_every_command_in_a_guide_exists(guide: Path) -> None:
 
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_every_command_can_say_what_it_does(program: str) -> None:
-    for name, command in every_command(program, typer.main.get_command(PROGRAMS[program])):
+    for name, command in every_command(program, command_of(program)):
         said = CliRunner().invoke(command, ["--help"], prog_name=name)
         assert said.exit_code == 0, f"{name} --help: {said.exception!r}"
         assert "Usage:" in said.output
