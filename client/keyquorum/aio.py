@@ -31,7 +31,7 @@ from keyquorum.data.sealed import packed
 from keyquorum.data.sealed.grants import resolve
 from keyquorum.data.sealed.opening import open_header
 from keyquorum.files.keyfiles import PassphraseSource
-from keyquorum.jobs.arrays import indexes_of, submit_all
+from keyquorum.jobs.arrays import ArrayFolder, indexes_of, submit_all
 from keyquorum.jobs.folder import JobFolder, read_folder
 from keyquorum.jobs.job import Job, JobEvent, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
@@ -141,7 +141,7 @@ class AsyncClient(DataClient):
         end = None if not_after is None else unix_time(not_after, "not_after", self._clock())
         statements = [provenance] if isinstance(provenance, str | os.PathLike) else provenance
         async with self._uploads:
-            found = await asyncio.to_thread(read_folder, Path(folder))
+            found = folder if isinstance(folder, ArrayFolder) else await asyncio.to_thread(read_folder, Path(folder))
             settings = found.settings.overridden(
                 entrypoint=command(entrypoint, "entrypoint"),
                 classification=classification,
@@ -184,13 +184,18 @@ class AsyncClient(DataClient):
     async def submit_array(
         self, folder: str | os.PathLike[str], array: str | Iterable[int], **options: Any
     ) -> dict[int, SubmittedJob]:
-        """Submit the folder once for each index in ``array``, such as ``range(100)`` or ``"0-99"``.
+        """Upload the folder once, and submit a job for each index in ``array``: ``range(100)`` or ``"0-99"``.
 
         Each job gets ``KEYQUORUM_ARRAY_INDEX`` and ``KEYQUORUM_ARRAY_SIZE``. ``options`` and errors are those of
         :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before.
         """
         env = options.pop("env", None) or {}
-        return await submit_all(indexes_of(array), lambda own: self.submit(folder, env={**env, **own}, **options))
+        return await submit_all(
+            Path(folder),
+            indexes_of(array),
+            lambda read, own: self.submit(read, env={**env, **own}, **options),
+            self._opened_job,
+        )
 
     async def submit_packed(self, file: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> Job:
         """Submit a file from ``keyquorum job pack``. This needs no key file. Calling it again is harmless."""
@@ -276,12 +281,10 @@ class AsyncClient(DataClient):
 
         Raises the errors of :meth:`result`, but not for a failed or cancelled job that has a log.
         """
-        job, connection, owner = job_id_of(job_id), self._connection("owner"), await self._keys("owner")
+        job, connection = job_id_of(job_id), self._connection("owner")
 
         async def key() -> DerivedKey:
-            message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job))
-            opened = open_job(message.manifest, message.opening, owner.identity.public, job)
-            return (await self._job_key(connection, opened, owner, silent))[0]
+            return (await self._opened_job(job))[1]
 
         async def result() -> Result:
             return await self._result(job, silent, only_log=True)
@@ -452,6 +455,12 @@ class AsyncClient(DataClient):
                 return message
             await asyncio.sleep(pause)
             pause = min(1.0, 2 * pause)
+
+    async def _opened_job(self, job: str) -> tuple[OpenedJob, DerivedKey]:
+        connection, owner = self._connection("owner"), await self._keys("owner")
+        message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job))
+        opened = open_job(message.manifest, message.opening, owner.identity.public, job)
+        return opened, (await self._job_key(connection, opened, owner, silent))[0]
 
     async def _job_key(
         self,

@@ -4,12 +4,15 @@ import json
 import os
 import subprocess
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
 import keyquorum
 from keyquorum.cli import run
+from keyquorum.jobs.arrays import ArrayFolder
 from keyquorum.jobs.logs import NEXT_ATTEMPT
+from keyquorum_core.job.manifest import Subject
 from tests.support.cluster import eventually
 from tests.support.scheduling import idle, other_worker, submit_script
 
@@ -119,6 +122,7 @@ def test_an_array_delivers_each_result_even_if_one_job_fails(running, job, tmp_p
         "import os\nindex = int(os.environ['KEYQUORUM_ARRAY_INDEX'])\n"
         "print(6 // index, os.environ['KEYQUORUM_ARRAY_SIZE'])"
     )
+    (job / "ballast").write_bytes(bytes(1 << 20))
     status, out = command(
         running, capsys, "job", "submit", job, "--key", running.key, "--region", running.region,
         "--array", "0,2-3", "--priority", "7", "--out", tmp_path / "out", "--json",
@@ -129,6 +133,22 @@ def test_an_array_delivers_each_result_even_if_one_job_fails(running, job, tmp_p
     with running.connect() as client:
         newest = [each.id for each in client.jobs(limit=3)]
         assert [each.id for each in client.jobs(limit=2, after=newest[0])] == newest[1:]
+    parts = [path for each in newest for path in running.layout.coordinator.rglob(f"{each}/bundle/*/*")]
+    assert 1 << 20 < sum(path.stat().st_size for path in parts) < 2 << 20
+
+
+def test_a_shared_folder_must_match_the_manifest_of_each_job(running, job, monkeypatch):
+    """Otherwise an owner could run other code than the one that policies and grants have seen."""
+    honest = ArrayFolder.uploaded_by
+
+    def lying(folder, *first):
+        return replace(honest(folder, *first), hashed=tuple(Subject(each.name, "0" * 64) for each in folder.hashed))
+
+    monkeypatch.setattr(ArrayFolder, "uploaded_by", lying)
+    with running.connect() as client:
+        jobs = client.submit_array(job, "0-1", key=running.key, regions=running.region)
+        with pytest.raises(keyquorum.KeyquorumError, match="different digest"):
+            client.result(jobs[1])
 
 
 def test_lists_show_what_workers_have_and_what_jobs_lack(running, job, capsys):

@@ -10,6 +10,7 @@ from keyquorum.jobs.arrays import indexes_of
 from keyquorum.jobs.queue import list_jobs
 from keyquorum_coordinator.jobs.moves import take_all
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
+from keyquorum_core.job.attachments import SharedBundle
 from keyquorum_core.job.manifest import Resources, open_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -167,6 +168,33 @@ async def test_a_cancelled_job_ends_as_cancelled_whatever_its_worker_does(runnin
         await running.server.jobs.sweep()
     last = (await running.server.jobs.events(job, 0))[-1]
     assert (last.state, last.detail) == ("cancelled", "enough")
+
+
+async def test_a_shared_folder_is_its_owners_and_stays_while_a_job_needs_it(running, owner, alice, worker, monkeypatch):
+    first = await ready(owner, alice)
+    sharing = JobOptions(folder_of=first)
+    stolen = ready(Owner("bob"), running.caller("owner", "bob"), options=sharing)
+    assert (await refusal(stolen)).reason is Reason.NOT_FOUND
+    second = await ready(owner, alice, options=sharing)
+    await alice.jobs.Cancel(pb.CancelJobRequest(job_id=first))
+    assert (await refusal(ask(worker))).reason is Reason.NOT_FOUND
+    assert await ask(worker, features=["folder_of"]) == second
+    assert await worker.download(second, "folder") == b"x"
+    assert (await refusal(running.caller("worker", "w2").download(second, "folder"))).reason is Reason.ROLE
+    assert (await refusal(worker.upload(second, "folder", b"forged"))).reason is Reason.ROLE
+    monkeypatch.setattr(running.server.desk.retention, "_seconds", -1)  # every ended job is due
+    await running.server.desk.retention.sweep()
+    assert "array" in (await refusal(alice.jobs.Delete(pb.GetJobRequest(job_id=first)))).message
+    await alice.jobs.Cancel(pb.CancelJobRequest(job_id=second))
+    await running.server.desk.retention.sweep()
+    assert not (await alice.jobs.List(pb.ListJobsRequest())).jobs
+    assert (await refusal(ready(owner, alice, options=sharing))).reason is Reason.NOT_FOUND
+
+
+def test_a_reference_to_a_shared_folder_has_these_bytes():
+    shared = SharedBundle(bytes(32), 7, "1" * 64)
+    assert shared.encode() == b'{"key":"%s=","sha256":"%s","size":7}' % (b"A" * 43, b"1" * 64)
+    assert SharedBundle.parse(shared.encode()) == shared
 
 
 def test_arrays_are_written_as_for_slurm():

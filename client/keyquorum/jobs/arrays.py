@@ -1,6 +1,7 @@
 """Job arrays: one job for each index, all from the same folder.
 
-Each job has a manifest and a key of its own, so a worker learns nothing about the results of the others.
+Each job has a manifest and a key of its own, so a worker learns nothing about the results of the others. Only the
+first job uploads the folder. The others upload the key of its bundle (docs/spec/bundle.md).
 """
 
 from __future__ import annotations
@@ -10,14 +11,21 @@ import itertools
 import operator
 import re
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import Final
 
 from keyquorum.arguments import wrong
+from keyquorum.jobs.folder import FolderFile, JobFolder, read_folder
 from keyquorum.jobs.job import ARRAY_INDEX
 from keyquorum.jobs.submitted import SubmittedJob
+from keyquorum.jobs.verify import OpenedJob
+from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.attachments import SHARED, SharedBundle
+from keyquorum_core.job.manifest import Subject
 
-__all__ = ["indexes_of", "submit_all"]
+__all__ = ["ArrayFolder", "indexes_of", "submit_all"]
 
 MAX_ARRAY: Final = 10_000
 _AT_ONCE: Final = 8
@@ -43,28 +51,61 @@ def _range(text: str) -> range:
     return found
 
 
+@dataclass(frozen=True, slots=True)
+class ArrayFolder(JobFolder):
+    """A folder that was read and hashed once for all jobs of an array. ``submit`` takes it in place of a path."""
+
+    hashed: tuple[Subject, ...]
+
+    @staticmethod
+    def read(path: Path) -> ArrayFolder:
+        found = read_folder(path)
+        return ArrayFolder(path, found.files, found.settings, found.subjects(), read_at=found.read_at)
+
+    def __fspath__(self) -> str:
+        return str(self.root)
+
+    def subjects(self) -> tuple[Subject, ...]:
+        return self.hashed
+
+    def uploaded_by(self, job: OpenedJob, key: DerivedKey) -> ArrayFolder:
+        """The folder for further jobs, which refer to the bundle of ``job``."""
+        shared = SharedBundle(key.purpose_key("bundle"), job.opening.bundle_size, job.opening.bundle_sha256)
+        settings = replace(self.settings, options=replace(self.settings.options, folder_of=job.binding.job_id))
+        return replace(self, files=(FolderFile.of(SHARED, shared.encode()),), settings=settings)
+
+
 async def submit_all(
-    indexes: tuple[int, ...], submit: Callable[[dict[str, str]], Awaitable[SubmittedJob]]
+    path: Path,
+    indexes: tuple[int, ...],
+    submit: Callable[[ArrayFolder, dict[str, str]], Awaitable[SubmittedJob]],
+    opened: Callable[[str], Awaitable[tuple[OpenedJob, DerivedKey]]],
 ) -> dict[int, SubmittedJob]:
     """Call ``submit`` with the variables of each index. After an error, no more jobs are submitted."""
     done: dict[int, SubmittedJob] = {}
     errors: list[KeyquorumError] = []
+    pending = iter(indexes)
 
-    async def work(pending: Iterable[int]) -> None:
-        for index in pending:
-            if errors:
-                return
+    async def one(folder: ArrayFolder, index: int) -> None:
+        done[index] = await submit(folder, {ARRAY_INDEX: str(index), "KEYQUORUM_ARRAY_SIZE": str(len(indexes))})
+
+    async def work(folder: ArrayFolder) -> None:
+        while not errors and (index := next(pending, None)) is not None:
             try:
-                done[index] = await submit({ARRAY_INDEX: str(index), "KEYQUORUM_ARRAY_SIZE": str(len(indexes))})
+                await one(folder, index)
             except KeyquorumError as error:
                 errors.append(error)
 
-    await work(indexes[:1])  # alone, so that a mistake is refused once, and the others find its packages cached
-    rest = iter(indexes[1:])
-    await asyncio.gather(*(work(rest) for _ in range(_AT_ONCE)))
-    if errors and done:
+    whole = await asyncio.to_thread(ArrayFolder.read, path)
+    await one(whole, next(pending))
+    try:
+        shared = whole.uploaded_by(*await opened(done[indexes[0]].id))
+    except KeyquorumError as error:
+        errors.append(error)
+    else:
+        await asyncio.gather(*(work(shared) for _ in range(_AT_ONCE)))
+    if errors:
         errors[0].details["submitted"] = " ".join(f"{index}={job.id}" for index, job in sorted(done.items()))
         errors[0].next_step = f"{len(done)} jobs of the array were submitted and go on. {errors[0].next_step}".strip()
-    if errors:
         raise errors[0]
     return {index: done[index] for index in indexes}

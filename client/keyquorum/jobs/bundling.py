@@ -39,6 +39,8 @@ class EncryptedFolder:
         self, folder: JobFolder, subjects: Iterable[Subject], job: str, key: bytes, progress: ProgressCallback
     ) -> None:
         self._folder = folder
+        if folder.settings.options.folder_of:  # the manifest's subjects are in another job's bundle
+            subjects = JobFolder.subjects(folder)
         self._promised = {each.name: each.sha256 for each in subjects}
         self._job, self._key, self._progress = job, key, progress
         self._total = bundle_size((file.name, file.size) for file in folder.files)

@@ -32,7 +32,7 @@ async def require_priority(connection: Connection, accepted: pb.Job, priority: i
 
 async def list_jobs(connection: Connection, owner: PublicIdentity, limit: int, after: str) -> tuple[Job, ...]:
     """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those behind this job."""
-    if type(limit) is not int or limit < 0:
+    if not isinstance(limit, int) or limit < 0:  # type: ignore[redundant-expr]
         raise wrong("limit", "a whole number, 0 or more", limit)
     found: dict[str, Job] = {}
     while wanted := min(_PAGE, limit - len(found)):

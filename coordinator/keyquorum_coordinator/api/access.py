@@ -45,6 +45,7 @@ from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.attachments import SHARED_KIND
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.statements import RESULT_TYPE, ResultStatement
 from keyquorum_core.leaves.types import JobSubmitted
@@ -197,6 +198,8 @@ class Desk:
         if job.opening != opening:
             bundle = await self.artifacts.state(job_id, "bundle")
             await asyncio.to_thread(check_opening, job, opening, bundle)
+            if source := facts_of(job).manifest.options.folder_of:
+                await self.artifacts.share(job_id, peer.name, source)
         return await self.jobs.commit(job_id, opening)
 
     async def watch(self, peer: Peer, job_id: str, after: int) -> AsyncGenerator[JobEvent]:
@@ -281,7 +284,7 @@ class Desk:
 
     async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
         await self.may_stat(peer, job_id)
-        allowed = ("bundle", *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
+        allowed = ("bundle", SHARED_KIND, *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
         self._check_kind(kind, allowed, peer, "read")
 
     @staticmethod

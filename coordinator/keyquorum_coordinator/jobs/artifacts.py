@@ -5,6 +5,8 @@ An upload is stored in parts of 8 MiB (the last one can be shorter), as objects
 recorded part exists. Objects without a record are deleted when the next upload begins. An upload from offset 0 begins a
 new generation. A transfer needs memory for three parts.
 
+The artifact ``folder`` has no parts. It refers to the bundle of another job, whose id is its ``generation``.
+
 "The store has no such object" and "the store did not answer the question" are different: a record is only changed if
 the store itself says that a part is missing.
 """
@@ -19,7 +21,7 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from sqlalchemy import ColumnElement, delete, update
+from sqlalchemy import ColumnElement, delete, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.openings import touch
@@ -34,15 +36,16 @@ from keyquorum_coordinator.jobs.uploads import (
     parts_of,
     state_of,
 )
-from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, Database
+from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, Database, JobRow
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.errors import RETRY_AFTER, MalformedError, Reason, StateError, UnavailableError
+from keyquorum_core.job.attachments import SHARED_KIND
 
 __all__ = ["CHECKPOINTS", "CHUNK", "KINDS", "PART", "ArtifactState", "ArtifactStore", "Upload", "WriteRight"]
 
 PART: Final = 8 << 20
 CHECKPOINTS: Final = ("ckpt-a", "ckpt-b")
-KINDS: Final = ("bundle", "result", "log", *CHECKPOINTS)
+KINDS: Final = ("bundle", "result", "log", SHARED_KIND, *CHECKPOINTS)
 _MAX_UPLOADS: Final = 32
 _PARALLEL_READS: Final = 4
 _MAX_KNOWN: Final = 256
@@ -118,8 +121,29 @@ class ArtifactStore:
                 raise
             return upload
 
+    async def share(self, job_id: str, owner: str, source: str) -> None:
+        """Let a job use the bundle of the committed job ``source`` of the same owner. Raises :class:`StateError`."""
+        own = select(JobRow.job_id).where(JobRow.job_id == source, JobRow.owner == owner, JobRow.opening.is_not(None))
+
+        def work(session: Session) -> None:
+            if session.scalar(own) is None or not state_of(session, source, "bundle").complete:
+                raise StateError(
+                    Reason.NOT_FOUND,
+                    f"owner {owner} has no job {source} whose folder this job could use",
+                    next_step="Submit the remaining indexes as a new array",
+                )
+            row = ArtifactRow(job_id=job_id, kind=SHARED_KIND, generation=source, committed=0, complete=True)
+            row.updated_at = self.now()
+            session.merge(row)
+
+        await self.database.write(work)
+
     async def download(self, job_id: str, kind: str, offset: int) -> AsyncGenerator[bytes]:
         """The complete artifact from ``offset`` on, in pieces of at most 1 MiB. Raises :class:`StateError`."""
+        if kind == SHARED_KIND:
+            source, _ = await self.database.read(lambda session: parts_of(session, job_id, kind))
+            if source:
+                job_id, kind = source, "bundle"
         state = await self.state(job_id, kind)
         if not state.complete:
             raise StateError(

@@ -19,18 +19,26 @@ from keyquorum_coordinator.jobs import moves
 from keyquorum_coordinator.jobs.artifacts import CHECKPOINTS, ArtifactStore
 from keyquorum_coordinator.jobs.openings import ABANDONED_SECONDS, idle_since
 from keyquorum_coordinator.jobs.records import Job, job_of
-from keyquorum_coordinator.jobs.states import FINAL, JobState
+from keyquorum_coordinator.jobs.states import FINAL, UNFINISHED, JobState
 from keyquorum_coordinator.jobs.store import JobStore
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import ArtifactRow, Base, JobRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.job.attachments import SHARED_KIND
 from keyquorum_core.leaves.types import Result
 
 __all__ = ["Retention"]
 
 _EVERY_SECONDS: Final = 300.0
 _AT_ONCE: Final = 256
+_SHARED: Final = (
+    select(ArtifactRow.generation)
+    .join(JobRow)
+    .where(ArtifactRow.kind == SHARED_KIND, JobRow.state.in_(UNFINISHED))
+    .correlate(None)
+)
+"""The jobs whose bundles unfinished jobs need."""
 
 _log = structlog.get_logger("retention")
 
@@ -57,7 +65,9 @@ class Retention:
         self._clock = clock
 
     async def delete(self, owner: str, job_id: str) -> bool:
-        """Delete the owner's job. False if it has no such job. Raises :class:`StateError` if the job has not ended."""
+        """Delete the owner's job. False if it has no such job.
+
+        Raises :class:`StateError` if the job has not ended, or another job still needs its folder."""
         query = select(JobRow.state).where(JobRow.job_id == job_id, JobRow.owner == owner)
         state = await self._database.read(lambda session: session.scalar(query))
         if state is None:
@@ -69,6 +79,13 @@ class Retention:
                 expected=" or ".join(FINAL),
                 actual=state,
                 next_step="Cancel it, and wait until it has ended",
+            )
+        needed = _SHARED.where(JobRow.owner == owner, ArtifactRow.generation == job_id).limit(1)
+        if await self._database.read(lambda session: session.scalar(needed)):
+            raise StateError(
+                Reason.STATE,
+                f"job {job_id} holds the folder of an array that has not ended, so it can't be deleted",
+                next_step="Wait for the other jobs of the array, or cancel them",
             )
         await self._outbox.settle(request_id(Result.TYPE, job_id))
         await self._artifacts.remove(job_id)
@@ -105,6 +122,7 @@ class Retention:
         for job_id, kind in artifacts:
             await self._artifacts.remove(job_id, kind)
         due = select(JobRow.owner, JobRow.job_id).where(ended, JobRow.updated_at < now - self._seconds).limit(_AT_ONCE)
+        due = due.where(JobRow.job_id.not_in(_SHARED))
         old = await self._database.read(lambda session: session.execute(due).all()) if self._seconds else []
         for owner, job_id in old:
             await self.delete(owner, job_id)

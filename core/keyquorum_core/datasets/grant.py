@@ -35,7 +35,7 @@ def code_digest(entrypoint: Sequence[str], subjects: Sequence[Subject], options:
 
     It covers everything that can change what the job does: command, files, options, and the other data sets.
     """
-    given = write_given(replace(options, sealed_key=b""))
+    given = write_given(replace(options, sealed_key=b"", folder_of=""))
     given["data"] = {mount: "" if each == data_sha256 else each for mount, each in options.data.items()}
     files = [[each.name, each.sha256] for each in sorted(subjects)]
     return H("keyquorum/v1/code", jcs.dumps([list(entrypoint), files, given])).hex()

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Annotated, Final
 
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import Bool, binary, read_members, write_members
+from keyquorum_core.encoding.members import Bool, Sha256, binary, check_members, integer, read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -25,9 +25,12 @@ __all__ = [
     "MAX_SECRET",
     "PACKS",
     "SECRETS",
+    "SHARED",
+    "SHARED_KIND",
     "SOFTWARE",
     "ImageConfig",
     "Secret",
+    "SharedBundle",
     "foreign_json",
     "read_secrets",
     "write_secrets",
@@ -39,6 +42,10 @@ SECRETS: Final = FOLDER + "secrets"
 SOFTWARE: Final = FOLDER + "software/"
 """It sorts late, so that a worker that has the software need not download the rest of the bundle."""
 IMAGE_CONFIG: Final = SOFTWARE + "config.json"
+SHARED: Final = FOLDER + "shared"
+"""The only file in the bundle of a job with the option ``folder_of``. It is not a subject."""
+SHARED_KIND: Final = "folder"
+"""The artifact under which such a job's worker downloads the other job's bundle."""
 
 MAX_FILES: Final = 200_000
 MAX_SECRET: Final = 64 << 10
@@ -57,8 +64,8 @@ class Secret:
     def __post_init__(self) -> None:
         if (
             not 0 < len(self.value) <= MAX_SECRET
-            or type(self.variable) is not bool
             or (self.variable and 0 in self.value)
+            or type(self.variable) is not bool
         ):
             raise MalformedError(
                 Reason.MALFORMED, "bad secret", expected=f"1…{MAX_SECRET} bytes, and no zero byte in a variable"
@@ -80,6 +87,26 @@ def read_secrets(data: bytes, names: Collection[str]) -> dict[str, Secret]:
     given.done()
     top.done()
     return out
+
+
+@dataclass(frozen=True, slots=True)
+class SharedBundle:
+    """The key, size and digest of another job's encrypted bundle. The key opens nothing else of that job."""
+
+    key: Annotated[bytes, binary(32, 32)] = field(repr=False)
+    size: Annotated[int, integer(1)]
+    sha256: Sha256
+
+    def __post_init__(self) -> None:
+        check_members(self, "shared bundle")
+
+    def encode(self) -> bytes:
+        return jcs.dumps(write_members(self))
+
+    @staticmethod
+    def parse(data: bytes) -> SharedBundle:
+        """Raises :class:`MalformedError`."""
+        return read_members(SharedBundle, canonical(data, "the shared bundle", MAX_DOCUMENT))
 
 
 def foreign_json(data: bytes, what: str) -> object:

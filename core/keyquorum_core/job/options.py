@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
 from keyquorum_core.encoding.members import Kind, binary, check_members, table, text, texts, write_given
-from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
 
 __all__ = ["DESTINATION", "EGRESS", "MAX_DATA_SETS", "JobOptions"]
 
@@ -53,6 +53,8 @@ class JobOptions:
     """The processor that the wheels or the image are for."""
     packed: Annotated[bool, Kind("true or false", lambda value: isinstance(value, bool))] = False
     """Whether the bundle contains packs of small files."""
+    folder_of: Annotated[str, text(f"({JOB_ID.pattern})?")] = ""
+    """The job whose bundle contains this job's files."""
     data: Annotated[Mapping[str, str], table(_MOUNT, text(SHA256_HEX), MAX_DATA_SETS)] = field(
         default_factory=dict, hash=False
     )

@@ -4,6 +4,7 @@
 - ``execution``: unpacks the job, runs it, and encrypts its output
 - ``data``: the job's data sets, and the limits of their grants
 - ``outputs``: chooses the files of the result
+- ``bundle``: finds the job's own bundle, or that of its array
 - ``interim``: the live log and the checkpoints of a job that runs
 - ``checkpoints``: when checkpoints are uploaded, and which one is restored
 - ``snapshot``: encrypts a folder that the job may be changing

@@ -11,6 +11,7 @@ from typing import BinaryIO, cast
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
+from keyquorum_gpu_worker.attempt.bundle import find_bundle
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.outputs import collect_outputs
@@ -27,7 +28,6 @@ from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed, room_for_files, seal_log, seal_output, unpack
 from keyquorum_gpu_worker.scratch import JobFolder
 from keyquorum_gpu_worker.telemetry import Telemetry
-from keyquorum_gpu_worker.transfer import download_through
 
 __all__ = ["Execution"]
 
@@ -102,30 +102,24 @@ class Execution:
         self._telemetry.note("progress", {"step": step})
 
     async def _unpack(self, folder: JobFolder, user: int | None, environment: Environment) -> None:
-        opening = self._documents.opening
-        await asyncio.to_thread(environment.make_room, opening.bundle_size + self._data.size)
+        link, waits = self._with.link, self._with.waits(self._beat, "downloading")
+        bundle = await find_bundle(link, self._documents, self._key, waits)
+        await asyncio.to_thread(environment.make_room, bundle.size + self._data.size)
         room = room_for_files(folder, self._documents.manifest)
-        if opening.bundle_size > room:
+        if bundle.size > room:
             raise UnavailableError(
                 Reason.STORAGE,
                 "the scratch folder is too small for the job's files",
-                expected=f"{opening.bundle_size} free bytes besides those for its output",
+                expected=f"{bundle.size} free bytes besides those for its output",
                 actual=room,
                 next_step="Give the worker more memory, or set another `scratch` folder in worker.toml.",
             )
-        bound = binding(self._documents.job_id, "bundle")
-        bundle_key = self._key.purpose_key("bundle")
-        await download_through(
-            self._with.link,
-            self._documents.job_id,
-            "bundle",
-            opening.bundle_size,
-            bytes.fromhex(opening.bundle_sha256),
-            lambda source: unpack(
-                bundle_key, source, bound, folder, self._documents.manifest, user, skip_software=environment.cached
+        await bundle.read(
+            link,
+            lambda key, source, bound: unpack(
+                key, source, bound, folder, self._documents.manifest, user, skip_software=environment.cached
             ),
-            until=self._documents.manifest.not_after,
-            waits=self._with.waits(self._beat, "downloading"),
+            waits,
         )
 
     async def _run(self, folder: JobFolder, user: int | None, environment: Environment) -> JobRun:

@@ -29,7 +29,8 @@ from keyquorum_protos.wire.files import read_bytes
 __all__ = ["ALWAYS", "Environment", "Provider"]
 
 ALWAYS = frozenset(
-    {"env", "packed", "sealed_key", platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"}
+    {"env", "packed", "sealed_key", "folder_of"}
+    | {platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"}
 )
 """The features that need nothing from the kernel."""
 _NOT_FROM_IMAGES = ("HOME", "TMPDIR", "CUDA_VISIBLE_DEVICES", "KEYQUORUM_OUTPUT", "KEYQUORUM_CHECKPOINT")

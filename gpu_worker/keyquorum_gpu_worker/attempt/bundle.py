@@ -1,0 +1,68 @@
+"""Finds the bundle with a job's files: its own, or the one that the jobs of an array share (docs/spec/bundle.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final, TypeVar
+
+from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.encoding.streams import Source
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.artifact import DecryptingReader, binding
+from keyquorum_core.job.attachments import SHARED, SHARED_KIND, SharedBundle
+from keyquorum_core.job.bundle import BundleLimits, read_bundle
+from keyquorum_gpu_worker.documents import JobDocuments
+from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.transfer import Waits, download_through
+
+__all__ = ["StoredBundle", "find_bundle"]
+
+T = TypeVar("T")
+_REFERENCE: Final = BundleLimits(max_files=1, max_file_bytes=1024)
+
+
+@dataclass(frozen=True, slots=True)
+class StoredBundle:
+    """An encrypted bundle at the coordinator. ``bound`` is its associated data."""
+
+    documents: JobDocuments
+    kind: str
+    size: int
+    sha256: str
+    key: bytes = field(repr=False)
+    bound: bytes
+
+    async def read(self, link: Link, consume: Callable[[bytes, Source, bytes], T], waits: Waits) -> T:
+        """Run ``consume(key, ciphertext, bound)`` during the download. Raises as :func:`download_through`."""
+        return await download_through(
+            link,
+            self.documents.job_id,
+            self.kind,
+            self.size,
+            bytes.fromhex(self.sha256),
+            lambda source: consume(self.key, source, self.bound),
+            until=self.documents.manifest.not_after,
+            waits=waits,
+        )
+
+
+async def find_bundle(link: Link, documents: JobDocuments, key: DerivedKey, waits: Waits) -> StoredBundle:
+    """The caller must compare the files with the job's own manifest. Raises :class:`KeyquorumError`."""
+    opening, bound = documents.opening, binding(documents.job_id, "bundle")
+    own = StoredBundle(
+        documents, "bundle", opening.bundle_size, opening.bundle_sha256, key.purpose_key("bundle"), bound
+    )
+    other = documents.manifest.options.folder_of
+    if not other:
+        return own
+    shared = await own.read(link, _reference, waits)
+    return StoredBundle(documents, SHARED_KIND, shared.size, shared.sha256, shared.key, binding(other, "bundle"))
+
+
+def _reference(key: bytes, source: Source, bound: bytes) -> SharedBundle:
+    with DecryptingReader(key, source, bound) as reader:
+        files = {file.name: file.reader.read() for file in read_bundle(reader, _REFERENCE)}
+    if SHARED not in files:
+        raise RefusedError(Reason.BUNDLE, "the job uses the folder of another job, but lacks its key", expected=SHARED)
+    return SharedBundle.parse(files[SHARED])
