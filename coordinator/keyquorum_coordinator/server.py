@@ -30,6 +30,7 @@ from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
 from keyquorum_coordinator.api.certificates import Callers, CertificatesService
 from keyquorum_coordinator.api.cluster_status import Standing
+from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.data import DataNoticesService
 from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
@@ -86,6 +87,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.leaves.types import RosterInUse
 from keyquorum_protos.v1 import certificates_pb2_grpc, drills_pb2_grpc, sealing_pb2_grpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
+from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralServicer_to_server
 from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to_server
 from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_server
 from keyquorum_protos.wire import tls
@@ -217,6 +219,7 @@ class CoordinatorServer:
             on_bytes=lambda direction, count: self.metrics.artifact_bytes.labels(direction).inc(count),
         )
         self.storage = StorageHealth(self.database, self.artifacts, self._say_health)
+        self.collateral = CollateralService(self.database, self.fanout, self.metrics.registry, clock)
         self.callers = Callers(config, clock)
         self.certificates = CertificateWatch(config, trust, self.callers, self.metrics.certificate_expires, clock)
         self.ceremonies = Ceremonies(
@@ -315,7 +318,9 @@ class CoordinatorServer:
             require=self._require_newest_ledger,
         )
         server = grpc.aio.server(interceptors=[guard, limits], options=_server_options())
-        rpc.add_ClusterServicer_to_server(ClusterService(self.desk, self.standing, self.confirmation), server)
+        cluster = ClusterService(self.desk, self.standing, self.confirmation, self.collateral)
+        rpc.add_ClusterServicer_to_server(cluster, server)
+        add_CollateralServicer_to_server(self.collateral, server)
         rpc.add_KeysServicer_to_server(KeysService(self.desk), server)
         add_DataNoticesServicer_to_server(DataNoticesService(self.tending.notices), server)
         add_DataStoreServicer_to_server(DataStoreService(self.config, self.jobs, self._objects, self._clock), server)
@@ -364,6 +369,7 @@ class CoordinatorServer:
             asyncio.create_task(Announcements(self.fanout, self.outbox, clock=self._clock).forever()),
             asyncio.create_task(self.certificates.run()),
             asyncio.create_task(self.storage.run()),
+            asyncio.create_task(self.collateral.run()),
             asyncio.create_task(self._sweep()),
             asyncio.create_task(self.desk.retention.run()),
             asyncio.create_task(self._measure()),

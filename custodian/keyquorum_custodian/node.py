@@ -17,6 +17,7 @@ from pathlib import Path
 
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.collateral.bundle import Signers
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.witness_keys import witness_name
@@ -52,6 +53,7 @@ from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.renewal import prefix_for, prepared, take_over
 from keyquorum_custodian.tls_files import load_tls, make_offer, tls_warnings
 from keyquorum_custodian.trust.bulletins import Bulletins
+from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_custodian.trust.data_notices import DataNotices
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
@@ -74,6 +76,7 @@ class Node:
     roster: Roster
     roster_digest: str
     bulletins: Bulletins
+    collateral: KeptCollateral
     policy: CustodianPolicy
     windows: Windows
     epochs: Epochs
@@ -175,7 +178,7 @@ class Node:
             for kind in BULLETIN_KINDS
             if not self.bulletins.digest(kind.name)
         ]
-        return out + self.bulletins.warnings()
+        return out + self.bulletins.warnings() + self.collateral.warnings()
 
     def close(self) -> None:
         """Wipe the seeds in memory and close the keystore."""
@@ -257,7 +260,9 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         on_alarm=_say,
         may_cosign=standing.require_proved,
     )
-    appraisals = Appraisals(bulletins, config.id, windows, store, Tpms(store), config.attestation_services)
+    signers = Signers.of(roster, config.bulletin_threshold)
+    collateral = KeptCollateral(config.path(config.bulletins) / "collateral.json", signers, bulletins, clock)
+    appraisals = Appraisals(bulletins, config.id, windows, store, Tpms(store), config.attestation_services, collateral)
     quarantine = Quarantine(store, _say_quarantined)
     leases = Leases(store, appraisals, quarantine)
     withdrawn = Withdrawn(bulletins, leases, store)
@@ -317,6 +322,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         roster_digest=digest,
         bulletins=bulletins,
         policy=policy,
+        collateral=collateral,
         windows=windows,
         epochs=epochs,
         witness=witness,

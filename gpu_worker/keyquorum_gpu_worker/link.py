@@ -16,6 +16,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.config import WorkerConfig
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
+from keyquorum_protos.v1.collateral_pb2_grpc import CollateralStub
 from keyquorum_protos.wire.caller_tls import CallerTls
 from keyquorum_protos.wire.certificates import dns_name
 from keyquorum_protos.wire.errors import from_rpc_error
@@ -57,6 +58,7 @@ class Link:
         self.channel = self._tls.channel
         self.workers = rpc.WorkersStub(self._tls.channel)
         self.artifacts = rpc.ArtifactsStub(self._tls.channel)
+        self.collateral = CollateralStub(self._tls.channel)
 
     async def close(self) -> None:
         await self._tls.close()

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import Roster
+from keyquorum_gpu_worker.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.data_download import cache_of
 from keyquorum_gpu_worker.ending import JobEnd
@@ -41,6 +42,8 @@ class Worker:
         self._log = logger().bind(worker=config.name)
         self._scratch: Path = choose_base(config.scratch)
         self._sources = load_sources(config)
+        self._collateral = DeliveredCollateral(config.name)
+        self._sources.endorse = self._collateral.endorse
         self._tls = load_tls(config)
         self._rosters = RosterInUse(config)
         self._coordinator_tls = self._rosters.current.coordinator_tls
@@ -146,6 +149,8 @@ class Worker:
         while True:
             await self._refresh()
             link = self._connect()
+            await self._collateral.follow(link, self._rosters.current)
+            self._collateral.require()
             self._machine.cached[:] = [*self._provider.shelf.names(), *cache_of(self._config).data_sets()]
             request = pb.ClaimRequest(
                 job_id=job_id,
@@ -208,6 +213,7 @@ class Worker:
             response = await link.once(link.workers.GetChallenge, request)
             if response.roster:
                 await asyncio.to_thread(self._rosters.follow, response.roster)
+        await self._collateral.follow(link, self._rosters.current)  # a job can outlast its collateral
         return self._rosters.current
 
     async def _refresh(self) -> None:

@@ -51,6 +51,7 @@ from keyquorum_core.attestation.tpm2.messages import (
 )
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
 from keyquorum_core.attestation.tpm2.structures import hash_by_name, parse_public, parse_quote, parse_signature
+from keyquorum_core.attestation.tpm2.verdict import read_evidence
 from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence
 from keyquorum_core.attestation.tpm2.verify import verify as verify_tpm2
 from keyquorum_core.encoding.strict_json import Fields, loads
@@ -228,6 +229,8 @@ EVIDENCE: Sequence[Target] = (
     one_of("tpm2-keys", [lambda data: read_key(data.decode("latin-1")), read_spki, tpm_signature], tpm_keys, 2048),
     one_of("tpm2-evidence", [Tpm2Evidence.parse, verify_tpm2],
            lambda: [(which, each) for each in tpm_evidence() for which in range(2)]),
+    Target("tpm2-file", read_evidence,
+           lambda: [b'{"ak_public":"YQ==","tpm_quote":{"message":"YQ==","signature":"YQ==","pcrs":["%064d"]}}' % 0]),
     one_of("tpm2-event-log", [partial(event_log, bank) for bank in ("sha256", "sha384")],
            lambda: [(0, soft_tpm.secure_boot_log()[0]),
                     (1, soft_tpm.secure_boot_log(banks=("sha256", "sha384"))[0])]),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from tests.fuzz.collateral import COLLATERAL
 from tests.fuzz.data_sets import DATA_SETS
 from tests.fuzz.documents import DOCUMENTS
 from tests.fuzz.evidence import EVIDENCE
@@ -15,5 +16,5 @@ from tests.fuzz.target import Target
 __all__ = ["TARGETS"]
 
 TARGETS: Mapping[str, Target] = {
-    each.name: each for each in (*EVIDENCE, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT, *LONG_JOBS)
+    each.name: each for each in (*EVIDENCE, *COLLATERAL, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT, *LONG_JOBS)
 }

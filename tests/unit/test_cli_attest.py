@@ -182,6 +182,7 @@ REAL: list[tuple[str, list[str], tuple[bool, bool, str]]] = [
     ("switch with RIM", ["nvidia-switch", SWITCH, SWITCH_RIM, "--at=2026-06-01"], (True, True, "")),
     ("switch before its RIM", ["nvidia-switch", SWITCH, SWITCH_RIM, "--at=2026-01-15"],
      (False, False, "NOT_YET_VALID")),
+    ("nitro", ["nitro", "nitro/nitro_attestation.bin", "--at=2025-12-25T13:15:37Z"], (False, True, "BINDING")),
     ("azure", [*AZURE, "azure/snp_vtpm_evidence.json", "--at=2025-06-01", f"--expect-report-data={b'challenge'.hex()}"],
      (True, True, "")),
     ("azure before its VCEK", [*AZURE, "azure/snp_vtpm_evidence.json", "--at=2024-06-01"],
@@ -214,18 +215,7 @@ def test_a_real_nitro_document_is_genuine_and_binds_no_key(tmp_path: Path, capsy
 
 def test_a_real_tpm_quote_needs_an_enrolled_key(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     raw = json.loads((vectors_folder() / "tpm/tpm_evidence.json").read_text())
-    quote = raw["tpm_quote"]
-    evidence, key = tmp_path / "evidence.json", tmp_path / "ak"
-    evidence.write_text(
-        json.dumps(
-            {
-                "ak_public": raw["ak_public"],
-                "quote": quote["message"],
-                "signature": quote["signature"],
-                "pcrs": {"sha256": {str(number): value for number, value in enumerate(quote["pcrs"])}},
-            }
-        )
-    )
+    evidence, key = vectors_folder() / "tpm/tpm_evidence.json", tmp_path / "ak"
     status, verdict = judge(capsys, "tpm2", str(evidence))
     assert (status, verdict["verified"], verdict["reason"]) == (1, True, "PROVENANCE")
     key.write_text(raw["ak_public"] + "\n")

@@ -21,6 +21,7 @@ from keyquorum.cli import (
     audit,
     ceremony,
     cluster,
+    collateral,
     data_notices,
     drill,
     grant,
@@ -69,6 +70,7 @@ def build() -> typer.Typer:
     app.add_typer(worker.app)
     app.add_typer(quorum.app)
     app.add_typer(attest.app)
+    app.add_typer(collateral.app)
     app.add_typer(ledger.app)
     app.add_typer(audit.app)
     app.add_typer(witness.app)

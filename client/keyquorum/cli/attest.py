@@ -289,6 +289,9 @@ def _nitro_document(data: bytes) -> bytes:
     """
     from keyquorum_core.attestation.formats.cbor import item_size
 
+    if data.startswith(b"\0\2"):  # dstack puts its version, the kind of evidence and a size of two bytes first
+        output.note("note: only the Nitro document in this attestation of dstack is checked")
+        data = data[4 : 4 + (int.from_bytes(data[2:4], "little") >> 2)]
     try:
         size = item_size(data[:_MAX_NITRO], "Nitro document", max_depth=3)
     except MalformedError:

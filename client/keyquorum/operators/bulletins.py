@@ -28,6 +28,7 @@ T = TypeVar("T")
 KINDS: Final[Mapping[str, tuple[str, str]]] = {
     "reference-values": ("keyquorum_core.attestation.reference", "REFERENCE_VALUES"),
     "inventory": ("keyquorum_core.attestation.inventory", "INVENTORY"),
+    "collateral-signer": ("keyquorum_core.collateral.bundle", "SIGNER"),
     "revocations": ("keyquorum_core.revocations", "REVOCATIONS"),
     "policy": ("keyquorum.operators.policies", "BUNDLE"),
     "export-list": ("keyquorum_core.policy.bundle", "EXPORT"),

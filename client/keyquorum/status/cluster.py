@@ -189,5 +189,6 @@ async def cluster_status(
             unconfirmed_jobs=message.unconfirmed_jobs,
             max_skew=max_skew,
         )
+        + tuple(Finding(False, "collateral", each[:1024]) for each in message.collateral_warnings[:64])
         + tuple(worker_findings(workers)),
     )

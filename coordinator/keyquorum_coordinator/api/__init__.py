@@ -2,6 +2,7 @@
 
 - ``services``: translates protobuf messages to domain values and back
 - ``data``, ``data_store``: the services about owners' data
+- ``collateral``: passes the vendors' files on, and warns before they expire
 - ``key_lists``: pages of keys, epochs and ceremonies
 - ``messages``: writes domain values as protobuf messages
 - ``worker_messages``: writes the state of workers as protobuf messages

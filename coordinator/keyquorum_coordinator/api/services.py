@@ -13,6 +13,7 @@ from typing import Any
 from keyquorum_coordinator import __version__
 from keyquorum_coordinator.api.access import Desk
 from keyquorum_coordinator.api.cluster_status import Standing
+from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.key_lists import ceremonies_page, keys_page
 from keyquorum_coordinator.api.messages import (
     artifact_message,
@@ -54,6 +55,8 @@ _S = "/keyquorum.v1."
 ROLES = {
     f"{_S}Cluster/Describe": ANY_ROLE,
     f"{_S}Cluster/Status": frozenset({"owner", "operator", "coordinator"}),
+    f"{_S}Collateral/Exchange": frozenset({"worker"}),
+    f"{_S}Collateral/": frozenset({"operator"}),
     f"{_S}DataStore/Locate": frozenset({"owner", "worker"}),
     f"{_S}DataStore/Read": frozenset({"owner", "worker"}),
     f"{_S}DataStore/": frozenset({"owner"}),
@@ -96,16 +99,20 @@ Context = Any
 
 
 class ClusterService(rpc.ClusterServicer):
-    def __init__(self, desk: Desk, standing: Standing, confirmation: Confirmation) -> None:
+    def __init__(
+        self, desk: Desk, standing: Standing, confirmation: Confirmation, collateral: CollateralService
+    ) -> None:
         self._desk = desk
         self._standing = standing
         self._confirmation = confirmation
+        self._collateral = collateral
 
     async def Describe(self, request: pb.DescribeClusterRequest, context: Context) -> pb.DescribeClusterResponse:
         return pb.DescribeClusterResponse(
             roster=self._desk.roster_envelope,
             custodians=health_messages(self._desk.fanout),
             version=__version__,
+            collateral_warnings=self._collateral.warnings,
             ledger=self._confirmation.report(),
         )
 
@@ -113,6 +120,7 @@ class ClusterService(rpc.ClusterServicer):
         answer = pb.ClusterStatusResponse(
             workers=worker_messages(self._desk.dispatcher.workers),
             worker_counts=self._desk.dispatcher.workers.counts(),
+            collateral_warnings=self._collateral.warnings,
             ledger=self._confirmation.report(),
         )
         answer.MergeFrom(await self._standing.status(request.keys_digest))

@@ -43,7 +43,7 @@ async def fetch_status(directory: Path, timeout: float = 5.0) -> dict[str, objec
         "cluster": config.cluster,
         "address": config.listen,
         "version": found.version,
-        "warnings": [*ending, *([identity.problem] if identity.problem else [])],
+        "warnings": [*ending, *([identity.problem] if identity.problem else []), *found.collateral_warnings],
         "ledger": {"state": found.ledger.state, "size": found.ledger.size, "problem": found.ledger.problem},
         "custodians": [
             {

@@ -2,6 +2,7 @@
 
 - ``database``: tables, and transactions for the event loop
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
+- ``collateral_table``: the vendors' files for workers and custodians
 - ``data_tables``: tables about owners' data
 - ``sealing``: the tables of sealing keys and grants
 - ``objects``: files of ciphertext

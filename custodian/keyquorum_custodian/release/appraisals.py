@@ -18,12 +18,14 @@ from keyquorum_core.attestation.appraisal import Appraisal, appraise
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.attestation.services import Service
+from keyquorum_core.collateral.objections import check_against
 from keyquorum_core.encoding.transcript import H
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.appraisal_codec import decode, encode
 from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.trust.bulletins import Bulletins
+from keyquorum_custodian.trust.collateral import KeptCollateral
 
 __all__ = ["CONTEXT_KINDS", "Appraisals"]
 
@@ -44,7 +46,9 @@ class Appraisals:
         keystore: Keystore,
         tpms: Tpms,
         services: Sequence[Service] = (),
+        collateral: KeptCollateral | None = None,
     ) -> None:
+        self._collateral = collateral
         self._services = services
         self._bulletins = bulletins
         self._own_id = own_id
@@ -80,6 +84,8 @@ class Appraisals:
                 tpm=self._tpms,
                 services=self._services,
             )
+            if self._collateral is not None and (bundle := self._collateral.bundle) is not None:
+                check_against(bundle, document, reference, now)
             self._tpms.remember(kept.tpm_states)
             self._unsaved[digest] = kept
             self._kept[digest] = kept

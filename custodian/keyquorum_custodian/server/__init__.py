@@ -6,6 +6,7 @@
 - ``sealed_node``: the state of a sealed custodian
 - ``listener``: one gRPC listener with mutual TLS
 - ``services``: releases, ceremonies and status
+- ``collateral``: takes the vendors' newest revocations
 - ``data_sets``: endorses sealing keys, and revokes grants
 - ``release_stream``: answers the messages of a release stream
 - ``ledger_copies``: what this custodian knows of the ledger, for coordinators that lost leaves

@@ -23,6 +23,7 @@ __all__ = [
     "BACKUPS",
     "CANARY",
     "CEREMONIES",
+    "COLLATERAL",
     "CUSTODIAN",
     "DATA_NOTICES",
     "FIRMWARE_DRILL",
@@ -37,6 +38,7 @@ __all__ = [
 CUSTODIAN: Final = "keyquorum.v1.Custodian"
 CEREMONIES: Final = "keyquorum.v1.Ceremonies"
 CANARY: Final = "keyquorum.v1.CanaryFaults"
+COLLATERAL: Final = "keyquorum.v1.CollateralKeeper"
 DATA_NOTICES: Final = "keyquorum.v1.DataNoticeKeeper"
 FIRMWARE_DRILL: Final = "keyquorum.v1.FirmwareDrill"
 RESTORATION: Final = "keyquorum.v1.Restoration"

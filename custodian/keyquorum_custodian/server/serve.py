@@ -27,6 +27,7 @@ from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Beside
 from keyquorum_custodian.server.certificate_watch import watch_certificates
+from keyquorum_custodian.server.collateral import CollateralService
 from keyquorum_custodian.server.data_notices import DataNoticesService
 from keyquorum_custodian.server.drills import CanaryService, FirmwareService
 from keyquorum_custodian.server.ledger_copies import LedgerCopiesService
@@ -35,6 +36,7 @@ from keyquorum_custodian.server.listener import (
     BACKUPS,
     CANARY,
     CEREMONIES,
+    COLLATERAL,
     CUSTODIAN,
     DATA_NOTICES,
     FIRMWARE_DRILL,
@@ -61,6 +63,7 @@ from keyquorum_protos.v1 import (
     renewal_pb2_grpc,
     restoration_pb2_grpc,
 )
+from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralKeeperServicer_to_server
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import add_FirmwareDrillServicer_to_server
 from keyquorum_protos.wire.channels import Roots
 from keyquorum_protos.wire.logs import logger, report
@@ -87,6 +90,7 @@ class CustodianServer:
         self.metrics = Metrics(node.config.id, node.config.jurisdiction)
         self._beside = Beside("ceremonies")
         self._documents = Beside("documents")  # revocations do not wait for ceremonies
+        self._collateral = CollateralService(node.collateral, self._beside, self.metrics.registry)
         self._copies = LedgerCopiesService(node)
         self._custodian = CustodianService(node, self.metrics, self._documents)
         self.address = ""
@@ -103,6 +107,7 @@ class CustodianServer:
             custodian_pb2_grpc.add_CustodianServicer_to_server(self._custodian, server)
             custodian_pb2_grpc.add_CeremoniesServicer_to_server(CeremoniesService(node, self._beside), server)
             drills_pb2_grpc.add_CanaryFaultsServicer_to_server(CanaryService(node), server)
+            add_CollateralKeeperServicer_to_server(self._collateral, server)
             add_FirmwareDrillServicer_to_server(FirmwareService(node), server)
             restoration_pb2_grpc.add_RestorationServicer_to_server(RestorationService(node), server)
             ledger_copies_pb2_grpc.add_LedgerCopiesServicer_to_server(self._copies, server)
@@ -120,7 +125,8 @@ class CustodianServer:
             node.config.listen,
             coordinators,
             dict.fromkeys(
-                (CUSTODIAN, CEREMONIES, CANARY, FIRMWARE_DRILL, RESTORATION, LEDGER_COPIES, DATA_NOTICES), "coordinator"
+                (CUSTODIAN, CEREMONIES, CANARY, FIRMWARE_DRILL, RESTORATION, LEDGER_COPIES, DATA_NOTICES, COLLATERAL),
+                "coordinator",
             ),
             add_services,
         )

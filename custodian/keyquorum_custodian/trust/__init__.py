@@ -1,6 +1,7 @@
 """The operators, owners and documents that this custodian accepts, and its operator's decisions.
 
 - ``owners``: operators, owners and hardware, read from files
+- ``collateral``: the vendors' newest revocations
 - ``bulletins``: the documents that the cluster's operators signed
 - ``approvals``: requests that wait for the operator, and the decisions
 - ``operator_recovery``: new operators after the old ones lost their keys

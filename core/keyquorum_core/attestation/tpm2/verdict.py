@@ -15,11 +15,25 @@ from keyquorum_core.attestation.tpm2.appraisal import (
 )
 from keyquorum_core.attestation.tpm2.counters import QuoteState
 from keyquorum_core.attestation.tpm2.reference import Tpm2ReferenceValues
-from keyquorum_core.attestation.tpm2.verify import qualifying_data, verify
+from keyquorum_core.attestation.tpm2.verify import MAX_EVIDENCE_BYTES, Tpm2Evidence, qualifying_data, verify_parsed
 from keyquorum_core.attestation.verdict import Verdict, judged, located, unverified
+from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["judge_tpm2"]
+__all__ = ["judge_tpm2", "read_evidence"]
+
+
+def read_evidence(data: bytes) -> Tpm2Evidence:
+    """Read a worker's JSON, or that of Confidential Containers. Raises the errors of :meth:`Tpm2Evidence.parse`."""
+    fields = Fields(loads(data, "TPM evidence", max_bytes=MAX_EVIDENCE_BYTES, max_depth=3), "TPM evidence")
+    if "tpm_quote" not in fields:
+        return Tpm2Evidence.parse(data)
+    key, quote = fields.text("ak_public", max_length=2048), fields.object("tpm_quote")
+    message, signature = (quote.base64(name, max_bytes=1024) for name in ("message", "signature"))
+    pcrs = dict(enumerate(quote.hexes("pcrs", 32, max_items=24)))
+    quote.done()
+    fields.done()
+    return Tpm2Evidence(key, message, signature, "sha256", pcrs)
 
 
 def judge_tpm2(
@@ -40,7 +54,7 @@ def judge_tpm2(
     cannot sign all of them.
     """
     try:
-        verified = verify(evidence)
+        verified = verify_parsed(read_evidence(evidence))
     except KeyquorumError as error:
         return unverified(TPM2, error)
     claims = verified.claims()

@@ -1,0 +1,8 @@
+"""Fetches the vendors' collateral where a network exists, and signs bundles of it (docs/collateral.md).
+
+- ``delivery``: gets the workers' needs from the coordinator, and gives it the bundles
+- ``refresh``: one round: fetches what is due, and signs bundles
+- ``vendors``: asks AMD, Intel and NVIDIA for one file, and verifies it
+- ``web``: HTTP within the vendors' rate limits
+- ``folder``: the settings and files on disk
+"""

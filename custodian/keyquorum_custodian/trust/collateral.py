@@ -1,0 +1,61 @@
+"""This custodian's bundle of collateral: the vendors' newest revocations, whatever a worker's host shows."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from pathlib import Path
+
+from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.collateral.bundle import CUSTODIANS, MAX_BUNDLE, Bundle, Signers, open_bundle
+from keyquorum_core.collateral.files import Span
+from keyquorum_core.collateral.objections import max_ages
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
+from keyquorum_protos.wire.files import read_bytes
+
+__all__ = ["KeptCollateral"]
+
+
+class KeptCollateral:
+    """The bundle in the file ``path``. It stays in use after it expires, because it can only refuse workers."""
+
+    def __init__(self, path: Path, by: Signers, bulletins: Bulletins, clock: Callable[[], float]) -> None:
+        self._path, self._by, self._bulletins, self._clock = path, by, bulletins, clock
+        self.bundle: Bundle | None = None
+        self.digest = b""
+        self._problem = ""
+        if path.exists():
+            try:
+                envelope = read_bytes(path, "the collateral bundle", MAX_BUNDLE)
+                self.bundle = self._open(envelope, min(int(clock()), peek_bulletin(envelope).expires_at - 1))
+                self.digest = hashlib.sha256(envelope).digest()
+            except KeyquorumError as error:
+                self._problem = f"the stored collateral is not used, so hosts can hide recent revocations: {error}"
+
+    def _open(self, envelope: bytes, now: int) -> Bundle:
+        bundle = open_bundle(envelope, self._by, now)
+        bundle.check_replaces(CUSTODIANS, self.bundle.rank if self.bundle else (0, 0))
+        return bundle
+
+    def take(self, envelope: bytes) -> None:
+        """Verifies and stores a newer bundle, or raises the reason. One other thread can call this."""
+        bundle = self._open(envelope, int(self._clock()))
+        replace_file(self._path, envelope)
+        self.bundle, self.digest, self._problem = bundle, hashlib.sha256(envelope).digest(), ""
+
+    def max_ages(self) -> dict[str, int]:
+        reference = self._bulletins.accepted(REFERENCE_VALUES)
+        return {} if reference is None else max_ages(reference.value)
+
+    def spans(self) -> list[Span]:
+        """The dates of the bundle and its files. The first to expire comes first."""
+        ages, found = self.max_ages(), () if self.bundle is None else (self.bundle.span, *self.bundle.spans.values())
+        return sorted((each.within(ages) for each in found), key=lambda each: each.expires_at)
+
+    def warnings(self) -> list[str]:
+        now = int(self._clock())
+        first = {each.kind: each for each in reversed(self.spans()) if each.due(now)}
+        effect = "From then on, workers that need it get no keys. Check `keyquorum collateral refresh`."
+        return [self._problem] if self._problem else [f"{each.says(now)}. {effect}" for each in first.values()]
