@@ -280,12 +280,14 @@ def _azure(kind: str) -> dict[str, object]:
     item, now = azure.item(kind), intel_vendor.NOW
     parsed = AzureEvidence.parse(kind, item.evidence)
     key = soft_tpm.soft_key().private.public_key()
+    assert isinstance(key, rsa.RSAPublicKey)
     vtpm = partial(key.verify, parsed.quote.signature, parsed.quote.quote, padding.PKCS1v15(), hashes.SHA256())
+    hardware: Call
     if kind == azure.SNP:
-        hardware = partial(
+        hardware = snp = partial(
             sev_snp.verify, parsed.report, item.endorsements, pinned_roots=[vendor.development_vendor().root], now=now
         )
-        found = hardware()
+        found = snp()
         floor = _ecdsa(found.endorsement.public_key, *found.report.signature, found.report.signed, hashes.SHA384())
     else:
         made, collateral = intel_vendor.intel_vendor(), item.endorsements[0]

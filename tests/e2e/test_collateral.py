@@ -3,6 +3,8 @@
 import json
 import subprocess
 
+import pytest
+
 from keyquorum.cli import run
 from keyquorum.files.keyfiles import create_keys
 from keyquorum_core.attestation.development import DevelopmentChip, DevelopmentVendor
@@ -13,6 +15,7 @@ from tests.support.vendor import development_vendor
 from tests.support.vendor_services import vendor_services
 
 
+@pytest.mark.timeout(300)
 def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd, job):
     vendor, folder = development_vendor(), tmp_path / "collateral"
     monkeypatch.setattr(DevelopmentVendor, "create", lambda now: vendor)
@@ -74,5 +77,13 @@ def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd,
                 eventually(lambda: everywhere() not in (b"", before), "the new bundle")
             finally:
                 service.terminate()
-        client.submit(job, key=KEY, regions=[running.region])
-        eventually(lambda: "REVOKED" in cluster.worker.log.read_text(), "the refusal")
+
+        # The owner and the worker's operator learn who refused which check, with both values.
+        submitted = client.submit(job, key=KEY, regions=[running.region])
+        told = next(each.error.message for each in client.watch(submitted.id) if each.error)
+        refusal = (
+            f"{', '.join(sorted(cluster.custodians))} (REVOKED: the ASK certificate is revoked; expected a serial"
+            " number that is not in the list of the ARK; got "
+        )
+        assert refusal in told
+        eventually(lambda: refusal in cluster.worker.log.read_text(), "the worker logs the refusal")

@@ -2,17 +2,19 @@
 
 import base64
 import json
-from dataclasses import replace
+from dataclasses import asdict, replace
 from email.utils import formatdate
 from itertools import repeat
 from types import SimpleNamespace
 
 import pytest
 from cryptography.x509 import ocsp
+from prometheus_client import CollectorRegistry
 
 from keyquorum.collateral.folder import Folder
 from keyquorum.collateral.refresh import Round
 from keyquorum.collateral.web import Web
+from keyquorum_coordinator.api import collateral as at_coordinator
 from keyquorum_core.attestation.appraisal import appraise
 from keyquorum_core.attestation.development import DevelopmentVendor
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem
@@ -32,6 +34,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.protocol import WINDOW_SECONDS
+from keyquorum_custodian.server import collateral as at_custodian
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_gpu_worker import collateral as at_worker
 from keyquorum_protos.v1 import collateral_pb2 as pb
@@ -336,6 +339,22 @@ def test_a_custodian_takes_no_older_or_foreign_bundle_also_after_a_restart(scene
     # A new appointment overrules any version that the earlier key signed.
     started().take(scene.signed(CUSTODIANS, {}, 1, SIGNER, appoint(SIGNER, [OPERATOR], scene.now, version=2)))
     assert started().bundle.rank == (2, 1)
+
+
+def test_metrics_show_the_first_end(scene):
+    scene.needs(scene.bare.items[1])
+    scene.refresh()
+    span, registry = scene.bundle().spans["amd-crl.Milan.vcek"], CollectorRegistry()
+    bulletins = SimpleNamespace(accepted=lambda kind: SimpleNamespace(value=scene.reference))
+    kept = KeptCollateral(scene.path / "bundles/custodians.json", BY, bulletins, scene.clock)
+    at_custodian.CollateralService(kept, None, registry)
+    too_old = span.issued_at + scene.reference.sev_snp.max_revocation_age
+    assert registry.get_sample_value("keyquorum_custodian_collateral_expires") == too_old
+
+    service = at_coordinator.CollateralService(None, None, registry, scene.clock)
+    states = {"gpu-1": pb.CollateralState(spans=[asdict(span)]).SerializeToString()}
+    assert [len(service._of_workers(states, span.expires_at - days * DAY)) for days in (8, 7)] == [0, 1]
+    assert registry.get_sample_value("keyquorum_coordinator_collateral_expires", {"kind": "amd-crl"}) == span.expires_at
 
 
 async def test_a_worker_waits_for_its_bundle_and_keeps_it_against_the_coordinator(scene, monkeypatch):

@@ -1,7 +1,8 @@
 """The coordinator's gRPC services for clients and workers.
 
 - ``services``: translates protobuf messages to domain values and back
-- ``data``, ``data_store``: the services about owners' data
+- ``data``: which files depend on an epoch
+- ``data_store``: owners' stored data sets
 - ``collateral``: passes the vendors' files on, and warns before they expire
 - ``key_lists``: pages of keys, epochs and ceremonies
 - ``messages``: writes domain values as protobuf messages

@@ -7,12 +7,14 @@ asks the custodians only reports its own error.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from copy import copy
 from enum import StrEnum
 from types import MappingProxyType
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.release.answers import by_custodian, in_words
 
 __all__ = ["Cause", "cause_of"]
 
@@ -85,11 +87,18 @@ def cause_of(
         against = causes.get(cause, {})
         # Without these custodians there is no quorum, so a smaller number cannot decide.
         if against and not quorum.is_qualified(set(quorum.ids) - set(against)):
-            return cause, against[min(against)]
+            return cause, _naming_all(against, refusals)
     for cause in (Cause.WORKER, Cause.MISMATCH):  # some refused, others could not be reached: another worker may do
         if cause in causes:
-            return cause, causes[cause][min(causes[cause])]
+            return cause, _naming_all(causes[cause], refusals)
     return Cause.CLUSTER if refusals else _of_report(error, valid, reachable), error
+
+
+def _naming_all(deciding: Mapping[str, KeyquorumError], refusals: Mapping[str, KeyquorumError]) -> KeyquorumError:
+    """One of the deciding refusals, with a message that says what each custodian expected and got."""
+    shown = copy(deciding[min(deciding)])
+    shown.message = "refused by " + by_custodian({name: in_words(each) for name, each in refusals.items()})
+    return shown
 
 
 def _of_refusal(refusal: KeyquorumError, valid: bool) -> Cause:

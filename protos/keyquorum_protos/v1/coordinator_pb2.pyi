@@ -44,6 +44,7 @@ class DescribeClusterResponse(_message.Message):
     CUSTODIANS_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     LEDGER_FIELD_NUMBER: _builtins.int
+    COLLATERAL_WARNINGS_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
     """DSSE envelope of the roster. Callers compare it with the one that they have pinned."""
     version: _builtins.str
@@ -53,6 +54,10 @@ class DescribeClusterResponse(_message.Message):
     def ledger(self) -> Global___LedgerStatus:
         """The coordinator's own ledger. Absent in earlier releases."""
 
+    @_builtins.property
+    def collateral_warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The vendors' files that are missing or expire soon, and what that stops."""
+
     def __init__(
         self,
         *,
@@ -60,10 +65,11 @@ class DescribeClusterResponse(_message.Message):
         custodians: _abc.Iterable[Global___CustodianHealth] | None = ...,
         version: _builtins.str = ...,
         ledger: Global___LedgerStatus | None = ...,
+        collateral_warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["custodians", b"custodians", "ledger", b"ledger", "roster", b"roster", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "ledger", b"ledger", "roster", b"roster", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -146,6 +152,7 @@ class ClusterStatusResponse(_message.Message):
     STORAGE_PROBLEMS_FIELD_NUMBER: _builtins.int
     WORKERS_FIELD_NUMBER: _builtins.int
     WORKER_COUNTS_FIELD_NUMBER: _builtins.int
+    COLLATERAL_WARNINGS_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
     """DSSE envelope of the roster. Callers compare it with the one that they have pinned."""
     version: _builtins.str
@@ -183,6 +190,10 @@ class ClusterStatusResponse(_message.Message):
     def worker_counts(self) -> _containers.ScalarMap[_builtins.str, _builtins.int]:
         """The number of workers in each state: waiting, working, draining, paused."""
 
+    @_builtins.property
+    def collateral_warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The vendors' files that are missing or expire soon, and what that stops."""
+
     def __init__(
         self,
         *,
@@ -199,10 +210,11 @@ class ClusterStatusResponse(_message.Message):
         storage_problems: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         workers: _abc.Iterable[Global___WorkerStatus] | None = ...,
         worker_counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
+        collateral_warnings: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "custodians", b"custodians", "drills", b"drills", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "drills", b"drills", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -45,7 +45,7 @@ import hmac
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from types import MappingProxyType
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
@@ -75,14 +75,21 @@ __all__ = [
     "verify",
 ]
 
-if TYPE_CHECKING:
-    from keyquorum_core.attestation.nvidia.switch import VerifiedSwitch
-
 NVDEC0_INDEX = 35
 
 _ARCHITECTURES = {0x180: "GH1", 0x1A0: "GB1", 0x1B0: "GB2"}  # the start of the chips' names
 _MODES = {None: "not in the report", 0: "single GPU", 1: "several GPUs", 2: "protected PCIe"}
 _PROTECTED_PCIE = 2
+
+
+class VerifiedDevice(Protocol):
+    """A GPU or a switch with a genuine report."""
+
+    @property
+    def report(self) -> Report | Exchange: ...
+
+    @property
+    def device(self) -> Device: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,7 +284,7 @@ def check_mode(verified: VerifiedGpu, *, with_switches: bool = False) -> None:
         )
 
 
-def check_has_nonce(verified: VerifiedGpu | VerifiedSwitch) -> None:
+def check_has_nonce(verified: VerifiedDevice) -> None:
     """Check only that the nonce is not zero. Raises :class:`RefusedError` ``BINDING``."""
     if not any(verified.report.nonce):
         raise RefusedError(
@@ -288,7 +295,7 @@ def check_has_nonce(verified: VerifiedGpu | VerifiedSwitch) -> None:
         )
 
 
-def check_nonce(verified: VerifiedGpu | VerifiedSwitch, expected: bytes) -> None:
+def check_nonce(verified: VerifiedDevice, expected: bytes) -> None:
     """Check 12. Raises :class:`RefusedError` ``BINDING``, and :class:`MalformedError` if ``expected`` is not a valid
     nonce."""
     if len(expected) != NONCE_BYTES or not any(expected):
@@ -308,7 +315,7 @@ def check_nonce(verified: VerifiedGpu | VerifiedSwitch, expected: bytes) -> None
         )
 
 
-def check_distinct(gpus: Sequence[VerifiedGpu | VerifiedSwitch]) -> None:
+def check_distinct(gpus: Sequence[VerifiedDevice]) -> None:
     """Check 13. Compares the devices' serial numbers, keys and identifiers, because each of them belongs to only one
     GPU.
 
