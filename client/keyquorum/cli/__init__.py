@@ -22,6 +22,7 @@ from keyquorum.cli import (
     ceremony,
     cluster,
     collateral,
+    console,
     data_notices,
     drill,
     grant,
@@ -86,6 +87,7 @@ def build() -> typer.Typer:
     app.command("seal")(seal.seal)
     app.command("renew")(renew.renew)
     app.command("version")(version.version)
+    app.command("console")(console.console)
     broken = ""
     for point in sorted(entry_points(group=PLUGINS), key=lambda each: each.name):
         try:

@@ -12,6 +12,7 @@
 - ``paging``: divides long lists into several answers
 - ``blocks``: moves the blocks of a stored data set
 - ``witness_http``: serves a witness of the ledger over HTTP
+- ``http_listener``: serves HTTP next to other work
 - ``ports``: parses addresses and chooses free ports
 - ``files``: reads small files, and TOML
 - ``atomic``: writes small files

@@ -11,13 +11,10 @@ This module needs Starlette and Uvicorn. The packages that use it depend on them
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import secrets
-import socket
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
-import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import Request
 from starlette.responses import Response
@@ -26,15 +23,13 @@ from starlette.routing import Route
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.ledger.add_checkpoint import MAX_ADD_CHECKPOINT, AddCheckpoint
 from keyquorum_core.ledger.notes import NoteSignature
-from keyquorum_protos.wire.ports import parse_address
+from keyquorum_protos.wire.http_listener import HttpListener
 
 __all__ = ["CheckpointWitness", "WitnessListener", "witness_app"]
 
 _SIZE: Final = "text/x.tlog.size"
 _TEXT: Final = "text/plain; charset=utf-8"
-_MAX_CONNECTIONS: Final = 64
 _BODY_SECONDS: Final = 10.0
-_GRACE_SECONDS: Final = 2
 
 _Report = Callable[[str, str, BaseException], None]
 
@@ -126,43 +121,8 @@ def witness_app(witness: CheckpointWitness, report: _Report) -> Starlette:
     )
 
 
-class _Server(uvicorn.Server):
-    """A server that does not handle signals. The process handles them itself."""
-
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
-
-
-class WitnessListener:
+class WitnessListener(HttpListener):
     """Runs the HTTP service of a witness in the current event loop."""
 
     def __init__(self, witness: CheckpointWitness, report: _Report) -> None:
-        config = uvicorn.Config(
-            witness_app(witness, report),
-            log_config=None,
-            access_log=False,
-            lifespan="off",
-            server_header=False,
-            limit_concurrency=_MAX_CONNECTIONS,
-            timeout_graceful_shutdown=_GRACE_SECONDS,
-        )
-        self._server = _Server(config)
-        self._task: asyncio.Task[None] | None = None
-
-    async def start(self, address: str) -> str:
-        """Listen at ``host:port``. Returns the address with the actual port. Raises :class:`UnavailableError`."""
-        host, port = parse_address(address, "the address to listen at")
-        name = host.strip("[]")
-        try:
-            listening = socket.create_server((name, port), family=socket.AF_INET6 if ":" in name else socket.AF_INET)
-        except OSError as error:
-            raise UnavailableError(Reason.UNAVAILABLE, f"cannot listen at {address}", actual=error.strerror) from None
-        self._task = asyncio.create_task(self._server.serve(sockets=[listening]))
-        return f"{host}:{listening.getsockname()[1]}"
-
-    async def stop(self) -> None:
-        """Finish the current requests and stop."""
-        self._server.should_exit = True
-        if self._task is not None:
-            await self._task
+        super().__init__(witness_app(witness, report))

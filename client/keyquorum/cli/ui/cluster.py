@@ -12,7 +12,7 @@ from rich.text import Text
 from keyquorum.status.cluster import ClusterStatus
 from keyquorum.status.health import CustodianHealth, KeyHealth
 from keyquorum_core.errors import KeyquorumError, printable
-from keyquorum_protos.wire.timestamps import utc
+from keyquorum_protos.wire.timestamps import span, utc
 
 __all__ = ["away", "view"]
 
@@ -40,9 +40,9 @@ def _parts(status: ClusterStatus) -> Iterator[RenderableType]:
         state = Text(f"LEDGER {status.ledger.state.upper()}", style="bold red")
     yield Text.assemble(f"{utc(status.now)} UTC · ", state, f" · coordinator {printable(status.version)}")
     roster, ledger = status.roster, status.ledger
-    vouched = f"cosigned {_span(status.now - ledger.witnessed_at)} ago" if ledger.witnessed_at else "not cosigned"
+    vouched = f"cosigned {span(status.now - ledger.witnessed_at)} ago" if ledger.witnessed_at else "not cosigned"
     yield Text(
-        f"roster {roster.version}, expires in {_span(roster.expires_at - status.now)} · ledger {ledger.size} leaves,"
+        f"roster {roster.version}, expires in {span(roster.expires_at - status.now)} · ledger {ledger.size} leaves,"
         f" {vouched}",
         style="dim",
     )
@@ -61,7 +61,7 @@ def _parts(status: ClusterStatus) -> Iterator[RenderableType]:
             (
                 Text(f"{each.kind} {printable(each.key_id)} epoch {each.epoch}"),
                 Text(printable(each.step)),
-                Text(_span(status.now - each.created_at)),
+                Text(span(status.now - each.created_at)),
                 Text(printable(", ".join(each.waiting)) or "-"),
             )
             for each in status.ceremonies
@@ -150,8 +150,8 @@ def _key(key: KeyHealth, now: int) -> Sequence[Text]:
         Text(printable(key.key_id) + canary),
         Text(str(key.epoch)),
         Text(printable(key.state)),
-        Text(_span(now - key.created_at)),
-        Text(f"in {_span(key.rotates_at - now)}" if key.rotates_at > now else "due" if key.rotates_at else "-"),
+        Text(span(now - key.created_at)),
+        Text(f"in {span(key.rotates_at - now)}" if key.rotates_at > now else "due" if key.rotates_at else "-"),
         Text(serving, style="" if len(survival.serving) == len(record.quorum.ids) else "yellow"),
         losses,
     )
@@ -162,13 +162,4 @@ def _any(count: int) -> str:
 
 
 def _ago(now: int, then: int) -> str:
-    return f"{_span(now - then)} ago" if then else "never"
-
-
-def _span(seconds: int) -> str:
-    """Formats a duration, such as ``3 d``, ``5 h``, ``12 min`` or ``40 s``."""
-    seconds = max(0, seconds)
-    for size, unit in ((86400, "d"), (3600, "h"), (60, "min")):
-        if seconds >= 2 * size:
-            return f"{seconds // size} {unit}"
-    return f"{seconds} s"
+    return f"{span(now - then)} ago" if then else "never"

@@ -1,0 +1,101 @@
+"""The console's routes, and the running server."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import FileResponse, Response
+from starlette.routing import Route, Router
+
+from keyquorum.console.caller import Caller
+from keyquorum.console.following import Following
+from keyquorum.console.guard import Guard
+from keyquorum.console.rendering import render
+from keyquorum.console.reports import Reports
+from keyquorum.console.views import Views
+from keyquorum.files.keyfiles import PassphraseSource
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_protos.wire.http_listener import HttpListener
+
+__all__ = ["serving"]
+
+_PAGE_SECONDS: Final = 30.0
+_STATUS: Final = {"malformed": 400, "refused": 403, "state": 409}
+
+
+@asynccontextmanager
+async def serving(
+    profile: Path,
+    passphrase: PassphraseSource,
+    say: Callable[[str], None],
+    *,
+    port: int = 0,
+    log: str | None = None,
+    ca: Path | None = None,
+) -> AsyncIterator[None]:
+    """Serve the console on 127.0.0.1 during the block. ``say`` gets lines for the terminal, with the secret link."""
+    async with AsyncExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keyquorum-console-")))
+        caller, following = Caller(profile, passphrase), Following()
+        views, reports = Views(caller, following), Reports(caller, folder, log, ca)
+        for part in (caller, following, reports):
+            stack.push_async_callback(part.close)
+        await (await caller.client()).unlock()
+        public = [
+            _static("/", "index.html", "text/html"),
+            _static("/console.js", "console.js", "text/javascript"),
+            _static("/console.css", "console.css", "text/css"),
+            _static("/icon.svg", "icon.svg", "image/svg+xml"),
+            Route("/reports/{secret}/{name}", reports.file),
+        ]
+        private = [
+            _view("menu", views.menu),
+            _view("cluster", views.cluster),
+            _view("keys", views.keys),
+            _view("ceremonies", views.ceremonies),
+            _view("drills", views.drills),
+            _view("drills/{id}", reports.drill),
+            _view("jobs", views.jobs),
+            _view("jobs/{id}", views.job),
+            _view("certificates", views.certificates),
+            _view("audit", reports.audit),
+            _view("audit", reports.audit, "POST"),
+            _view("{other:path}", _missing),
+        ]
+        guard = Guard(Router(public), Router(private), say)
+        listener = HttpListener(guard)
+        stack.push_async_callback(listener.stop)
+        guard.open(await listener.start(f"127.0.0.1:{port}"))
+        yield
+
+
+def _static(path: str, name: str, media_type: str) -> Route:
+    return Route(path, lambda _: FileResponse(Path(__file__).with_name("static") / name, media_type=media_type))
+
+
+def _view(path: str, handle: Callable[[Request], Awaitable[Response]], method: str = "GET") -> Route:
+    async def answer(request: Request) -> Response:
+        problem: KeyquorumError
+        try:
+            # A decision has no time limit: it would still take effect after the error.
+            async with asyncio.timeout(_PAGE_SECONDS if method == "GET" else None):
+                return await handle(request)
+        except KeyquorumError as error:
+            problem = error
+        except TimeoutError:
+            problem = UnavailableError(Reason.TIMEOUT, f"the coordinator did not answer in {_PAGE_SECONDS:.0f} s")
+        except Exception as error:  # its text could contain secrets
+            problem = UnavailableError(Reason.INTERNAL, f"unexpected {type(error).__name__} in the console")
+        return render("error", _STATUS.get(problem.kind, 503), error=problem)
+
+    return Route(f"/view/{path}", answer, methods=[method])
+
+
+async def _missing(request: Request) -> Response:
+    raise StateError(Reason.NOT_FOUND, "there is no such page", next_step="Choose one in the menu.")

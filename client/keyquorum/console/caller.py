@@ -1,0 +1,54 @@
+"""The caller's keys and connections, for a process that outlives rosters."""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+from pathlib import Path
+
+from keyquorum.aio import AsyncClient
+from keyquorum.files.keyfiles import PassphraseSource, passphrase_for
+from keyquorum.jobs.results import JobFailedError, Result
+from keyquorum.profile import load_profile
+from keyquorum.progress import silent
+
+__all__ = ["Caller", "ConsoleClient"]
+
+
+class ConsoleClient(AsyncClient):
+    """The client, with two methods that only the console needs."""
+
+    async def unlock(self) -> None:
+        """Open the key files now, while the caller still looks at the terminal."""
+        for each in filter(None, (self.profile.owner, self.profile.operator)):
+            await self._keys(each.role)
+
+    async def ending(self, job_id: str) -> Result:
+        """The verified result of an ended job, also of a failed one. It is closed, and has no output files."""
+        try:
+            result = await self._result(job_id, silent, only_log=True)
+        except JobFailedError as error:
+            result = error.result
+        result.close()
+        return result
+
+
+class Caller:
+    """Provides a client for the profile at ``path``. It asks once for the passphrase of each key file."""
+
+    def __init__(self, path: Path, passphrase: PassphraseSource) -> None:
+        self.path = path
+        self.passphrase = functools.cache(lambda key_file: passphrase_for(key_file, passphrase))
+        self._clients: list[ConsoleClient] = []  # earlier ones may still follow a job
+
+    async def client(self) -> ConsoleClient:
+        """Verifies the profile again, as each command does. Raises the errors of :func:`load_profile`."""
+        profile = await asyncio.to_thread(load_profile, self.path)
+        if not self._clients or self._clients[-1].profile.roster.digest != profile.roster.digest:
+            self._clients.append(ConsoleClient(profile, passphrase=self.passphrase))
+        return self._clients[-1]
+
+    async def close(self) -> None:
+        self.passphrase.cache_clear()
+        for each in self._clients:
+            await each.close()

@@ -1,0 +1,41 @@
+"""Fills the templates. Every value is escaped, and loses the invisible characters that could reorder a text."""
+
+from __future__ import annotations
+
+import shlex
+import time
+
+import jinja2
+from starlette.responses import HTMLResponse
+
+from keyquorum_core.errors import printable
+from keyquorum_protos.wire.timestamps import span, utc
+
+__all__ = ["render"]
+
+
+def _visible(value: object) -> object:
+    return value if hasattr(value, "__html__") else printable(str(value))  # macros return finished HTML
+
+
+def _relative(then: int) -> str:
+    ahead = then - int(time.time())
+    if abs(ahead) < 120:
+        return "just now"
+    return f"in {span(ahead)}" if ahead > 0 else f"{span(-ahead)} ago"
+
+
+_TEMPLATES = jinja2.Environment(
+    loader=jinja2.PackageLoader("keyquorum.console"),
+    autoescape=True,
+    finalize=_visible,
+    undefined=jinja2.StrictUndefined,
+    trim_blocks=True,
+    lstrip_blocks=True,
+)
+_TEMPLATES.filters |= {"utc": utc, "span": span, "relative": _relative, "command": shlex.join}
+
+
+def render(template: str, code: int = 200, /, **values: object) -> HTMLResponse:
+    """A part of the page, with the HTTP status ``code``."""
+    return HTMLResponse(_TEMPLATES.get_template(f"{template}.html").render(values), code)

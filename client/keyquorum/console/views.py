@@ -1,0 +1,75 @@
+"""The pages about the cluster and its jobs."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from keyquorum.console.caller import Caller
+from keyquorum.console.following import Following
+from keyquorum.console.rendering import render
+from keyquorum_protos.wire.roster_expiry import roster_expiries
+
+__all__ = ["Views"]
+
+_ROWS: Final = 50
+
+
+class Views:
+    """One method for each page."""
+
+    def __init__(self, caller: Caller, following: Following) -> None:
+        self._caller, self._following = caller, following
+
+    async def menu(self, request: Request) -> Response:
+        return render("menu", profile=(await self._caller.client()).profile)
+
+    async def cluster(self, request: Request) -> Response:
+        client = await self._caller.client()
+        status = await client.status(patient=False)
+        needing = {
+            name: {
+                key.key_id for key in status.keys if key.survival and name in key.survival.indispensable_jurisdictions
+            }
+            for name in status.jurisdictions
+        }
+        return render("cluster", status=status, needing=needing, profile=client.profile)
+
+    async def keys(self, request: Request) -> Response:
+        status = await (await self._caller.client()).status(patient=False)
+        wanted = request.query_params.get("name", "").strip().lower()
+        keys = [key for key in status.keys if wanted in key.key_id.lower()]
+        keys.sort(key=lambda key: (key.survival.losses if key.survival else -2, not key.active, key.canary))
+        return render("keys", keys=keys[:_ROWS], more=len(keys[_ROWS:]), wanted=wanted)
+
+    async def ceremonies(self, request: Request) -> Response:
+        client = await self._caller.client()
+        running = (await client.status(patient=False)).ceremonies
+        latest = await client.ceremonies(limit=_ROWS) if client.profile.operator else ()
+        ids = {each.ceremony_id for each in running}
+        return render("ceremonies", running=running, ended=[each for each in latest if each.ceremony_id not in ids])
+
+    async def drills(self, request: Request) -> Response:
+        client = await self._caller.client()
+        if client.profile.operator is None:
+            return render("drills", kinds=(await client.status(patient=False)).drills, state=None)
+        state = await client.drills(before=request.query_params.get("before", ""))
+        return render("drills", kinds=state.kinds, state=state)
+
+    async def jobs(self, request: Request) -> Response:
+        client = await self._caller.client()
+        jobs = await client.jobs(limit=_ROWS + 1, after=request.query_params.get("after"))
+        return render("jobs", jobs=jobs[:_ROWS], more=len(jobs) > _ROWS)
+
+    async def job(self, request: Request) -> Response:
+        client = await self._caller.client()
+        job = await client.job(request.path_params["id"])
+        return render("job", job=job, seen=await self._following.look(client, job))
+
+    async def certificates(self, request: Request) -> Response:
+        profile = (await self._caller.client()).profile
+        ends = sorted([*roster_expiries(profile.roster), *profile.own_expiries()], key=lambda each: each.expires_at)
+        return render("certificates", ends=ends, roster=profile.roster, now=int(time.time()))
