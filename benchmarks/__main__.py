@@ -20,6 +20,7 @@ from rich.console import Console
 from rich.table import Table
 
 from benchmarks import (
+    agent,
     artifact_rate,
     attestation,
     audit,
@@ -50,6 +51,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "memory": memory.measure,
     "job": jobs.measure,
     "job-start": job_start.measure,
+    "agent": agent.measure,
     "ledger": ledger.measure,
     "audit": audit.measure,
     "policy": policy.measure,

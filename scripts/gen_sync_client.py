@@ -18,6 +18,7 @@ SOURCES = {
     "data/keeping.py": "KeepingClient",
     "data/methods.py": "DataClient",
     "data/sealed/methods.py": "SealingClient",
+    "data/services/methods.py": "ServiceClient",
     "aio.py": "AsyncClient",
 }
 TARGET = CLIENT / "_sync_methods.py"

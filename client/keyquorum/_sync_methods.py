@@ -11,6 +11,7 @@ from keyquorum.aio import AsyncClient
 from keyquorum.arguments import Duration, JobId, Time
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
 from keyquorum.data.sealed.grants import GrantRecord
+from keyquorum.data.services.record import ServiceRecord
 from keyquorum.data.store import DataSet
 from keyquorum.jobs.job import Job, JobEvent
 from keyquorum.jobs.results import Result
@@ -485,6 +486,33 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.grant_revoke(grant_id))
 
+    def service_create(
+        self, folder: str | os.PathLike[str], *, key: str, until: Time, replicas: int | None = None
+    ) -> ServiceRecord:
+        """Sign the service that ``service.toml`` in ``folder`` describes. Agents can then run it without you.
+
+        Earlier services with the same name stay in force until you revoke them.
+        """
+        return self._run(self._async.service_create(folder, key=key, until=until, replicas=replicas))
+
+    def services(self) -> tuple[ServiceRecord, ...]:
+        """Return your services, the newest first."""
+        return self._run(self._async.services())
+
+    def service_scale(self, service: str, replicas: int) -> ServiceRecord:
+        """Let at most ``replicas`` agents run a service. The latest ones stop at their next renewal.
+
+        ``service`` is an id, or the name of the newest active one. Only the coordinator enforces this limit.
+        """
+        return self._run(self._async.service_scale(service, replicas))
+
+    def service_revoke(self, service: str) -> tuple[ServiceRecord, ...]:
+        """Permanently revoke the service with this id, or all with this name. Agents stop at their next renewal.
+
+        Raises :class:`UnavailableError` (``NO_QUORUM``) unless every custodian signed a receipt. Then call it again.
+        """
+        return self._run(self._async.service_revoke(service))
+
     def submit(
         self,
         folder: str | os.PathLike[str],
@@ -542,7 +570,7 @@ class SyncMethods(ABC):
     def submit_array(
         self, folder: str | os.PathLike[str], array: str | Iterable[int], **options: Any
     ) -> dict[int, SubmittedJob]:
-        """Submit the folder once for each index in ``array``, such as ``range(100)`` or ``"0-99"``.
+        """Upload the folder once, and submit a job for each index in ``array``: ``range(100)`` or ``"0-99"``.
 
         Each job gets ``KEYQUORUM_ARRAY_INDEX`` and ``KEYQUORUM_ARRAY_SIZE``. ``options`` and errors are those of
         :meth:`submit`. After an error, its ``details["submitted"]`` names the jobs that were submitted before.

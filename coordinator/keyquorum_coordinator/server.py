@@ -25,6 +25,7 @@ from grpc_reflection.v1alpha import reflection
 
 from keyquorum_coordinator import __version__, migrations
 from keyquorum_coordinator.api.access import Desk
+from keyquorum_coordinator.api.agents import AGENT_ROLES, AgentsService
 from keyquorum_coordinator.api.call_limits import CallLimits
 from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
@@ -90,6 +91,7 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralServicer_to_server
 from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to_server
 from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_server
+from keyquorum_protos.v1.services_pb2_grpc import add_ServicesServicer_to_server
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.guard import Guard
 from keyquorum_protos.wire.logs import report
@@ -307,7 +309,7 @@ class CoordinatorServer:
         """Start to listen and to serve. Raises :class:`UnavailableError` if an address can't be used."""
         guard = Guard(
             self.config.cluster,
-            ROLES | DRILL_ROLES | CERTIFICATE_ROLES | SEALING_ROLES,
+            ROLES | AGENT_ROLES | DRILL_ROLES | CERTIFICATE_ROLES | SEALING_ROLES,
             observe=self.metrics.observe_call,
             report=report,
             admit=self.callers.admit,
@@ -323,6 +325,7 @@ class CoordinatorServer:
         add_CollateralServicer_to_server(self.collateral, server)
         rpc.add_KeysServicer_to_server(KeysService(self.desk), server)
         add_DataNoticesServicer_to_server(DataNoticesService(self.tending.notices), server)
+        add_ServicesServicer_to_server(AgentsService(self.desk, self._clock), server)
         add_DataStoreServicer_to_server(DataStoreService(self.config, self.jobs, self._objects, self._clock), server)
         rpc.add_JobsServicer_to_server(JobsService(self.desk), server)
         rpc.add_ArtifactsServicer_to_server(ArtifactsService(self.desk), server)

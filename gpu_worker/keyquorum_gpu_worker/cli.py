@@ -15,6 +15,7 @@ import typer
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker import tpm_commands
+from keyquorum_gpu_worker.agent import commands as agent_commands
 from keyquorum_protos.wire.help_texts import join_lines
 from keyquorum_protos.wire.refusals import refuse, show_refusal
 
@@ -33,6 +34,7 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 
+app.add_typer(agent_commands.app, name="agent")
 app.add_typer(tpm_commands.app, name="tpm")
 
 _STOPPED = 75  # EX_TEMPFAIL: a scheduler may start the job again

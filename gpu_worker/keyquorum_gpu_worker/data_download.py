@@ -39,6 +39,7 @@ async def read_body(
     *,
     until: float,
     waits: Waits,
+    ahead: int = CONNECTIONS,
 ) -> T:
     """Run ``consume`` in a thread, on the body that ``header`` names. It gets only verified blocks.
 
@@ -63,7 +64,7 @@ async def read_body(
         digests = split_digests(await fetch(layout.count, transfer.root))
         needed.update(digests)
         await transfer.in_thread(kept.expect, header.digest, [*digests, transfer.root])
-        body = _Body(lambda index: fetch(index, digests[index]), len(digests))
+        body = _Body(lambda index: fetch(index, digests[index]), len(digests), ahead)
         reader = asyncio.ensure_future(asyncio.to_thread(consume, body))
         try:
             return await asyncio.shield(reader)
@@ -74,7 +75,8 @@ async def read_body(
 class _Body(io.RawIOBase):
     """A blocking stream over blocks that the event loop fetches in advance."""
 
-    def __init__(self, fetch: Callable[[int], Coroutine[Any, Any, bytes]], count: int) -> None:
+    def __init__(self, fetch: Callable[[int], Coroutine[Any, Any, bytes]], count: int, most: int) -> None:
+        self._most = most
         self._loop = asyncio.get_running_loop()
         self._fetch = fetch
         self._indices = iter(range(count))
@@ -95,7 +97,7 @@ class _Body(io.RawIOBase):
     async def _next(self) -> bytes:
         if self._stopped:
             raise UnavailableError(Reason.UNAVAILABLE, "the download was stopped")
-        while len(self._ahead) < CONNECTIONS and (index := next(self._indices, None)) is not None:
+        while len(self._ahead) < self._most and (index := next(self._indices, None)) is not None:
             self._ahead.append(asyncio.create_task(self._fetch(index)))
         if not self._ahead:
             return b""

@@ -26,7 +26,7 @@ from keyquorum_core.release.answers import JobBinding
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["JobDocuments", "open_documents"]
+__all__ = ["JobDocuments", "open_documents", "rules_of"]
 
 _MAX_ROSTERS = 64
 
@@ -71,11 +71,15 @@ def open_documents(job: pb.Job, roster: Roster, now: int) -> JobDocuments:
         )
     opening = open_opening(job.opening, manifest.owner_identity, job.job_id)
     check_window(manifest, now)
+    return JobDocuments(job.job_id, manifest, payload, opening, *rules_of(job, manifest, roster))
+
+
+def rules_of(job: pb.Job, manifest: Manifest, roster: Roster) -> tuple[Quorum, LeaseTerms | None]:
+    """The quorum rule and the lease terms of the manifest's epoch."""
     plan = _certified(job, manifest, roster) if job.certificate else None
     if plan is None:
-        return JobDocuments(job.job_id, manifest, payload, opening, roster.quorum_of())
-    terms = LeaseTerms(plan.policy.lease_seconds, plan.policy.reattest_seconds)
-    return JobDocuments(job.job_id, manifest, payload, opening, plan.quorum, terms)
+        return roster.quorum_of(), None
+    return plan.quorum, LeaseTerms(plan.policy.lease_seconds, plan.policy.reattest_seconds)
 
 
 def _certified(job: pb.Job, manifest: Manifest, roster: Roster) -> CeremonyPlan | None:

@@ -116,11 +116,12 @@ async def keep(
     said: Callable[[str, dict[str, object]], None],
     *,
     clock: Callable[[], float] = boottime,
+    look: float = _LOOK_SECONDS,
     jitter: Callable[[], float] = lambda: random.uniform(0.75, 0.95),  # noqa: S311 - spreads callers
 ) -> KeyquorumError:
     """Renew the lease again and again until it ends. Returns the reason why it ended.
 
-    ``renew`` makes new evidence and asks the custodians.
+    ``renew`` makes new evidence and asks the custodians. Between renewals, the clock is read every ``look`` seconds.
     """
     at = lease.grant.renew_at(jitter())
     pause = 1.0
@@ -146,7 +147,7 @@ async def keep(
             if trying is not None:
                 await asyncio.wait([trying], timeout=_LOOK_SECONDS)
             else:
-                await asyncio.sleep(min(_LOOK_SECONDS, max(0.0, min(at - clock(), lease.left))))
+                await asyncio.sleep(min(look, max(0.0, min(at - clock(), lease.left))))
     finally:
         if trying is not None:
             trying.cancel()

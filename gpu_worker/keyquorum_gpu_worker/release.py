@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 import secrets
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -33,10 +33,11 @@ from keyquorum_gpu_worker.link import Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import from_status
 
-__all__ = ["Challenge", "make_evidence", "obtain_key", "read_windows"]
+__all__ = ["Challenge", "gather", "make_evidence", "obtain_key", "read_windows"]
 
 _RELEASE_SECONDS = 60.0
 _MAX_STATEMENTS = 256
+_Events = AsyncGenerator[pb.AnswerEvent, None]
 _SIGNED_BUT_WRONG = frozenset({Reason.STALE, Reason.UNKNOWN_CUSTODIAN})
 
 
@@ -74,10 +75,11 @@ def read_windows(statements: Iterable[bytes], roster: Roster, now: int) -> Chall
     return Challenge(windows, doubts)
 
 
-def make_evidence(challenge: Challenge, keys: JobKeys, sources: Collection) -> bytes:
+def make_evidence(challenge: Challenge, keys: JobKeys, sources: Collection, *, unique: bool = False) -> bytes:
     """Make the evidence document with the nonces of all valid windows. This blocks. Raises :class:`UnavailableError`.
 
     Custodians without a valid window will refuse the evidence. The answers show whether the others form a quorum.
+    ``unique`` adds a random nonce: old answers then never fit again, even with an old clock and old windows.
     """
     if not challenge.windows:
         clocks = about_clocks(challenge.doubts, challenge.doubts)
@@ -88,9 +90,9 @@ def make_evidence(challenge: Challenge, keys: JobKeys, sources: Collection) -> b
             actual="; ".join(f"{name}: {error.message}" for name, error in sorted(challenge.doubts.items())) or "none",
             next_step="Check that the coordinator reaches the custodians, and compare the machines' clocks.",
         )
-    nonces = tuple(
-        WindowNonce(name, window.window, window.nonce_bytes) for name, window in sorted(challenge.windows.items())
-    )
+    given = [WindowNonce(name, window.window, window.nonce_bytes) for name, window in challenge.windows.items()]
+    given += [WindowNonce(secrets.token_hex(16), 0, secrets.token_bytes(32))] * unique
+    nonces = tuple(sorted(given, key=lambda each: each.custodian))
     return sources.document(nonces, keys.recipient.public, keys.identity.public.to_bytes()).to_bytes()
 
 
@@ -128,21 +130,42 @@ async def obtain_key(
         parts=parts,
     )
     asked_at = lease_clock()
+    found = await gather(
+        link, answers, documents.job_id, roster, keys, sources, clock=clock, patience=patience, said=said
+    )
+    return found, Grant(asked_at, answers.lease())
+
+
+async def gather(
+    link: Link,
+    answers: Answers,
+    job_id: str,
+    roster: Roster,
+    keys: JobKeys,
+    sources: Collection,
+    *,
+    send: Callable[[pb.WorkerReleaseRequest], _Events] | None = None,
+    clock: Callable[[], float] = time.time,
+    patience: float = 30.0,
+    said: Callable[[str, dict[str, object]], None] = lambda event, values: None,
+) -> Combination:
+    """Attest and ask until ``answers`` are enough. An agent holds no job, and makes the call with its own ``send``."""
     deadline = time.monotonic() + patience
     pause = 0.25
     while True:
-        response = await link.unary(link.workers.GetChallenge, pb.GetChallengeRequest(job_id=documents.job_id))
+        response = await link.unary(link.workers.GetChallenge, pb.GetChallengeRequest(job_id="" if send else job_id))
         challenge = await asyncio.to_thread(read_windows, response.window_statements, roster, int(clock()))
-        evidence = await asyncio.to_thread(make_evidence, challenge, keys, sources)
+        evidence = await asyncio.to_thread(make_evidence, challenge, keys, sources, unique=send is not None)
         digest = hashlib.sha256(evidence).hexdigest()
-        presentation = await asyncio.to_thread(sign_presentation, keys.identity, documents.job_id, digest)
+        presentation = await asyncio.to_thread(sign_presentation, keys.identity, job_id, digest)
         answers.ask(evidence=evidence, windows=challenge.windows.values())
         answers.rejected |= challenge.doubts
         said("asking the custodians for the key", {"windows": sorted(challenge.windows), "evidence": sources.name})
         request = pb.WorkerReleaseRequest(
-            job_id=documents.job_id, request_id=secrets.token_hex(16), evidence=evidence, presentation=presentation
+            job_id=job_id, request_id=secrets.token_hex(16), evidence=evidence, presentation=presentation
         )
-        found = await _ask_once(link, request, answers)
+        events = send(request) if send else link.stream(link.workers.Release, request, timeout=_RELEASE_SECONDS)
+        found = await _ask_once(link, events, answers)
         if found is not None:
             if found.blamed:
                 said("custodians gave wrong answers", {"blamed": list(found.blamed)})
@@ -150,7 +173,7 @@ async def obtain_key(
                 said("custodians contradict each other", {"suspected": list(found.suspected)})
             terms = answers.lease()
             said("key combined", {"custodians": list(found.used), "lease_seconds": terms.seconds})
-            return found, Grant(asked_at, terms)
+            return found
         if not answers.worth_asking_again() or time.monotonic() + pause > deadline:
             raise answers.failure()
         said("no quorum yet", {"answered": answers.answered, "refused": sorted(answers.refused)})
@@ -158,9 +181,9 @@ async def obtain_key(
         pause = min(5.0, 2 * pause)
 
 
-async def _ask_once(link: Link, request: pb.WorkerReleaseRequest, answers: Answers) -> Combination | None:
+async def _ask_once(link: Link, events: _Events, answers: Answers) -> Combination | None:
     try:
-        async with aclosing(link.stream(link.workers.Release, request, timeout=_RELEASE_SECONDS)) as events:
+        async with aclosing(events):
             async for event in events:
                 if event.leaf:
                     answers.take_leaf(event.leaf, event.leaf_proof)

@@ -11,10 +11,12 @@ from tests.fuzz.evidence import EVIDENCE
 from tests.fuzz.inputs import INPUTS
 from tests.fuzz.job_environment import JOB_ENVIRONMENT
 from tests.fuzz.long_jobs import LONG_JOBS
+from tests.fuzz.services import SERVICES
 from tests.fuzz.target import Target
 
 __all__ = ["TARGETS"]
 
 TARGETS: Mapping[str, Target] = {
-    each.name: each for each in (*EVIDENCE, *COLLATERAL, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT, *LONG_JOBS)
+    each.name: each
+    for each in (*EVIDENCE, *COLLATERAL, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT, *LONG_JOBS, *SERVICES)
 }

@@ -66,6 +66,7 @@ METHODS = [
     "order_repair", "order_rotation", "order_send",
     "data_pull", "data_push", "data_remove", "data_rewrap", "data_set", "data_sets",
     "key_export", "grant_create", "grant_digest", "grant_revoke", "grants", "submit_packed", "fetch_packed",
+    "service_create", "service_revoke", "service_scale", "services",
 ]  # fmt: skip
 
 

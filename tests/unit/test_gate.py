@@ -125,6 +125,7 @@ def test_the_list_of_checks_is_the_one_of_the_design() -> None:
         "ledger",
         "start",
         "recipient",
+        "service",
         "policy",
         "data",
         "quota",

@@ -22,7 +22,7 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel, namespaces, seccomp
 from keyquorum_gpu_worker.jail.launcher import JailSpec
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
-from keyquorum_gpu_worker.jail.specification import _interpreter_folders, choose_user
+from keyquorum_gpu_worker.jail.specification import choose_user, interpreter_folders
 from keyquorum_gpu_worker.scratch import JobFolder, choose_base
 
 ALLOW, ERRNO, KILL = 0x7FFF0000, 0x00050000, 0x80000000
@@ -276,7 +276,7 @@ def launch(
         arguments=(sys.executable, "-c", textwrap.dedent(code)),
         environment={},
         folder=str(folder),
-        readable=(*_interpreter_folders(), *readable),
+        readable=(*interpreter_folders(), *readable),
         writable=(str(folder),),
         user=None,
         groups=(),

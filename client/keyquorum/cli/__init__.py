@@ -38,6 +38,7 @@ from keyquorum.cli import (
     revoke,
     roster_change,
     seal,
+    service,
     version,
     witness,
     worker,
@@ -69,6 +70,7 @@ def build() -> typer.Typer:
     app.add_typer(ceremony.app)  # the group `key`; the module ceremony adds commands to it
     app.add_typer(cluster.app)
     app.add_typer(worker.app)
+    app.add_typer(service.app)
     app.add_typer(quorum.app)
     app.add_typer(attest.app)
     app.add_typer(collateral.app)

@@ -3,6 +3,7 @@
 - ``methods``: the client's methods for data
 - ``keys``: a data key, and the files that it encrypts and decrypts
 - ``sealed``: data sets that are sealed to a quorum
+- ``services``: long-running services with sealed secrets and data
 - ``sessions``: requests the key that a file needs
 - ``keeping``: the client's methods that keep data available
 - ``store``, ``push_pull``: data sets in the coordinator's store, and their transfer

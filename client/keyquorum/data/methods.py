@@ -9,7 +9,7 @@ from pathlib import Path
 from keyquorum.data import key_requests, notices, sessions
 from keyquorum.data.keeping import KeepingClient
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
-from keyquorum.data.sealed.methods import SealingClient
+from keyquorum.data.services.methods import ServiceClient
 from keyquorum.opened import opens
 from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.derivation import DerivedKey
@@ -17,7 +17,7 @@ from keyquorum_core.derivation import DerivedKey
 __all__ = ["DataClient"]
 
 
-class DataClient(KeepingClient, SealingClient):
+class DataClient(KeepingClient, ServiceClient):
     """The client without the methods for jobs."""
 
     async def derive_key(

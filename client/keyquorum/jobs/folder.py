@@ -30,7 +30,7 @@ from keyquorum_core.job.bundle import BundleLimits
 from keyquorum_core.job.bundle_names import NameSet, split_name
 from keyquorum_core.job.manifest import Subject
 
-__all__ = ["FolderFile", "JobFolder", "JobSettings", "read_folder"]
+__all__ = ["FolderFile", "JobFolder", "JobSettings", "check_bundle", "read_folder", "walk"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,14 +70,14 @@ def read_folder(path: Path) -> JobFolder:
     named = [settings.image, settings.packages, *(each for each in settings.secrets.values() if isinstance(each, Path))]
     apart = [path / os.path.expanduser(each) for each in named if each and not isinstance(each, bool)]
     apart.append(find_settings(path) or path / SETTINGS_FILE)
-    files = list(_walk(os.path.realpath(path), "", {os.path.realpath(each) for each in apart}))
+    files = list(walk(os.path.realpath(path), "", {os.path.realpath(each) for each in apart}))
     if not files and not settings.image:
         raise RefusedError(Reason.BUNDLE, f"{path} contains no files to run")
     attached, settings = _attach(path, settings)
     packed = too_many([*files, *attached])
     if (packed or attached) and (path / FOLDER).exists():
         raise RefusedError(Reason.BUNDLE, f"the name {FOLDER} is reserved", next_step="Rename it.")
-    _check_bundle([*files, *attached])
+    check_bundle([*files, *attached])
     if packed:
         files, settings = pack(files), replace(settings, options=replace(settings.options, packed=True))
     return JobFolder(path, tuple(sorted([*files, *attached], key=lambda file: file.name.encode())), settings)
@@ -103,7 +103,7 @@ def _attach(path: Path, settings: JobSettings) -> tuple[list[FolderFile], JobSet
     return files, replace(settings, options=options)
 
 
-def _check_bundle(files: Sequence[FolderFile]) -> None:
+def check_bundle(files: Sequence[FolderFile]) -> None:
     """Make the checks of :func:`keyquorum_core.job.bundle.write_bundle`, before the manifest is signed and the
     custodians are asked."""
     limits = BundleLimits(max_files=MAX_FILES)
@@ -130,7 +130,7 @@ def _open(path: str) -> BinaryIO:
     return open(path, "rb", opener=open_unfollowed)
 
 
-def _walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:
+def walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:
     """``apart`` are real paths that do not belong to the bundle."""
     try:
         entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
@@ -146,7 +146,7 @@ def _walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:
             continue
         found = entry.stat(follow_symlinks=False)
         if stat.S_ISDIR(found.st_mode):
-            yield from _walk(path, f"{name}/", apart)
+            yield from walk(path, f"{name}/", apart)
         elif stat.S_ISREG(found.st_mode):
             yield FolderFile(name, found.st_size, partial(_open, path), bool(found.st_mode & 0o100))
         else:

@@ -18,7 +18,7 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_core.job.options import JobOptions
 from keyquorum_protos.wire.files import parse_toml, read_bytes
 
-__all__ = ["SETTINGS_FILE", "JobSettings", "find_settings", "read_settings"]
+__all__ = ["SETTINGS_FILE", "JobSettings", "find_settings", "read_settings", "settings_from"]
 
 SETTINGS_FILE = "job.toml"
 _MISNAMED = ("job.toml.txt", "job.yaml", "job.yml", "job.json", "jobs.toml")
@@ -100,7 +100,11 @@ def read_settings(folder: Path) -> JobSettings:
     path = find_settings(folder)
     if path is None:
         return JobSettings(misnamed=next((name for name in _MISNAMED if (folder / name).exists()), ""))
-    fields = parse_toml(read_bytes(path, path.name), path.name)
+    return settings_from(parse_toml(read_bytes(path, path.name), path.name))
+
+
+def settings_from(fields: Fields) -> JobSettings:
+    """The settings in a TOML table. Raises :class:`MalformedError`."""
     settings = _read(fields, _SETTINGS)
     if "evidence" in settings:
         settings["evidence_types"] = settings.pop("evidence")

@@ -12,6 +12,7 @@ from weakref import WeakValueDictionary
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.data.blocks import Blocks
+from keyquorum_coordinator.jobs import services
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.store import JobStore
 from keyquorum_coordinator.storage.objects import ObjectStorage
@@ -116,7 +117,10 @@ class DataStoreService(rpc.DataStoreServicer):
         peer = peer_of(context)
         if peer.role != "worker":
             return await self._own(block.data_set, context)
-        job = await self._jobs.held(block.job_id, peer.name)
+        if await self._database.read(partial(services.exists, block.job_id)):
+            job = await self._database.read(partial(services.as_job, block.job_id, peer.name, int(self._clock())))
+        else:
+            job = await self._jobs.held(block.job_id, peer.name)
         if block.data_set not in facts_of(job).manifest.options.data_sets:
             raise RefusedError(Reason.WRONG_JOB, "the job does not use this data set", actual=block.data_set[:64])
         return Blocks(self._objects, await self._database.read(partial(catalogue.layout_of, None, block.data_set)))

@@ -18,7 +18,7 @@ from keyquorum_protos.v1.custodian_pb2 import DataInput, RevokeGrantRequest
 from keyquorum_protos.wire.errors import from_rpc_error
 from keyquorum_protos.wire.guard import peer_of
 
-__all__ = ["SEALING_ROLES", "SealingService"]
+__all__ = ["SEALING_ROLES", "SealingService", "tell_custodians"]
 
 _S = "/keyquorum.v1.Sealing/"
 SEALING_ROLES = {
@@ -61,13 +61,18 @@ class SealingService(rpc.SealingServicer):
 
     async def RevokeGrant(self, request: RevokeGrantRequest, context: _Context) -> pb.RevokeGrantResponse:
         await self._grants.revoke(peer_of(context).name, GrantRevocation.peek(request.revocation).grant_id)
-        answer, links = pb.RevokeGrantResponse(), self._desk.fanout.links
+        return await tell_custodians(self._desk, request)
 
-        async def tell(name: str) -> None:
-            try:
-                answer.receipts[name] = (await links[name].stub.RevokeGrant(request, timeout=10)).receipt
-            except grpc.aio.AioRpcError as error:
-                answer.problems[name] = str(from_rpc_error(error, f"custodian {name}"))
 
-        await asyncio.gather(*map(tell, links))
-        return answer
+async def tell_custodians(desk: Desk, request: RevokeGrantRequest) -> pb.RevokeGrantResponse:
+    """Pass the revocation of a grant or service to every custodian."""
+    answer, links = pb.RevokeGrantResponse(), desk.fanout.links
+
+    async def tell(name: str) -> None:
+        try:
+            answer.receipts[name] = (await links[name].stub.RevokeGrant(request, timeout=10)).receipt
+        except grpc.aio.AioRpcError as error:
+            answer.problems[name] = str(from_rpc_error(error, f"custodian {name}"))
+
+    await asyncio.gather(*map(tell, links))
+    return answer

@@ -2,6 +2,7 @@
 
 - ``admission``: checks a new job
 - ``store``: the table of jobs
+- ``services``: long-running services and their replicas
 - ``moves``: changes to a job's row inside a transaction
 - ``deadlines``: jobs whose time is up
 - ``queue``: the order of ready jobs

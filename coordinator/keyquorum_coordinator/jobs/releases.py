@@ -112,7 +112,7 @@ class Releases:
         facts = facts_of(job)
         leaf = self._leaf(job, facts.manifest_sha256, "owner", facts.owner_recipient_sha256, Leaf.NO_EVIDENCE)
         entry, shown = await self._enter(leaf)
-        quorum = await self._rule(job.key_id, job.epoch)
+        quorum = await self.rule(job.key_id, job.epoch)
         request = pb.ReleaseRequest(manifest=job.manifest, leaf=leaf)
         await self._show_start(job, request)
         release = await self._witnesses.release(entry, request, quorum)
@@ -139,7 +139,7 @@ class Releases:
         leaf = self._leaf(admitted, admitted.payload_sha256, "owner", recipient, Leaf.NO_EVIDENCE)
         earlier = asyncio.gather(*(append() for append in before))
         _, (entry, shown) = await asyncio.gather(earlier, self._enter(leaf))
-        quorum = await self._rule(admitted.request.key_id, admitted.request.epoch)
+        quorum = await self.rule(admitted.request.key_id, admitted.request.epoch)
         request = pb.ReleaseRequest(manifest=admitted.envelope, leaf=leaf, data=data)
         release = await self._witnesses.release(entry, request, quorum)
         try:
@@ -177,7 +177,7 @@ class Releases:
         request = pb.ReleaseRequest(
             manifest=job.manifest, evidence=evidence, leaf=leaf, presentation=presentation, data=data
         )
-        quorum = await self._rule(job.key_id, job.epoch)
+        quorum = await self.rule(job.key_id, job.epoch)
         await self._show_start(job, request)
         release = await self._witnesses.release(entry, request, quorum)
         record = _Record(job, leaf, entry.index, evidence, quorum)
@@ -275,7 +275,7 @@ class Releases:
     def _qualified(self, record: _Record) -> bool:
         return record.quorum.is_qualified(record.receipts)
 
-    async def _rule(self, key_id: str, epoch: int) -> Quorum:
+    async def rule(self, key_id: str, epoch: int) -> Quorum:
         """The quorum rule in the epoch's certificate, or the roster's if the certificate is not known yet."""
         certified = await self._certified.of(key_id, epoch)
         return self._fanout.quorum if certified is None else certified.quorum

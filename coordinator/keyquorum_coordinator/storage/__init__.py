@@ -5,6 +5,7 @@
 - ``collateral_table``: the vendors' files for workers and custodians
 - ``data_tables``: tables about owners' data
 - ``sealing``: the tables of sealing keys and grants
+- ``service_tables``: tables about long-running services
 - ``objects``: files of ciphertext
 - ``rosters``: the roster before the present one
 - ``errors``: errors as stored JSON

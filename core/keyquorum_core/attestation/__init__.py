@@ -4,6 +4,7 @@
 - ``binding``: the digests that bind evidence to the worker's keys and to a challenge
 - ``appraisal``: appraises a whole document
 - ``appraisers``: appraises the items of one type in a document
+- ``registers``: the measurements in accepted evidence, by name
 - ``reference``: the reference values, which say what a cluster accepts
 - ``inventory``: which hardware belongs to which machine, and where that machine is
 - ``services``: the tokens of attestation services, which a custodian can require in addition

@@ -2,6 +2,7 @@
 
 - ``manifest``: the signed description of a job
 - ``options``: the optional members of a manifest
+- ``service``: the member that makes a job a long-running service
 - ``bundle``: the files of a job, as one archive
 - ``attachments``: secrets, packages and images in a bundle
 - ``bundle_names``: the allowed file names in a bundle

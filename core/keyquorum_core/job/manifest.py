@@ -26,6 +26,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance, read_provenance
+from keyquorum_core.job.service import MAX_SERVICE_LIFETIME, Service
 from keyquorum_core.job.statements import (
     OPENING_TYPE,
     OUTCOMES,
@@ -207,7 +208,17 @@ class Manifest:
         if "+" not in suite_of(self.owner_hpke):  # a nested key is checked when it is used: a reader may lack liboqs
             check_public(self.owner_hpke)
         _check_entrypoint(self.entrypoint)
-        _check_times(self.not_before, self.not_after, self.issued_at)
+        if self.options.service and not self.options.sealed_key:
+            raise _bad("the service has no key", "the option sealed_key")
+        longest = MAX_SERVICE_LIFETIME if self.options.service else MAX_LIFETIME
+        _check_times(self.not_before, self.not_after, self.issued_at, longest)
+
+    @property
+    def service(self) -> Service:
+        """Raises :class:`RefusedError` (``WRONG_JOB``) for a job."""
+        if self.options.service is None:
+            raise RefusedError(Reason.WRONG_JOB, "the manifest describes a job, not a service")
+        return self.options.service
 
     @property
     def needs(self) -> frozenset[str]:
@@ -268,13 +279,13 @@ def _check_entrypoint(arguments: tuple[str, ...]) -> None:
         raise _bad("bad entrypoint", f"1…{MAX_ARGUMENTS} arguments", len(arguments))
 
 
-def _check_times(not_before: int, not_after: int, issued_at: int) -> None:
+def _check_times(not_before: int, not_after: int, issued_at: int, longest: int) -> None:
     for value, what in ((not_before, "not_before"), (not_after, "not_after"), (issued_at, "issued_at")):
         within(value, what)
-    if not not_before < not_after <= not_before + MAX_LIFETIME or issued_at >= not_after:
+    if not not_before < not_after <= not_before + longest or issued_at >= not_after:
         raise _bad(
             "bad time window",
-            f"not_before < not_after ≤ not_before + {MAX_LIFETIME}, issued_at < not_after",
+            f"not_before < not_after ≤ not_before + {longest}, issued_at < not_after",
             f"{not_before}…{not_after}, issued at {issued_at}",
         )
 

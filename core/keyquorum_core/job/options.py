@@ -12,6 +12,8 @@ from typing import Annotated, Final
 
 from keyquorum_core.encoding.members import Kind, binary, check_members, table, text, texts, write_given
 from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.job.service import ANYWHERE, SERVICE, Service
 
 __all__ = ["DESTINATION", "EGRESS", "MAX_DATA_SETS", "JobOptions"]
 
@@ -28,10 +30,11 @@ _VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "texts of at most 40
 _HOST: Final = text(r"(?=.{1,253}:)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}:[1-9][0-9]{0,4}")
 DESTINATION: Final = Kind(
     "names with a port, such as api.example.com:443",
-    lambda value: _HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16,
+    lambda value: value == ANYWHERE or (_HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16),
 )
 EGRESS: Final = texts(DESTINATION, 16)
 MAX_DATA_SETS: Final = 8
+_OF_SERVICES: Final = {"data", "egress", "env", "sealed_key", "service"}
 _MOUNT: Final = _described(r"(/[A-Za-z0-9_][A-Za-z0-9._-]{0,63}){1,8}", "absolute paths, such as /data/cohort")
 
 
@@ -61,9 +64,18 @@ class JobOptions:
     """The digests of the job's data sets, by the path at which the job sees them."""
     sealed_key: Annotated[bytes, binary(256 << 10, 0)] = field(default=b"", repr=False)
     """For a job that was packed without a network: its key, as the header of a data set."""
+    service: Annotated[Service | None, SERVICE] = None
 
     def __post_init__(self) -> None:
         check_members(self, "job")
+        if self.service is None:
+            if ANYWHERE in self.egress:
+                raise MalformedError(
+                    Reason.MALFORMED, "job: bad member 'egress'", expected=EGRESS.words, actual=ANYWHERE
+                )
+        elif self.egress != (ANYWHERE,) or not set(write_given(self)) <= _OF_SERVICES:
+            expected = f"sealed_key, egress {ANYWHERE}, and optionally data and env"
+            raise MalformedError(Reason.MALFORMED, "a service has wrong options", expected=expected)
 
     @property
     def data_sets(self) -> tuple[str, ...]:

@@ -2,7 +2,8 @@
 
 - ``gate``: checks a request, step by step
 - ``data_sets``: the gate's checks of headers and grants
-- ``revoked_grants``: the grants that owners have revoked
+- ``services``: the gate's check of a service
+- ``revoked_grants``: the grants and services that owners have revoked
 - ``windows``: nonces and answer keys that are valid for seconds
 - ``appraisals``: a cache of accepted evidence
 - ``appraisal_codec``: the encoding of appraisals in the keystore

@@ -55,6 +55,7 @@ from keyquorum_custodian.release.policy import CustodianPolicy
 from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.release.revocations import Withdrawn
 from keyquorum_custodian.release.revoked_grants import RevokedGrants
+from keyquorum_custodian.release.services import check_service
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.trust.owners import Owners
 
@@ -441,6 +442,12 @@ class Gate:
                 next_step=f"Use a recipient key with suite {case.epoch.suite}.",
             )
 
+    def _check_service(self, case: _Case) -> None:
+        """A service goes only to a machine that its owner named, and only until the owner revokes it."""
+        signed, evidence = case.verified.manifest, case.request.evidence
+        if isinstance(signed, Manifest) and signed.options.service is not None:
+            check_service(signed, case.verified.subject, evidence, case.appraisal, self.revoked_grants)
+
     def _check_policy(self, case: _Case) -> None:
         """This custodian's own policies permit this release now. ``logged=True``: an earlier check found it in the
         ledger."""
@@ -548,6 +555,7 @@ CHECKS: Final[tuple[tuple[str, Callable[[Gate, _Case], None]], ...]] = (
     ("ledger", Gate._check_ledger),
     ("start", Gate._check_start),
     ("recipient", Gate._check_recipient),
+    ("service", Gate._check_service),
     ("policy", Gate._check_policy),
     ("data", Gate._check_data),
     ("quota", Gate._check_quota),

@@ -1,4 +1,4 @@
-"""The grants that owners have revoked at this custodian (docs/spec/grant.md).
+"""The grants and services that owners have revoked at this custodian (docs/spec/grant.md).
 
 A custodian that is new, restored or just upgraded may have missed revocations, and the coordinator could hide them. So
 it refuses all grants that are older than its own list.
@@ -44,13 +44,20 @@ class RevokedGrants:
 
     def require_in_force(self, owner: str, grant: Grant, now: int) -> None:
         """Raises :class:`RefusedError`: ``REVOKED``, ``EXPIRED``, or ``STALE`` for a grant older than the list."""
-        grant.require_in_force(now, revoked=bool(self._keystore.select(_FIND, owner, grant.id)))
-        if grant.issued_at < self._since:
+        grant.require_in_force(now, revoked=self.has(owner, grant.id))
+        self.require_covered(owner, f"grant {grant.id}", grant.issued_at)
+
+    def has(self, owner: str, grant_id: str) -> bool:
+        return bool(self._keystore.select(_FIND, owner, grant_id))
+
+    def require_covered(self, owner: str, what: str, issued_at: int) -> None:
+        """Raises :class:`RefusedError` (``STALE``) for a grant or service that is older than the list."""
+        if issued_at < self._since:
             raise RefusedError(
                 Reason.STALE,
-                f"this custodian was set up, upgraded or restored after grant {grant.id} was made, so it cannot know "
-                "whether the grant was revoked",
-                expected=f"a grant from {self._since} or later",
-                actual=grant.issued_at,
-                next_step=f"Ask {owner} to create the grant again.",
+                f"this custodian was set up, upgraded or restored after {what} was made, so it cannot know whether it "
+                "was revoked",
+                expected=f"one from {self._since} or later",
+                actual=issued_at,
+                next_step=f"Ask {owner} to create it again.",
             )

@@ -13,12 +13,10 @@ __all__ = ["judge_container", "judge_security_context"]
 
 _CAPABILITIES: Final = frozenset({"NET_BIND_SERVICE"})
 _SOURCES: Final = frozenset({"fieldRef", "resourceFieldRef", "configMapKeyRef", "fileKeyRef"})
-_BY_THE_MAIN_LIST: Final = "containers["
 
 
-def judge_container(settings: Settings, container: Node) -> list[Finding]:
-    """Checks a container from any of a pod's three lists. For the worker, :func:`judge_worker` checks more rules."""
-    is_worker = container.child("name").text() == WORKER and f".{_BY_THE_MAIN_LIST}" in f".{container.path}"
+def judge_container(settings: Settings, container: Node, *, is_worker: bool = False) -> list[Finding]:
+    """Checks a container from any of a pod's three lists. For a worker or agent, :func:`judge_added` checks more."""
     findings = judge_security_context(container.child("securityContext"))
     findings += _secrets(settings, container)
     if not is_worker:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from keyquorum_admission.agent import AGENT, judge_agent
 from keyquorum_admission.config import PINNED, Settings
 from keyquorum_admission.containers import judge_container, judge_security_context
 from keyquorum_admission.findings import Finding, Rule
-from keyquorum_admission.marks import MARK, is_marked, judge_marks, requires_attestation
+from keyquorum_admission.marks import MARK, is_marked, judge_marks, requires_attestation, service_of
 from keyquorum_admission.tree import Node
-from keyquorum_admission.worker import WORKER_VOLUMES, judge_worker
+from keyquorum_admission.worker import WORKER, WORKER_VOLUMES, judge_worker
 from keyquorum_admission.workloads import Workload
 
 __all__ = ["judge", "judge_placement"]
@@ -48,16 +49,18 @@ def judge(settings: Settings, workload: Workload, old: Workload | None, by_names
     findings += _host(pod.child("spec"))
     findings += _annotations(settings, pod.at("metadata", "annotations"))
     findings += _volumes(pod.at("spec", "volumes"))
+    serves = service_of(pod) is not None
+    added = ("initContainers", AGENT) if serves else ("containers", WORKER)
     for name in ("initContainers", "containers"):
         for container in pod.at("spec", name).items():
-            findings += judge_container(settings, container)
+            findings += judge_container(settings, container, is_worker=(name, container.child("name").text()) == added)
     for container in pod.at("spec", "ephemeralContainers").items():
         message = "a container that is added to a running pod could read its data"
         findings.append(
             Finding(Rule.EPHEMERAL_CONTAINER, container.path, message, "no ephemeral containers", "a container")
         )
         findings += judge_container(settings, container)
-    return findings + judge_worker(settings, pod)
+    return findings + (judge_agent if serves else judge_worker)(settings, pod)
 
 
 def judge_placement(settings: Settings, workload: Workload) -> list[Finding]:

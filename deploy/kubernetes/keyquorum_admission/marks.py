@@ -12,9 +12,11 @@ from keyquorum_admission.findings import Finding, Rule
 from keyquorum_admission.tree import Node
 from keyquorum_admission.workloads import Workload
 
-__all__ = ["MARK", "is_marked", "judge_marks", "judge_namespace", "requires_attestation"]
+__all__ = ["MARK", "SERVICE", "is_marked", "judge_marks", "judge_namespace", "requires_attestation", "service_of"]
 
 MARK: Final = "compute.secure/require-attestation"
+SERVICE: Final = "compute.secure/service"
+"""Annotation on the pod: the service whose secrets and data it asks for. It implies the mark."""
 _VALUES: Final = '"true" or "false"'
 
 
@@ -31,9 +33,13 @@ def is_marked(metadata: Node) -> bool:
     return any(value == "true" for _, value in _values(metadata))
 
 
+def service_of(pod: Node) -> str | None:
+    return pod.at("metadata", "annotations").texts().get(SERVICE)
+
+
 def requires_attestation(workload: Workload, by_namespace: bool) -> bool:
     """Whether the pod must attest, because of its namespace or of a mark on the object, its templates or the pod."""
-    return by_namespace or any(is_marked(each) for each in workload.metadata())
+    return by_namespace or any(map(is_marked, workload.metadata())) or service_of(workload.pod) is not None
 
 
 def judge_marks(workload: Workload, old: Workload | None, by_namespace: bool) -> list[Finding]:

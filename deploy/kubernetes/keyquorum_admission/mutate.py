@@ -1,14 +1,15 @@
-"""Adds what is missing to a pod that must attest: mark, runtime class, node selector and worker.
+"""Adds what is missing to a pod that must attest: mark, runtime class, node selector, and worker or agent.
 
 It never changes existing values.
 """
 
 from __future__ import annotations
 
+from keyquorum_admission.agent import add_agent, agent_volumes
 from keyquorum_admission.config import Settings
 from keyquorum_admission.findings import Finding
 from keyquorum_admission.judge import judge_placement
-from keyquorum_admission.marks import MARK, is_marked, judge_marks, requires_attestation
+from keyquorum_admission.marks import MARK, is_marked, judge_marks, requires_attestation, service_of
 from keyquorum_admission.patch import Patch
 from keyquorum_admission.tree import Node
 from keyquorum_admission.worker import WORKER, worker_container, worker_volumes
@@ -40,10 +41,13 @@ def complete(
     for name, value in settings.node_selector.items():
         if name not in chosen:
             patch.set((*path, "spec", "nodeSelector", name), value)
-    if WORKER not in _names(spec.child("containers")):
+    serves = service_of(pod) is not None
+    if serves:
+        add_agent(settings, patch, pod, path)
+    elif WORKER not in _names(spec.child("containers")):
         patch.append((*path, "spec", "containers"), worker_container(settings, pod))
     there = _names(spec.child("volumes"))
-    for volume in worker_volumes(settings):
+    for volume in agent_volumes(settings) if serves else worker_volumes(settings):
         if volume["name"] not in there:
             patch.append((*path, "spec", "volumes"), volume)
     completed = Workload(workload.kind, Node(patch.document, workload.root.path), path)

@@ -15,7 +15,7 @@ from keyquorum_admission.config import PINNED, Settings
 from keyquorum_admission.findings import Finding, Rule
 from keyquorum_admission.tree import Node
 
-__all__ = ["JOB_ID", "WORKER", "WORKER_VOLUMES", "judge_worker", "worker_container", "worker_volumes"]
+__all__ = ["JOB_ID", "WORKER", "WORKER_VOLUMES", "judge_added", "judge_worker", "worker_container", "worker_volumes"]
 
 WORKER: Final = "keyquorum-worker"
 JOB_ID: Final = "compute.secure/job-id"
@@ -102,15 +102,24 @@ def judge_worker(settings: Settings, pod: Node) -> list[Finding]:
     if job is not None and not _JOB.fullmatch(job):
         field = f"{pod.path}.metadata.annotations[{JOB_ID!r}]".lstrip(".")
         findings.append(Finding(Rule.WORKER, field, "not a job id", "26 characters of base32", repr(job[:40])))
-    spec = pod.child("spec")
-    containers = [each for each in spec.child("containers").items() if each.child("name").text() == WORKER]
+    return findings + judge_added(
+        settings, pod, "containers", worker_container(settings, pod), worker_volumes(settings)
+    )
+
+
+def judge_added(
+    settings: Settings, pod: Node, among: str, wanted: dict[str, Any], volumes: list[dict[str, Any]]
+) -> list[Finding]:
+    """Checks that the list ``among`` has the container ``wanted`` exactly once, and the pod has these volumes."""
+    findings, spec, name = [], pod.child("spec"), wanted["name"]
+    containers = [each for each in spec.child(among).items() if each.child("name").text() == name]
     if len(containers) != 1:
-        field = spec.child("containers").path
+        field = spec.child(among).path
         message = "the worker is missing" if not containers else "there is more than one worker"
-        findings.append(Finding(Rule.WORKER, field, message, f"one container {WORKER!r}", str(len(containers))))
+        findings.append(Finding(Rule.WORKER, field, message, f"one container {name!r}", str(len(containers))))
     for container in containers:
-        findings += _judge_container(settings, container, worker_container(settings, pod))
-    for expected in worker_volumes(settings):
+        findings += _judge_container(settings, container, dict(wanted))
+    for expected in volumes:
         found = [each for each in spec.child("volumes").items() if each.child("name").text() == expected["name"]]
         if len(found) != 1:
             message, field = "a volume of the worker is missing or duplicate", spec.child("volumes").path

@@ -16,7 +16,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from keyquorum.files.keyfiles import create_keys
@@ -47,6 +47,9 @@ REGION = "eu"
 CONTROLS = "research-open"
 WORKER = "gpu-1"
 CLUSTER = "local"
+SERVICES = (
+    '@id("services") permit (principal, action == Action::"egress", resource) when { context.destination == "*" };'
+)
 _MARKER = "cluster.json"
 
 
@@ -244,6 +247,7 @@ def _sign_roster(layout: Layout, quorum: Mapping[str, object], log_url: str, now
 def _install_policies(layout: Layout, operator: Identity, now: int) -> None:
     """Gives each custodian and the coordinator a signed policy bundle, compiled from the controls :data:`CONTROLS`."""
     source = load_source(CONTROLS)
+    source = replace(source, files={**source.files, "services.cedar": SERVICES})
     for custodian in (*(name for name, _ in layout.custodians), None):
         bundle = sign_policy(
             source,

@@ -19,7 +19,16 @@ from keyquorum_gpu_worker.jail.launcher import JailSpec, find_program
 from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
 from keyquorum_gpu_worker.scratch import MAX_ENTRIES, JobFolder
 
-__all__ = ["PATH", "Setup", "choose_user", "most_processes", "specify"]
+__all__ = [
+    "PATH",
+    "Setup",
+    "choose_user",
+    "device_groups",
+    "gpu_devices",
+    "interpreter_folders",
+    "most_processes",
+    "specify",
+]
 
 PATH = "/usr/local/bin:/usr/bin:/bin"
 _OPEN_FILES = 8192
@@ -63,7 +72,7 @@ def choose_user(scratch: Path) -> int | None:
     # The other user must be able to read Python and to reach the job's folder. Namespaces can make closed parent
     # folders accessible, but not a closed Python installation. If this is not possible, the job runs as root without
     # capabilities and under Landlock.
-    folders = _interpreter_folders()
+    folders = interpreter_folders()
     if any(os.stat(folder).st_mode & 0o005 != 0o005 for folder in folders):
         return None
     if namespaces.closed_ancestors((*folders, str(scratch.resolve() / "job"))) and not namespaces.allowed():
@@ -82,7 +91,7 @@ def _is_mapped(user: int) -> bool:
     return True
 
 
-def _interpreter_folders() -> tuple[str, ...]:
+def interpreter_folders() -> tuple[str, ...]:
     """The folders that Python needs: its installation and the environment's packages, with and without resolved
     links."""
     found = {sys.prefix, sys.base_prefix, sys.exec_prefix, sys.base_exec_prefix}
@@ -165,14 +174,14 @@ def _texts(user: int | None, home: Path, addresses: Mapping[str, str]) -> dict[s
     }
 
 
-def _gpu_devices(gpus: Mapping[int, str] | None) -> list[str]:
+def gpu_devices(gpus: Mapping[int, str] | None) -> list[str]:
     """The chosen GPUs, and the driver's devices that belong to no single GPU."""
     names = [name for name in os.listdir("/dev") if name.startswith("nvidia")]
     chosen = names if gpus is None else [f"nvidia{number}" for number in gpus]
     return [f"/dev/{name}" for name in names if name in chosen or not _GPU.fullmatch(name)]
 
 
-def _device_groups() -> tuple[int, ...]:
+def device_groups() -> tuple[int, ...]:
     """The groups of GPU devices that only their group can use."""
     groups = set()
     for name in os.listdir("/dev"):
@@ -193,7 +202,7 @@ def specify(
     if setup.image is None:
         programs = _python_folder(setup.python, folder)
         environment["PATH"] = f"{programs}:{environment['PATH']}"
-        readable += _interpreter_folders()
+        readable += interpreter_folders()
         if not inside(str(programs), readable):  # in the owner's packages, it could be a link to anywhere
             readable += (str(programs),)
         if not inside(entrypoint[0], setup.mounts):
@@ -208,7 +217,7 @@ def specify(
         readable=readable,
         writable=tuple(map(str, folder.writable)),
         user=user,
-        groups=_device_groups() if resources.gpus else (),
+        groups=device_groups() if resources.gpus else (),
         memory_bytes=memory,
         file_bytes=2 * max(memory, resources.output_mib << 20),  # above the limits that have a message
         open_files=_OPEN_FILES,
@@ -216,7 +225,7 @@ def specify(
         cpu_seconds=resources.cpus * resources.wall_seconds + 1,
         cpus=resources.cpus,
         gpu=resources.gpus > 0,
-        devices=(*landlock.DEVICES, *(_gpu_devices(setup.gpus) if resources.gpus else ())),
+        devices=(*landlock.DEVICES, *(gpu_devices(setup.gpus) if resources.gpus else ())),
         texts=_texts(user, folder.work, addresses),
         mounts={target: str(source) for target, source in {**setup.mounts, **setup.driver}.items()},
         image=str(setup.image or ""),

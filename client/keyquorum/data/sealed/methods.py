@@ -111,7 +111,9 @@ class SealingClient(ClusterClient):
         owner, connection = await self._keys("owner"), self._connection("owner")
         revocation = GrantRevocation(self.profile.cluster, owner.name, grant_id)
         request = RevokeGrantRequest(revocation=revocation.sign(owner.identity))
-        answer = await connection.unary(connection.sealing.RevokeGrant, request)
+        self._require_receipts(revocation, await connection.unary(connection.sealing.RevokeGrant, request))
+
+    def _require_receipts(self, revocation: GrantRevocation, answer: sealing_pb2.RevokeGrantResponse) -> None:
         missing = {
             each.id: answer.problems.get(each.id, "no valid receipt")
             for each in self.profile.roster.custodians
@@ -121,6 +123,6 @@ class SealingClient(ClusterClient):
             raise UnavailableError(
                 Reason.NO_QUORUM,
                 f"the revocation is not complete: {', '.join(missing)} did not confirm it",
-                next_step="Revoke the grant again when they answer. Until then, a hostile coordinator may use it.",
+                next_step="Revoke it again when they answer. Until then, a hostile coordinator may use it.",
                 details=missing,
             )

@@ -1,0 +1,7 @@
+"""Long-running services, which agents run with sealed secrets and data (docs/services.md).
+
+- ``methods``: the client's methods for services
+- ``record``: a service as its owner sees it
+- ``folder``: reads ``service.toml`` and the files next to it
+- ``packing``: signs and encrypts a service
+"""

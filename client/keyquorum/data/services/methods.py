@@ -1,0 +1,114 @@
+"""The client's methods for services."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from keyquorum.arguments import Time, unix_time
+from keyquorum.data.notices import track
+from keyquorum.data.sealed.grants import resolve
+from keyquorum.data.sealed.methods import SealingClient
+from keyquorum.data.services.folder import read_service
+from keyquorum.data.services.packing import pack_service
+from keyquorum.data.services.record import ServiceRecord
+from keyquorum_core.datasets.grant import GrantRevocation
+from keyquorum_core.encoding.names import within
+from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.job.manifest import job_id, open_manifest, subject
+from keyquorum_core.job.service import revocation_id
+from keyquorum_protos.v1 import services_pb2 as pb
+from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
+from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
+
+__all__ = ["ServiceClient"]
+
+_MAX_REPLICAS = 10_000
+
+
+class ServiceClient(SealingClient):
+    """A base class of :class:`keyquorum.aio.AsyncClient`."""
+
+    async def service_create(
+        self, folder: str | os.PathLike[str], *, key: str, until: Time, replicas: int | None = None
+    ) -> ServiceRecord:
+        """Sign the service that ``service.toml`` in ``folder`` describes. Agents can then run it without you.
+
+        Earlier services with the same name stay in force until you revoke them.
+        """
+        within(0 if replicas is None else replicas, "replicas", 0, _MAX_REPLICAS)
+        found = await asyncio.to_thread(read_service, Path(folder))
+        found = replace(found, settings=await resolve(self, found.settings))
+        to, owner, now = await self.key_export(key), await self._keys("owner"), int(self._clock())
+        envelope, bundle = await asyncio.to_thread(pack_service, found, to, owner, now, unix_time(until, "until", now))
+        connection = self._connection("owner")
+        request = pb.CreateServiceRequest(manifest=envelope, bundle=bundle, replicas=replicas)
+        stored = await connection.unary(ServicesStub(connection.channel).Create, request)
+        stored.manifest = envelope
+        made = await self._service(stored)
+        await track(self, made.key_id, made.manifest_sha256, {made.epoch})
+        return made
+
+    async def services(self) -> tuple[ServiceRecord, ...]:
+        """Return your services, the newest first."""
+        connection, found, after = self._connection("owner"), dict[str, ServiceRecord](), 0
+        while True:
+            page = await connection.unary(ServicesStub(connection.channel).List, pb.ListServicesRequest(after=after))
+            records = [await self._service(each) for each in page.services]
+            if all(each.id in found for each in records):
+                return tuple(reversed(found.values()))
+            found |= {each.id: each for each in records}
+            after = page.services[-1].number
+
+    async def service_scale(self, service: str, replicas: int) -> ServiceRecord:
+        """Let at most ``replicas`` agents run a service. The latest ones stop at their next renewal.
+
+        ``service`` is an id, or the name of the newest active one. Only the coordinator enforces this limit.
+        """
+        within(replicas, "replicas", 0, _MAX_REPLICAS)
+        chosen = min(await self._named(service), key=lambda each: each.state != "active")
+        connection, request = self._connection("owner"), pb.ScaleServiceRequest(service_id=chosen.id, replicas=replicas)
+        return await self._service(await connection.unary(ServicesStub(connection.channel).Scale, request))
+
+    async def service_revoke(self, service: str) -> tuple[ServiceRecord, ...]:
+        """Permanently revoke the service with this id, or all with this name. Agents stop at their next renewal.
+
+        Raises :class:`UnavailableError` (``NO_QUORUM``) unless every custodian signed a receipt. Then call it again.
+        """
+        owner, connection, answers = await self._keys("owner"), self._connection("owner"), []
+        for each in await self._named(service):
+            name = revocation_id(bytes.fromhex(each.manifest_sha256))
+            revocation = GrantRevocation(self.profile.cluster, owner.name, name)
+            signed = RevokeGrantRequest(revocation=revocation.sign(owner.identity))
+            request = pb.RevokeServiceRequest(service_id=each.id, signed=signed)
+            answers.append((each, revocation, await connection.unary(ServicesStub(connection.channel).Revoke, request)))
+        for each, revocation, answer in answers:
+            self._require_receipts(revocation, answer)
+            await track(self, each.key_id, each.manifest_sha256, (), {each.epoch})
+        return tuple(replace(each, state="revoked") for each, _, _ in answers)
+
+    async def _named(self, service: str) -> list[ServiceRecord]:
+        owner = await self._keys("owner")
+        found = [each for each in await self.services() if service in (each.id, each.name, f"{owner.name}/{each.name}")]
+        if not found:
+            raise StateError(
+                Reason.NOT_FOUND, f"you have no service {service}", next_step="See `keyquorum service list`."
+            )
+        return found
+
+    async def _service(self, stored: pb.StoredService) -> ServiceRecord:
+        manifest, payload = open_manifest(stored.manifest, (await self._keys("owner")).identity.public)
+        return ServiceRecord(
+            id=job_id(payload),
+            name=manifest.service.name,
+            manifest_sha256=subject(payload).hex(),
+            key_id=manifest.key_id,
+            epoch=manifest.epoch,
+            not_after=manifest.not_after,
+            state="revoked" if stored.revoked else "active" if self._clock() < manifest.not_after else "ended",
+            replicas=stored.replicas if stored.HasField("replicas") else None,
+            running=tuple(stored.running),
+            problem=stored.problem,
+        )

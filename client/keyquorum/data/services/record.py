@@ -1,0 +1,31 @@
+"""A service as its owner sees it."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+
+__all__ = ["ServiceRecord"]
+
+
+@dataclass(frozen=True, slots=True)
+class ServiceRecord:
+    """A service. The owner signed the members up to ``not_after`` (unix seconds); the coordinator reports the rest."""
+
+    id: str
+    name: str
+    manifest_sha256: str
+    key_id: str
+    epoch: int
+    not_after: int
+    state: str
+    """``active``, ``ended`` or ``revoked``."""
+    replicas: int | None
+    """The most agents that may run it. None sets no limit."""
+    running: tuple[str, ...]
+    """``WORKER/INSTANCE`` of each agent that has a lease."""
+    problem: str
+    """Why the latest request of an agent failed, if it did."""
+
+    def as_dict(self) -> dict[str, object]:
+        """The same data as a dictionary for JSON."""
+        return asdict(self)

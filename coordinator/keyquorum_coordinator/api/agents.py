@@ -1,0 +1,134 @@
+"""The gRPC service ``Services``: owners manage long-running services, and agents get leases for them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
+from functools import partial
+from typing import Any, Final
+
+from keyquorum_coordinator.api.access import Desk
+from keyquorum_coordinator.api.sealing import tell_custodians
+from keyquorum_coordinator.jobs import services
+from keyquorum_coordinator.jobs.admission import admit, facts_of
+from keyquorum_coordinator.jobs.quarantine import Verdicts
+from keyquorum_coordinator.jobs.records import Job
+from keyquorum_coordinator.ledger.outbox import request_id
+from keyquorum_core.crypto.signing import peek_payload
+from keyquorum_core.encoding.names import JOB_ID, check, within
+from keyquorum_core.errors import KeyquorumError, RefusedError
+from keyquorum_core.job.manifest import MANIFEST_TYPE, parse
+from keyquorum_core.job.service import MAX_BUNDLE
+from keyquorum_core.leaves.types import JobSubmitted
+from keyquorum_core.release.answers import by_custodian, in_words
+from keyquorum_protos.v1 import services_pb2 as pb
+from keyquorum_protos.v1 import services_pb2_grpc as rpc
+from keyquorum_protos.v1.coordinator_pb2 import AnswerEvent
+from keyquorum_protos.v1.sealing_pb2 import GetJobDataRequest, GetJobDataResponse, RevokeGrantResponse
+from keyquorum_protos.wire.errors import from_status
+from keyquorum_protos.wire.guard import peer_of
+
+__all__ = ["AGENT_ROLES", "AgentsService"]
+
+_S: Final = "/keyquorum.v1.Services/"
+AGENT_ROLES: Final = {
+    **{_S + name: frozenset({"owner"}) for name in ("Create", "List", "Scale", "Revoke")},
+    **{_S + name: frozenset({"worker"}) for name in ("Fetch", "GetData", "Release", "Leave")},
+}
+_INSTANCE: Final = re.compile(r"[!-~]{1,64}")
+_Context = Any
+
+
+class AgentsService(rpc.ServicesServicer):
+    """``clock`` returns unix seconds."""
+
+    def __init__(self, desk: Desk, clock: Callable[[], float]) -> None:
+        self._desk = desk
+        self._database = desk.jobs.database
+        self._now = lambda: int(clock())
+
+    async def Create(self, request: pb.CreateServiceRequest, context: _Context) -> pb.StoredService:
+        desk, peer = self._desk, peer_of(context)
+        within(len(request.bundle), "size of a service's bundle", 1, MAX_BUNDLE)
+        try:
+            new = await desk._admit(peer, request.manifest, admit)
+            manifest = parse(peek_payload(new.manifest, MANIFEST_TYPE, "manifest"))
+            name = manifest.service.name
+            await desk.withdrawals.check_asker(new.owner_fingerprint, new.leaf)
+            await desk.releases.grants.inputs(manifest)
+        except RefusedError as error:
+            await desk.denials.of_submission(request.manifest, peer.name, error)
+            raise
+        await desk.outbox.append(request_id(JobSubmitted.TYPE, new.job_id), new.leaf.to_bytes())
+        return await self._database.write(partial(services.add, new, name, request, self._now()))
+
+    async def List(self, request: pb.ListServicesRequest, context: _Context) -> pb.ListServicesResponse:
+        within(request.after, "number of a service")
+        return await self._database.read(partial(services.page, peer_of(context).name, request.after, self._now()))
+
+    async def Scale(self, request: pb.ScaleServiceRequest, context: _Context) -> pb.StoredService:
+        change = partial(services.scale, peer_of(context).name, request.service_id, request.replicas, self._now())
+        return await self._database.write(change)
+
+    async def Revoke(self, request: pb.RevokeServiceRequest, context: _Context) -> RevokeGrantResponse:
+        await self._database.write(partial(services.revoke, peer_of(context).name, request.service_id))
+        return await tell_custodians(self._desk, request.signed)
+
+    async def Fetch(self, request: pb.FetchServiceRequest, context: _Context) -> pb.FetchServiceResponse:
+        job = await self._job(request.service, context)
+        answer = pb.FetchServiceResponse(bundle=await self._database.read(partial(services.fetch, job.job_id)))
+        answer.job.manifest = job.manifest
+        if (handed := await self._desk.handed(job, always=True)) is not None:
+            answer.job.certificate = handed.certificate
+            answer.job.rosters.extend(handed.rosters)
+        return answer
+
+    async def GetData(self, request: GetJobDataRequest, context: _Context) -> GetJobDataResponse:
+        job = await self._job(request.job_id, context)
+        return GetJobDataResponse(data=await self._desk.releases.grants.inputs(facts_of(job).manifest))
+
+    async def Release(self, request: pb.ServiceReleaseRequest, context: _Context) -> AsyncIterator[AnswerEvent]:
+        desk, asked, agent = self._desk, request.release, _agent(request.instance, context)
+        job = await self._job(asked.job_id, context)
+        await desk.withdrawals.check_worker(job, asked.evidence)
+        await self._database.write(partial(services.take_place, job.job_id, agent, self._now()))
+        quorum = await desk.releases.rule(job.key_id, job.epoch)
+        until = self._now() + facts_of(job).manifest.service.lease_seconds
+        verdicts, shares, refusals = Verdicts(job, asked.evidence), set[str](), {}
+        try:
+            async with aclosing(desk.releases.to_worker(job, asked.evidence, asked.presentation)) as answers:
+                async for shown, arrival in answers:
+                    desk.denials.hear(job, shown.leaf, arrival)
+                    verdicts.hear(arrival)
+                    event = AnswerEvent(answer=arrival.answer, window_statement=arrival.window_statement)
+                    event.answer.request_id = asked.request_id
+                    if not (shares or refusals):
+                        event.leaf, event.leaf_proof = shown.leaf, shown.proof
+                    if arrival.answer.HasField("refusal"):
+                        refusals[arrival.custodian] = in_words(from_status(arrival.answer.refusal))
+                    elif not quorum.is_qualified(shares):
+                        shares.add(arrival.custodian)
+                        if quorum.is_qualified(shares):
+                            await self._database.write(partial(services.leased, job.job_id, agent, until))
+                    yield event
+        except KeyquorumError as error:
+            why = by_custodian(refusals) or in_words(error)
+            await self._database.write(partial(services.refused, job.job_id, agent, why))
+            if not refusals:  # otherwise the agent explains the answers itself
+                raise
+        finally:
+            desk.quarantine.judge(verdicts)
+
+    async def Leave(self, request: pb.LeaveServiceRequest, context: _Context) -> pb.LeaveServiceResponse:
+        check(JOB_ID, request.service_id, "id of a service")
+        await self._database.write(partial(services.leave, request.service_id, _agent(request.instance, context)))
+        return pb.LeaveServiceResponse()
+
+    async def _job(self, reference: str, context: _Context) -> Job:
+        return await self._database.read(partial(services.as_job, reference, peer_of(context).name, self._now()))
+
+
+def _agent(instance: str, context: _Context) -> str:
+    check(_INSTANCE, instance, "name of an agent's instance")
+    return f"{peer_of(context).name}/{instance}"

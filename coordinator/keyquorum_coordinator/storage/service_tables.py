@@ -1,0 +1,39 @@
+"""The tables about long-running services."""
+
+from __future__ import annotations
+
+from sqlalchemy import BigInteger, Boolean, LargeBinary, String, Text
+from sqlalchemy.orm import Mapped, mapped_column
+
+from keyquorum_coordinator.storage.database import Base
+
+__all__ = ["ReplicaRow", "ServiceRow"]
+
+
+class ServiceRow(Base):
+    __tablename__ = "services"
+
+    service_id: Mapped[str] = mapped_column(String(26), primary_key=True)
+    owner: Mapped[str] = mapped_column(String(64), index=True)
+    number: Mapped[int] = mapped_column(BigInteger)
+    name: Mapped[str] = mapped_column(String(64))
+    key_id: Mapped[str] = mapped_column(String(64))
+    epoch: Mapped[int] = mapped_column(BigInteger)
+    not_after: Mapped[int] = mapped_column(BigInteger)
+    replicas: Mapped[int | None] = mapped_column(BigInteger)
+    revoked: Mapped[bool] = mapped_column(Boolean)
+    problem: Mapped[str] = mapped_column(Text)
+    manifest: Mapped[bytes] = mapped_column(LargeBinary)
+    bundle: Mapped[bytes] = mapped_column(LargeBinary, deferred=True)
+
+
+class ReplicaRow(Base):
+    """An agent's place. Agents with higher numbers came later. ``leased`` is false until a quorum has answered."""
+
+    __tablename__ = "service_replicas"
+
+    service_id: Mapped[str] = mapped_column(String(26), primary_key=True)
+    agent: Mapped[str] = mapped_column(String(160), primary_key=True)
+    number: Mapped[int] = mapped_column(BigInteger)
+    until: Mapped[int] = mapped_column(BigInteger)
+    leased: Mapped[bool] = mapped_column(Boolean)

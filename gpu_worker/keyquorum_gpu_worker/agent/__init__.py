@@ -1,0 +1,13 @@
+"""The agent: holds the lease of one service, and provides its secrets and data in this machine (docs/services.md).
+
+- ``commands``: ``keyquorum-worker agent``
+- ``settings``: reads agent.toml
+- ``session``: a service from its first lease to its end
+- ``leasing``: verifies the service, and asks the custodians
+- ``contents``: decrypts secrets, code and data sets
+- ``resources``: the HTTP interface of confidential-containers
+- ``lookup``: how a program reads a secret
+- ``keeper``: a second process, which ends the service even if the agent cannot
+- ``confinement``: starts the service's command
+- ``folder``: the folder in memory, and its erasure
+"""

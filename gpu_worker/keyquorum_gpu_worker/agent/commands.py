@@ -1,0 +1,109 @@
+"""``keyquorum-worker agent``. The keeper starts before the large libraries are imported, so that it stays small."""
+
+from __future__ import annotations
+
+import gc
+import os
+import sys
+from dataclasses import replace
+from pathlib import Path
+from typing import Annotated, NoReturn
+
+import typer
+
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_protos.wire.refusals import refusals, show_refusal
+
+__all__ = ["app"]
+
+app = typer.Typer(help="Give a service's secrets and data sets to programs in this machine.", no_args_is_help=True)
+
+Dir = Annotated[Path, typer.Option("--dir", help="The folder with worker.toml, and optionally agent.toml.")]
+Service = Annotated[str, typer.Option(help="The service: OWNER/NAME, or its id. Default: as in agent.toml.")]
+
+_LEASE_ENDED = 75
+_FAILED = 125
+_NOT_NEEDED = ("rich", "grpc_tools", "grpc_health", "grpc_reflection")
+"""structlog and grpc import these if they can."""
+
+
+@app.command()
+def run(
+    directory: Dir,
+    service: Service = "",
+    pod: Annotated[bool, typer.Option("--pod", help="Serve every user, also on 127.0.0.1:8006.")] = False,
+) -> None:
+    """Serve a shared service: as files in memory, and over HTTP.
+
+    The agent prints one line of JSON when it is ready. Its exit status is 75 when
+    the lease has ended, and 125 after another error.
+    """
+    _main(directory, service, None, [], pod=pod)
+
+
+@app.command("exec", context_settings={"allow_interspersed_args": False})
+def execute(
+    directory: Dir,
+    command: Annotated[list[str] | None, typer.Argument(help="Default: the service's entrypoint.")] = None,
+    service: Service = "",
+    read: Annotated[
+        list[Path] | None, typer.Option(exists=True, help="For a shared service: show this path too. Repeatable.")
+    ] = None,
+) -> None:
+    """Run one command with the service's secrets and data sets.
+
+    When the lease ends, the command gets SIGTERM and then SIGKILL. The exit status
+    is the command's, 75 when the lease has ended, and 125 after another error.
+    """
+    _main(directory, service, tuple(command or ()), [os.path.abspath(each) for each in read or ()], pod=False)
+
+
+@app.command()
+def ready() -> None:
+    """Succeed if `agent run` has a lease and serves its files. For probes."""
+    from keyquorum_gpu_worker.agent.lookup import ask
+
+    with refusals():
+        ask("/info")
+
+
+def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: list[str], *, pod: bool) -> NoReturn:
+    from keyquorum_gpu_worker.agent.folder import Folder
+    from keyquorum_gpu_worker.agent.keeper import start_keeper
+    from keyquorum_gpu_worker.agent.settings import FILE, Access, parse_settings
+    from keyquorum_protos.wire.files import read_bytes
+    from keyquorum_protos.wire.process import harden
+
+    try:
+        path = directory.absolute() / FILE
+        settings = parse_settings(read_bytes(path, FILE) if path.exists() else b"", path.parent)
+        settings = replace(settings, service=service or settings.service)
+        if pod:
+            settings = replace(settings, access=Access(mode=0o444), listen=settings.listen or ("127.0.0.1", 8006))
+        if not settings.service:
+            raise typer.BadParameter(f"name the service here or in {FILE}", param_hint="--service")
+        os.umask(0o022)
+        folder = Folder.shared(settings.folder) if command is None else Folder.private()
+        harden()
+        gc.freeze()  # so that both processes go on sharing their memory
+        keeper = start_keeper(folder, for_command=command is not None)
+        for name in _NOT_NEEDED:
+            sys.modules.setdefault(name, None)  # type: ignore[arg-type]
+        import asyncio
+
+        from keyquorum_gpu_worker.agent.session import Exec, Session
+        from keyquorum_gpu_worker.config import load_config
+        from keyquorum_protos.wire import logs
+
+        logs.configure()
+        session = Session(settings, folder, None if command is None else Exec(command, read))
+        raise typer.Exit(asyncio.run(session.run(load_config(directory), keeper)))
+    except OSError as error:
+        step = f"Check the free memory, and the folder, owners and port in {FILE}."
+        failure: KeyquorumError = UnavailableError(
+            Reason.STORAGE, "the agent cannot serve", actual=error, next_step=step
+        )
+    except KeyquorumError as error:
+        failure = error
+    show_refusal(failure, False)
+    raise typer.Exit(_LEASE_ENDED if failure.reason is Reason.LEASE else _FAILED)

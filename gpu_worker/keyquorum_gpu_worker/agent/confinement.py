@@ -1,0 +1,67 @@
+"""Starts a service's command. It is confined like a job, but has the machine's network and no limits.
+
+Any owner can sign a service for a machine. A command that reached the attestation device could make evidence for keys
+of its own, and so get the keys of all other owners. Its root folder therefore has no such device.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Final, NoReturn
+
+import keyquorum_core
+import keyquorum_gpu_worker
+from keyquorum_gpu_worker.agent.folder import MEMORY
+from keyquorum_gpu_worker.jail import kernel, landlock, own_root, seccomp
+
+__all__ = ["INSIDE", "Command"]
+
+INSIDE: Final = "/keyquorum"
+"""Where the command sees the folders ``code``, ``secrets`` and ``data``."""
+_NETWORK: Final = ("/etc/hosts", "/etc/resolv.conf")
+_FOR_SECRET: Final = (*keyquorum_core.__path__, *keyquorum_gpu_worker.__path__)
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """``user`` is None for the agent's own user. Without ``logs``, all output is discarded."""
+
+    arguments: Sequence[str]
+    environment: dict[str, str] = field(repr=False)
+    files: str
+    readable: Sequence[str]
+    devices: Sequence[str]
+    user: int | None
+    groups: Sequence[int]
+    logs: bool
+
+    def become(self) -> NoReturn:
+        """Confine this process, and execute the command. Raises :class:`OSError` if a step fails."""
+        readable = [*landlock.SYSTEM, *_NETWORK, *_FOR_SECRET, *self.readable]
+        devices = [*landlock.DEVICES, *self.devices]
+        uid, gid = (os.geteuid(), os.getegid()) if self.user is None else (self.user, self.user)
+        texts = {"/etc/passwd": f"service:x:{uid}:{gid}::/tmp:/bin/sh\n", "/etc/group": f"service:x:{gid}:\n"}
+        kernel.unshare(kernel.CLONE_NEWNS | kernel.CLONE_NEWIPC)
+        view = own_root.View([*readable, *devices], {INSIDE: self.files}, {}, texts, "", MEMORY // 4)
+        if not own_root.replace_root(view, hide_sockets=landlock.landlock_abi() < landlock.SOCKETS_ABI):
+            raise OSError(errno.ENOSYS, "the machine's UNIX sockets cannot be hidden without overlayfs")
+        kernel.mount_proc()
+        null = os.open(os.devnull, os.O_RDWR)
+        for descriptor in (0,) if self.logs else (0, 1, 2):
+            os.dup2(null, descriptor)
+        if self.user is not None:
+            os.setgroups(self.groups)
+            os.setresgid(gid, gid, gid)
+            os.setresuid(uid, uid, uid)
+        kernel.drop_capabilities()
+        kernel.no_new_privileges()
+        landlock.confine([*readable, INSIDE], own_root.PRIVATE, [*devices, own_root.TERMINALS], tcp=True)
+        seccomp.install(gpu=True, metadata=True, sockets=True)
+        os.chdir(f"{INSIDE}/code")
+        for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, signal.SIG_DFL)
+        os.execvpe(self.arguments[0], list(self.arguments), self.environment)  # noqa: S606 - no shell wanted

@@ -1,0 +1,102 @@
+"""Decrypts a service's secrets, code and data sets, and writes them as files."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from keyquorum_core.datasets.parts import Parts
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.job.artifact import DecryptingReader, binding
+from keyquorum_core.job.attachments import SECRETS, Secret, read_secrets
+from keyquorum_core.job.bundle import BundleLimits, read_bundle
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.service import MAX_BUNDLE
+from keyquorum_core.release.answers import JobBinding
+from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.agent.settings import Access, Placement
+from keyquorum_gpu_worker.data_download import read_body
+from keyquorum_protos.wire.data_sets import decrypt_body
+from keyquorum_protos.wire.logs import logger
+
+__all__ = ["Contents", "open_bundle", "placements", "write_code", "write_files"]
+
+
+@dataclass(frozen=True, slots=True, repr=False)
+class Contents:
+    """A decrypted bundle. ``code`` has the bytes of each file, and whether it is executable."""
+
+    secrets: Mapping[str, Secret]
+    code: Mapping[str, tuple[bytes, bool]]
+
+
+def open_bundle(bundle: bytes, root: bytes, manifest: Manifest, service: JobBinding) -> Contents:
+    """Raises ``ARTIFACT``, ``BUNDLE``, and ``DIGEST`` unless the files are exactly the manifest's subjects."""
+    key, limits = service.key_from(root).purpose_key("bundle"), BundleLimits(max_total_bytes=MAX_BUNDLE)
+    with DecryptingReader(key, io.BytesIO(bundle), binding(service.job_id, "bundle")) as reader:
+        files = {each.name: (each.reader.readall(), each.executable) for each in read_bundle(reader, limits)}
+    digests = {name: hashlib.sha256(data).hexdigest() for name, (data, _) in files.items()}
+    if digests != {each.name: each.sha256 for each in manifest.subjects} or SECRETS not in files:
+        raise RefusedError(Reason.DIGEST, "the service's files are not those that its manifest names")
+    return Contents(read_secrets(files.pop(SECRETS)[0], manifest.service.secrets), files)
+
+
+def placements(manifest: Manifest, listed: Sequence[Placement] | None, access: Access) -> Sequence[Placement]:
+    """The ``listed`` files, or else all. Raises ``NOT_FOUND`` for one that the service does not have."""
+    known = [Placement("secret", name, f"secrets/{name}", access) for name in manifest.service.secrets]
+    known += [Placement("data", mount[1:], f"data{mount}", access) for mount in manifest.options.data]
+    for wanted in listed or ():
+        names = [each.name for each in known if each.kind == wanted.kind]
+        if wanted.name not in names:
+            message = f"service {manifest.service.name} has no {wanted.kind} {wanted.name}"
+            raise StateError(Reason.NOT_FOUND, message, expected=", ".join(names), next_step="Correct agent.toml.")
+    return known if listed is None else listed
+
+
+async def write_files(
+    top: Path, files: Sequence[Placement], contents: Contents, parts: Parts, leasing: Leasing
+) -> None:
+    """Create ``top``. Other users can enter it only when all files are complete and have their modes."""
+    manifest = leasing.manifest
+    os.mkdir(top, 0o700)
+    for each in files:
+        target = top / each.path
+        target.parent.mkdir(parents=True, exist_ok=True)
+        if each.kind == "secret":
+            target.write_bytes(contents.secrets[each.name].value)
+        else:
+            number = 1 + manifest.options.data_sets.index(manifest.options.data[f"/{each.name}"])
+            header = parts.headers[number]
+            await read_body(
+                leasing.link,
+                leasing.config,
+                leasing.binding.job_id,
+                header,
+                partial(decrypt_body, parts.key(number), header.description.layout, target=target),
+                until=manifest.not_after,
+                waits=lambda error: logger().warning("waiting for a data set", **error.as_dict()),
+                ahead=2,
+            )
+        _hand_over(target, each.access)
+    os.chmod(top, 0o755)  # noqa: S103 - each file has its own mode
+
+
+def write_code(top: Path, contents: Contents, access: Access) -> None:
+    top.mkdir()
+    for name, (data, executable) in contents.code.items():
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+        (top / name).touch(0o700 if executable else 0o600)
+        (top / name).write_bytes(data)
+    _hand_over(top, access)
+
+
+def _hand_over(target: Path, access: Access) -> None:
+    """Users who may read a folder or a program may also enter or execute it."""
+    for path in (*target.rglob("*"), target):
+        path.chmod(access.mode | ((access.mode & 0o444) >> 2 if path.stat().st_mode & 0o100 else 0))
+        os.chown(path, access.owner, access.group)

@@ -1,0 +1,89 @@
+"""The folder in memory that has a service's plaintext, and its erasure."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_gpu_worker.agent.settings import SOCKET
+from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.scratch import file_system_of, remove_tree
+
+__all__ = ["MEMORY", "Folder"]
+
+MEMORY: Final = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGESIZE")
+_PRIVATE: Final = "/dev/shm"  # noqa: S108 - a new file system hides it
+
+
+@dataclass(frozen=True, slots=True)
+class Folder:
+    """The agent uses only ``files`` and ``socket`` in ``path``."""
+
+    path: Path
+
+    @property
+    def files(self) -> Path:
+        return self.path / "files"
+
+    @property
+    def socket(self) -> Path:
+        return self.path / SOCKET
+
+    @staticmethod
+    def shared(path: Path) -> Folder:
+        """Lock a folder until this process and its keeper have ended, and erase what an earlier agent left."""
+        if (kind := file_system_of(path)) not in ("tmpfs", "ramfs"):
+            step = "Set `folder` in agent.toml to a folder on a tmpfs."
+            raise RefusedError(Reason.STORAGE, f"{path} is not in memory", actual=kind, next_step=step)
+        path.mkdir(parents=True, exist_ok=True)
+        lock, step = os.open(path, os.O_RDONLY | os.O_DIRECTORY), "Set another `folder` in agent.toml."
+        if os.fstat(lock).st_uid not in (0, os.geteuid()):
+            raise RefusedError(Reason.STORAGE, f"{path} belongs to another user", next_step=step)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise StateError(Reason.EXISTS, f"another agent uses {path}", next_step=step) from None
+        folder = Folder(path.resolve())
+        folder.erase()
+        return folder
+
+    @staticmethod
+    def private() -> Folder:
+        """A file system that only this process and its children see. The kernel frees it when they have ended."""
+        uid, gid = os.geteuid(), os.getegid()
+        try:
+            kernel.unshare(kernel.CLONE_NEWNS | (kernel.CLONE_NEWUSER if uid else 0))
+            if uid:
+                for name, text in ("setgroups", "deny"), ("uid_map", f"{uid} {uid} 1"), ("gid_map", f"{gid} {gid} 1"):
+                    Path("/proc/self", name).write_text(text)
+            kernel.make_mounts_private()
+            kernel.mount_tmpfs(_PRIVATE, mode=0o700, size=MEMORY)
+        except OSError as error:
+            raise RefusedError(
+                Reason.SANDBOX,
+                "the agent may not create the namespaces that confine a command",
+                actual=error.strerror,
+                next_step="Give it CAP_SYS_ADMIN, or allow user namespaces. In a container, use `agent run`.",
+            ) from None
+        return Folder(Path(_PRIVATE))
+
+    def erase(self) -> None:
+        """Remove everything. Files are emptied first, so that open descriptors and mappings lose them too."""
+        self.socket.unlink(missing_ok=True)
+        if not os.path.lexists(self.files):
+            return
+        for _, _, names, parent in os.fwalk(self.files):
+            for name in names:
+                with suppress(OSError):
+                    handle = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+                    try:
+                        os.chmod(f"/proc/self/fd/{handle}", 0o600)
+                        os.truncate(f"/proc/self/fd/{handle}", 0)
+                    finally:
+                        os.close(handle)
+        remove_tree(self.files)

@@ -1,0 +1,127 @@
+"""The keeper: a small second process that ends the service, also if the agent is killed or hangs.
+
+The agent sends it lines of JSON: the lease's deadline, and the command. At the deadline, or when the connection closes,
+the command gets SIGTERM, then SIGKILL, and the files are erased. With a command, the keeper is the first process of a
+process namespace. If it is killed too, the kernel kills all processes of the command.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import select
+import signal
+import socket
+import time
+from contextlib import suppress
+from typing import Final
+
+from keyquorum_gpu_worker.agent.confinement import Command
+from keyquorum_gpu_worker.agent.folder import Folder
+from keyquorum_gpu_worker.jail import kernel
+
+__all__ = ["start_keeper"]
+
+_LOOK_SECONDS: Final = 1.0  # select() does not count the time of a suspension
+
+
+def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
+    """Returns the connection to the keeper, which sends ``status`` or ``error``. Call this before any thread starts."""
+    ours, theirs = socket.socketpair()
+    if child := os.fork():
+        theirs.close()
+        os.waitpid(child, 0)
+        return ours
+    try:
+        ours.close()
+        os.setsid()
+        if for_command:
+            os.closerange(3, theirs.fileno())
+            os.closerange(theirs.fileno() + 1, 1 << 20)
+            kernel.unshare(kernel.CLONE_NEWPID)
+        if not os.fork():
+            _Keeper(theirs).run(folder)
+    except Exception as error:
+        _say(theirs, error=str(error) if isinstance(error, OSError) else type(error).__name__)
+    finally:
+        os._exit(0)
+
+
+def _say(agent: socket.socket, **message: object) -> None:
+    with suppress(OSError):
+        agent.sendall(json.dumps(message).encode() + b"\n")
+
+
+def _now() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class _Keeper:
+    def __init__(self, agent: socket.socket) -> None:
+        self._agent = agent
+        self._until, self._stop_seconds = math.inf, 0
+        self._command = 0
+        self._signals, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, signal.SIG_IGN)
+
+    def run(self, folder: Folder) -> None:
+        try:
+            self._watch()
+        finally:
+            if os.getpid() == 1:  # only then does -1 mean the command's processes, and no others
+                self._signal(signal.SIGTERM, self._stop_seconds)
+                self._signal(signal.SIGKILL, 1)
+            folder.erase()
+
+    def _watch(self) -> None:
+        pending = b""
+        while _now() < self._until:
+            if self._wait(self._until, self._agent.fileno()):
+                if not (data := self._agent.recv(1 << 16)):
+                    return
+                *lines, pending = (pending + data).split(b"\n")
+                for message in map(json.loads, lines):
+                    if "command" in message:
+                        self._start(Command(**message["command"]))
+                    else:
+                        self._until, self._stop_seconds = message["until"], message["stop_seconds"]
+            if self._command and (status := self._reap()[1].get(self._command)) is not None:
+                _say(self._agent, status=status if status >= 0 else 128 - status)
+                return
+
+    def _start(self, command: Command) -> None:
+        self._command = os.fork()
+        if not self._command:
+            try:
+                command.become()
+            except OSError as error:
+                _say(self._agent, error=f"{command.arguments[0]}: {error}")
+            finally:
+                os._exit(126)
+
+    def _signal(self, number: int, seconds: float) -> None:
+        with suppress(ProcessLookupError):
+            os.kill(-1, number)
+        until = _now() + seconds
+        while self._reap()[0] and _now() < until:
+            self._wait(until)
+
+    def _wait(self, until: float, *others: int) -> bool:
+        """Whether one of ``others`` can be read. A child that ends interrupts the wait."""
+        ready = select.select([self._signals, *others], [], [], max(0, min(until - _now(), _LOOK_SECONDS)))[0]
+        if self._signals in ready:
+            os.read(self._signals, 4096)
+        return any(each in ready for each in others)
+
+    def _reap(self) -> tuple[bool, dict[int, int]]:
+        """Whether children are left, and the exit codes of those that have ended."""
+        ended: dict[int, int] = {}
+        with suppress(ChildProcessError):
+            while (found := os.waitpid(-1, os.WNOHANG))[0]:
+                ended[found[0]] = os.waitstatus_to_exitcode(found[1])
+            return True, ended
+        return False, ended

@@ -1,0 +1,124 @@
+"""Verifies a service that the coordinator sent, and gets its keys and leases from the custodians."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+
+from keyquorum_core.crypto.hpke import suite_of
+from keyquorum_core.crypto.signing import peek_payload
+from keyquorum_core.datasets.parts import DataInput, Parts, job_inputs
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.job.manifest import MANIFEST_TYPE, Manifest, job_id, open_manifest, parse, subject
+from keyquorum_core.release.answers import Answers, JobBinding
+from keyquorum_core.release.protocol import LeaseTerms
+from keyquorum_gpu_worker.collateral import DeliveredCollateral
+from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
+from keyquorum_gpu_worker.documents import rules_of
+from keyquorum_gpu_worker.keys import JobKeys
+from keyquorum_gpu_worker.lease import Grant, boottime
+from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.release import gather
+from keyquorum_gpu_worker.rosters import RosterInUse
+from keyquorum_protos.v1 import services_pb2 as pb
+from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
+from keyquorum_protos.v1.sealing_pb2 import GetJobDataRequest
+from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
+
+__all__ = ["Leasing", "open_service"]
+
+
+def open_service(envelope: bytes, wanted: str) -> tuple[Manifest, JobBinding]:
+    """Verify that this is the service ``wanted``, and no job. Custodians check that the signer is the named owner."""
+    manifest, payload = open_manifest(envelope, parse(peek_payload(envelope, MANIFEST_TYPE, "manifest")).owner_identity)
+    names = job_id(payload), f"{manifest.owner}/{manifest.service.name}"
+    if wanted not in names:
+        raise RefusedError(Reason.WRONG_JOB, "the coordinator sent another service", expected=wanted, actual=names[1])
+    return manifest, JobBinding(names[0], subject(payload), manifest.key_id, manifest.epoch)
+
+
+class Leasing:
+    """One agent's requests for one service. Call :meth:`fetch` first, and :meth:`close` at the end."""
+
+    manifest: Manifest
+    binding: JobBinding
+
+    def __init__(self, config: WorkerConfig, instance: str) -> None:
+        self.config = config
+        self.sources = load_sources(config)
+        self._collateral = DeliveredCollateral(config.name)
+        self.sources.endorse = self._collateral.endorse
+        self.sources.probe()
+        self._instance = instance
+        self._rosters = RosterInUse(config)
+        self._tls = load_tls(config)
+        self._asked = False
+        self._connect()
+
+    def _connect(self) -> None:
+        self._pinned = self._rosters.current.coordinator_tls
+        self.link = Link(self.config, self._rosters.current, self._tls)
+        self._stub = ServicesStub(self.link.channel)
+
+    async def fetch(self, wanted: str) -> bytes:
+        """Set :attr:`manifest` and :attr:`binding`. Returns the encrypted bundle, which is not verified yet."""
+        answer = await self.link.unary(self._stub.Fetch, pb.FetchServiceRequest(service=wanted))
+        self.manifest, self.binding = open_service(answer.job.manifest, wanted)
+        await self._follow_roster()
+        self._quorum, self._terms = rules_of(answer.job, self.manifest, self._rosters.current)
+        self._keys = JobKeys.generate(suite_of(self.manifest.owner_hpke))
+        return answer.bundle
+
+    async def lease(self) -> tuple[Parts, Grant]:
+        """Attest, and get the keys of the bundle and of the data sets. Raises the errors of :func:`gather`."""
+        manifest, service_id, asked_at = self.manifest, self.binding.job_id, boottime()
+        await self._follow_roster()
+        link, roster = self.link, self._rosters.current
+        await self._collateral.follow(link, roster)
+        supplied = await link.unary(self._stub.GetData, GetJobDataRequest(job_id=service_id))
+        inputs = job_inputs(manifest, [DataInput(each.header, each.grant) for each in supplied.data])
+        parts = Parts(inputs, gives_key=True)
+        if tuple(each.digest for each in parts.headers[1:]) != manifest.options.data_sets:
+            raise RefusedError(Reason.DIGEST, "the coordinator sent headers of other data sets than the service names")
+        answers = Answers(
+            self.binding,
+            roster,
+            self._quorum,
+            self._keys.recipient,
+            "worker",
+            clock=time.time,
+            terms=self._terms,
+            parts=parts,
+        )
+        self._asked = True
+        await gather(
+            link,
+            answers,
+            service_id,
+            roster,
+            self._keys,
+            self.sources,
+            send=lambda request: link.stream(
+                self._stub.Release, pb.ServiceReleaseRequest(release=request, instance=self._instance), timeout=60
+            ),
+        )
+        seconds = min(answers.lease().seconds, manifest.service.lease_seconds)
+        return parts, Grant(asked_at, LeaseTerms(seconds, min(seconds, answers.lease().reattest_seconds)))
+
+    async def _follow_roster(self) -> None:
+        request = GetChallengeRequest(roster_version=self._rosters.seen)
+        with suppress(KeyquorumError):  # the release itself reports what is wrong
+            if envelope := (await self.link.once(self.link.workers.GetChallenge, request)).roster:
+                await asyncio.to_thread(self._rosters.follow, envelope)
+        if self._rosters.current.coordinator_tls != self._pinned:
+            await self.link.close()
+            self._connect()
+
+    async def close(self) -> None:
+        """Free this agent's place among the replicas, if the coordinator answers."""
+        if self._asked:
+            request = pb.LeaveServiceRequest(service_id=self.binding.job_id, instance=self._instance)
+            with suppress(KeyquorumError):
+                await self.link.once(self._stub.Leave, request, timeout=2)
+        await self.link.close()

@@ -1,0 +1,213 @@
+"""Runs a service from its first lease to its end. The owner's manifest decides who gets the plaintext."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import gc
+import json
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Awaitable, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass
+
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_gpu_worker.agent.confinement import INSIDE, Command
+from keyquorum_gpu_worker.agent.contents import Contents, open_bundle, placements, write_code, write_files
+from keyquorum_gpu_worker.agent.folder import Folder
+from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.agent.resources import Resources
+from keyquorum_gpu_worker.agent.settings import Access, Settings
+from keyquorum_gpu_worker.config import WorkerConfig
+from keyquorum_gpu_worker.jail.specification import PATH, choose_user, device_groups, gpu_devices, interpreter_folders
+from keyquorum_gpu_worker.lease import Grant, Lease, boottime, keep
+from keyquorum_protos.wire.logs import logger
+
+__all__ = ["Exec", "Session"]
+
+
+@dataclass(frozen=True, slots=True)
+class Exec:
+    """What the caller of ``agent exec`` asks for."""
+
+    arguments: tuple[str, ...]
+    readable: Sequence[str]
+
+
+def _require_allowed(manifest: Manifest, asked: Exec | None) -> None:
+    name = manifest.service.name
+    if manifest.service.shared:
+        if asked is not None and not asked.arguments:
+            step = "Use `agent run`, or `agent exec -- COMMAND`."
+            raise RefusedError(Reason.POLICY, f"service {name} has no entrypoint", next_step=step)
+    elif asked is None or asked.readable or asked.arguments not in ((), manifest.entrypoint):
+        raise RefusedError(
+            Reason.POLICY,
+            f"the owner of service {name} allows only its own entrypoint",
+            expected=" ".join(manifest.entrypoint)[:200],
+            next_step="Use `agent exec` without a command and without --read.",
+        )
+
+
+class Session:
+    """``asked`` is None for ``agent run``."""
+
+    def __init__(self, settings: Settings, folder: Folder, asked: Exec | None) -> None:
+        self._settings = settings
+        self._folder = folder
+        self._asked = asked
+        self._log = logger().bind(service=settings.service)
+        self._lease: Lease | None = None
+        self._tasks: list[asyncio.Task[None]] = []
+        self._servers: list[asyncio.Server] = []
+
+    async def run(self, config: WorkerConfig, keeper: socket.socket) -> int:
+        """Returns the command's exit status, or 0 after SIGTERM. Raises why there is no lease, or ``SANDBOX``."""
+        loop = asyncio.get_running_loop()
+        self._end: asyncio.Future[int | Exception] = loop.create_future()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            loop.add_signal_handler(number, self._finish, 0)
+        self._leasing = Leasing(config, self._settings.instance)
+        reader, self._keeper = await asyncio.open_connection(sock=keeper)
+        listening = asyncio.create_task(self._listen(reader))
+        self._spawn(self._begin())
+        end = await self._end
+        for server in self._servers:
+            server.close()
+        for task in self._tasks:
+            task.cancel()
+        with suppress(OSError):
+            self._keeper.write_eof()
+        await asyncio.wait([listening, *self._tasks])
+        self._keeper.close()
+        self._folder.erase()  # a download may have written after the keeper's end
+        await self._leasing.close()
+        if isinstance(end, Exception):
+            raise end
+        return end
+
+    def _finish(self, end: int | Exception) -> None:
+        if not self._end.done():
+            self._end.set_result(end)
+
+    def _spawn(self, work: Awaitable[None]) -> None:
+        async def guarded() -> None:
+            try:
+                await work
+            except Exception as error:
+                self._finish(error)
+
+        self._tasks.append(asyncio.create_task(guarded()))
+
+    def _tell(self, **message: object) -> None:
+        self._keeper.write(json.dumps(message).encode() + b"\n")
+
+    async def _listen(self, keeper: asyncio.StreamReader) -> None:
+        """Returns when the keeper has ended, and with it the command."""
+        with suppress(OSError):
+            async for line in keeper:
+                said = json.loads(line)
+                failed = RefusedError(Reason.SANDBOX, "the service cannot be run", actual=said.get("error"))
+                self._finish(said.get("status", failed))
+        if self._lease is not None and boottime() >= self._until:
+            step = "Check the service's end date, this machine's clock, and that coordinator and custodians answer."
+            self._finish(RefusedError(Reason.LEASE, "the service's lease has ended", next_step=step))
+        self._finish(RefusedError(Reason.SANDBOX, "the agent's keeper was killed"))
+
+    async def _begin(self) -> None:
+        leasing, settings, asked, top = self._leasing, self._settings, self._asked, self._folder.files
+        if leasing.sources.development:
+            self._log.warning("DEVELOPMENT EVIDENCE: this agent's evidence does not prove anything about its hardware")
+        bundle = await leasing.fetch(settings.service)
+        manifest = leasing.manifest
+        _require_allowed(manifest, asked)
+        user = None if asked is None else choose_user(top)
+        access = settings.access if asked is None else Access(user or -1, user or -1)
+        files = placements(manifest, settings.files if asked is None else None, access)
+        parts, grant = await leasing.lease()
+        self._lease = Lease(grant)
+        self._extend(grant)
+        self._spawn(self._keep(self._lease))
+        contents = open_bundle(bundle, parts.key(0), manifest, leasing.binding)
+        if self._over():  # the answers came too late
+            return
+        await write_files(top, files, contents, parts, leasing)
+        if asked is None:
+            await self._serve(contents)
+        else:
+            write_code(top / "code", contents, access)
+            self._tell(command=asdict(self._command(asked, contents, user)))
+        self._log.info("service started", id=leasing.binding.job_id, lease_seconds=grant.terms.seconds)
+        asyncio.get_running_loop().call_soon(_return_memory)
+
+    def _over(self) -> bool:
+        return self._end.done() or boottime() >= self._until
+
+    def _extend(self, grant: Grant) -> None:
+        manifest = self._leasing.manifest
+        self._until: float = min(grant.until, boottime() + manifest.not_after - time.time())
+        self._tell(until=self._until, stop_seconds=manifest.service.stop_seconds)
+
+    async def _keep(self, lease: Lease) -> None:
+        async def renew() -> Grant:
+            return (await self._leasing.lease())[1]
+
+        def said(event: str, values: dict[str, object]) -> None:
+            if "renewals" in values:
+                self._extend(lease.grant)
+                _return_memory()
+            self._log.info(event, **values)
+
+        why = await keep(lease, renew, said, look=5.0)
+        if refused := why.details.get("refused_with"):  # otherwise the keeper's deadline has come, too
+            message = f"the service's lease was not renewed: {why.message[why.message.index(refused) :]}"
+            raise RefusedError(Reason.LEASE, message, expected=why.expected, actual=why.actual, next_step=why.next_step)
+
+    def _command(self, asked: Exec, contents: Contents, user: int | None) -> Command:
+        manifest = self._leasing.manifest
+        shared, gpus = manifest.service.shared, manifest.resources.gpus
+        environment = {
+            "PATH": f"{os.path.dirname(sys.executable)}:{PATH}",
+            "LANG": "C.UTF-8",
+            "PYTHONUNBUFFERED": "1",
+            **(os.environ if shared else {}),
+            **dict.fromkeys(("HOME", "TMPDIR"), "/tmp"),  # noqa: S108 - the command's own
+            **manifest.options.env,
+            **{name: os.fsdecode(each.value) for name, each in contents.secrets.items() if each.variable},
+            "KEYQUORUM_SECRETS": f"{INSIDE}/secrets",
+            "KEYQUORUM_DATA": f"{INSIDE}/data",
+        }
+        return Command(
+            arguments=asked.arguments or manifest.entrypoint,
+            environment=environment,
+            files=str(self._folder.files),
+            readable=(*interpreter_folders(), *asked.readable),
+            devices=gpu_devices(None) if gpus else (),
+            user=user,
+            groups=device_groups() if gpus else (),
+            logs=shared or manifest.service.logs,
+        )
+
+    async def _serve(self, contents: Contents) -> None:
+        resources = Resources({name: each.value for name, each in contents.secrets.items()}, self._over)
+        path, access = self._folder.socket, self._settings.access
+        ready = {"ready": True, "service": self._leasing.binding.job_id, "files": str(self._folder.files)}
+        if self._settings.listen is not None:
+            self._servers.append(await asyncio.start_server(resources.handle, *self._settings.listen))
+            ready["port"] = self._servers[-1].sockets[0].getsockname()[1]
+        self._servers.append(await asyncio.start_unix_server(resources.handle, path))
+        os.chown(path, access.owner, access.group)
+        path.chmod(access.mode & 0o444 | (access.mode & 0o444) >> 1)  # connecting needs the right to write
+        print(json.dumps(ready | {"socket": str(path)}), flush=True)
+
+
+def _return_memory() -> None:
+    """glibc keeps the memory of downloads and renewals unless it is asked to return it."""
+    gc.collect()
+    with suppress(AttributeError):
+        ctypes.CDLL(None).malloc_trim(0)
