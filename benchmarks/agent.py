@@ -1,8 +1,8 @@
 """Measures an agent with a data set of 64 MiB: its memory, and its processor time between renewals.
 
-``memory_mib`` counts the agent's resident pages, and those that only its keeper has. The service's files are not
-included. The floor is a Python process that has imported gRPC, protobuf and cryptography. Reading the memory of an
-agent needs root.
+``resident_mib`` counts the agent's resident pages, and those that only its keeper has. ``own_mib`` leaves out the code
+of libraries, which the kernel shares and can drop. The service's files are in neither. The floor is the resident size
+of a Python process that has imported gRPC, protobuf and cryptography. Reading an agent's memory needs root.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ def measure(scratch: Path) -> dict[str, object]:
     floor = _mib(subprocess.check_output([sys.executable, "-c", FLOOR], text=True), "VmRSS")
     memory = _mib(status, "VmRSS") + extra
     return {
-        "target": "memory_mib under 60; no measurable idle_cpu_percent",
+        "target": "under 60 MiB; no measurable idle_cpu_percent",
         "ready_s": ready,
-        "memory_mib": memory,
+        "resident_mib": memory,
         "keeper_mib": extra,
-        "library_files_mib": _mib(status, "RssFile"),
+        "own_mib": memory - _mib(status, "RssFile"),
         "floor_mib": floor,
         "ratio": memory / floor,
         "peak_while_loading_mib": _mib(status, "VmHWM") + extra,

@@ -6,7 +6,8 @@
 - ``services``: long-running services with sealed secrets and data
 - ``sessions``: requests the key that a file needs
 - ``keeping``: the client's methods that keep data available
-- ``store``, ``push_pull``: data sets in the coordinator's store, and their transfer
+- ``store``: data sets in the coordinator's store
+- ``push_pull``: their transfer
 - ``notices``: tells the custodians which files depend on an epoch
 - ``key_requests``: signed requests to the custodians
 """

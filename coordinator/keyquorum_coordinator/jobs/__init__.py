@@ -14,6 +14,7 @@
 - ``records``: a stored job and its events, as values
 - ``states``: the states of a job, and the allowed moves
 - ``releases``: passes custodians' answers to owners and workers
+- ``grants``: grants, and the data sets that a job may open
 - ``leaves``: what the ledger records about jobs
 - ``artifacts``: encrypted uploads and results
 - ``openings``: uncommitted jobs, and the limit of unfinished jobs

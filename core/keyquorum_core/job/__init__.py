@@ -8,6 +8,7 @@
 - ``bundle_names``: the allowed file names in a bundle
 - ``artifact``: the encryption of files of any size
 - ``data_file``: encrypted data that stays with its owner
+- ``data_notice``: which files depend on an epoch
 - ``provenance``: signed statements about prepared data
 - ``statements``: the owner's and the worker's signed statements about a job
 - ``interim``: checkpoints and live logs

@@ -9,5 +9,6 @@
 - ``lookup``: how a program reads a secret
 - ``keeper``: a second process, which ends the service even if the agent cannot
 - ``confinement``: starts the service's command
+- ``footprint``: keeps the memory small
 - ``folder``: the folder in memory, and its erasure
 """

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import gc
 import os
-import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import Annotated, NoReturn
@@ -23,8 +21,6 @@ Service = Annotated[str, typer.Option(help="The service: OWNER/NAME, or its id. 
 
 _LEASE_ENDED = 75
 _FAILED = 125
-_NOT_NEEDED = ("rich", "grpc_tools", "grpc_health", "grpc_reflection")
-"""structlog and grpc import these if they can."""
 
 
 @app.command()
@@ -68,6 +64,7 @@ def ready() -> None:
 
 
 def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: list[str], *, pod: bool) -> NoReturn:
+    from keyquorum_gpu_worker.agent import footprint
     from keyquorum_gpu_worker.agent.folder import Folder
     from keyquorum_gpu_worker.agent.keeper import start_keeper
     from keyquorum_gpu_worker.agent.settings import FILE, Access, parse_settings
@@ -85,10 +82,8 @@ def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: 
         os.umask(0o022)
         folder = Folder.shared(settings.folder) if command is None else Folder.private()
         harden()
-        gc.freeze()  # so that both processes go on sharing their memory
+        footprint.prepare()
         keeper = start_keeper(folder, for_command=command is not None)
-        for name in _NOT_NEEDED:
-            sys.modules.setdefault(name, None)  # type: ignore[arg-type]
         import asyncio
 
         from keyquorum_gpu_worker.agent.session import Exec, Session

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import ctypes
-import gc
 import json
 import os
 import signal
@@ -20,6 +18,7 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.agent.confinement import INSIDE, Command
 from keyquorum_gpu_worker.agent.contents import Contents, open_bundle, placements, write_code, write_files
 from keyquorum_gpu_worker.agent.folder import Folder
+from keyquorum_gpu_worker.agent.footprint import return_memory
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.agent.resources import Resources
 from keyquorum_gpu_worker.agent.settings import Access, Settings
@@ -143,7 +142,7 @@ class Session:
             write_code(top / "code", contents, access)
             self._tell(command=asdict(self._command(asked, contents, user)))
         self._log.info("service started", id=leasing.binding.job_id, lease_seconds=grant.terms.seconds)
-        asyncio.get_running_loop().call_soon(_return_memory)
+        asyncio.get_running_loop().call_soon(return_memory)
 
     def _over(self) -> bool:
         return self._end.done() or boottime() >= self._until
@@ -160,7 +159,7 @@ class Session:
         def said(event: str, values: dict[str, object]) -> None:
             if "renewals" in values:
                 self._extend(lease.grant)
-                _return_memory()
+                return_memory()
             self._log.info(event, **values)
 
         why = await keep(lease, renew, said, look=5.0)
@@ -204,10 +203,3 @@ class Session:
         os.chown(path, access.owner, access.group)
         path.chmod(access.mode & 0o444 | (access.mode & 0o444) >> 1)  # connecting needs the right to write
         print(json.dumps(ready | {"socket": str(path)}), flush=True)
-
-
-def _return_memory() -> None:
-    """glibc keeps the memory of downloads and renewals unless it is asked to return it."""
-    gc.collect()
-    with suppress(AttributeError):
-        ctypes.CDLL(None).malloc_trim(0)
