@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import re
 import subprocess
 import tarfile
 from pathlib import Path
@@ -34,7 +35,19 @@ def extract(commit: str, folder: Path) -> Path:
         raise LookupError(f"{' '.join(command)}: {done.stderr.decode(errors='replace').strip()}")
     with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
         archive.extractall(folder, filter="data")
+    _isolate_with_own_source(folder)
     return folder
+
+
+def _isolate_with_own_source(folder: Path) -> None:
+    """The worker starts its jail with ``python -I``, which ignores ``PYTHONPATH`` and would find today's source."""
+    first = f"import runpy, sys; sys.path[:0] = {python_path(folder).split(os.pathsep)!r}\n"
+    for file in (folder / "gpu_worker").rglob("*.py"):
+        text = file.read_text().replace('"-I", "-c", ', f'"-I", "-c", {first!r} + ')
+        for module in re.findall(r'"-I", "-m", "(keyquorum[\w.]+)"', text):
+            code = f"{first}runpy.run_module({module!r}, run_name='__main__', alter_sys=True)"
+            text = text.replace(f'"-m", "{module}"', f'"-c", {code!r}')
+        file.write_text(text)
 
 
 def python_path(folder: Path) -> str:
