@@ -158,7 +158,7 @@ def test_commands_of_other_distributions_are_added_and_missing_ones_say_what_to_
         monkeypatch.setattr(keyquorum.cli, "entry_points", lambda group, points=points: points)
         assert run(["demo", "--json"]) == 1
         error = json.loads(capsys.readouterr().out)["error"]
-        assert "pip install keyquorum-local" in error["next_step"]
+        assert "the extra 'local'" in error["next_step"]
 
 
 def test_moments_are_times_or_spans() -> None:

@@ -120,17 +120,27 @@ def _not_installed(name: str, broken: str) -> output.Command:
             f"'keyquorum {name}' needs the distribution keyquorum-local",
             expected="keyquorum-local in the same environment as keyquorum",
             actual=broken or "not installed",
-            next_step="Install it with: python -m pip install keyquorum-local",
+            next_step="Install the extra 'local', as docs/install.md describes.",
         )
 
     return command
+
+
+def _narrowed(app: typer.Typer, given: Sequence[str]) -> typer.Typer:
+    """Keeps only the group that the command line names. Typer would read the options of all commands, which is slow."""
+    named = [
+        each for each in app.registered_groups if each.typer_instance and each.typer_instance.info.name in given[:1]
+    ]
+    if named:
+        app.registered_groups, app.registered_commands = named, []
+    return app
 
 
 def run(arguments: Sequence[str] | None = None) -> int:
     """Runs one command line and returns its exit status. Errors that a user can cause are printed, not raised."""
     given = list(sys.argv[1:] if arguments is None else arguments)
     try:
-        build()(given, prog_name="keyquorum")
+        _narrowed(build(), given)(given, prog_name="keyquorum")
     except SystemExit as stop:
         return stop.code if isinstance(stop.code, int) else int(stop.code is not None)
     except KeyquorumError as error:

@@ -88,7 +88,7 @@ async def _serve(witness: OwnWitness, listen: str) -> None:
             "the witness needs packages that are not installed",
             expected="starlette, uvicorn",
             actual=error,
-            next_step="Install them with: python -m pip install 'keyquorum[witness]'",
+            next_step="Install the extra 'witness', as docs/install.md describes.",
         ) from None
     stop = stop_event()
     if sys.platform != "win32":
