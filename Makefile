@@ -53,6 +53,11 @@ years: $(STAMP)
 explore: $(STAMP)
 	KEYQUORUM_EXPLORE=1 $(BIN)/python -m pytest tests/explore
 
+# The commands of docs/install.md, with a home, an environment and a network namespace for each party.
+.PHONY: rehearse-install
+rehearse-install: dist
+	$(BIN)/python scripts/rehearse_install.py
+
 lint: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .

@@ -12,7 +12,7 @@ import json
 import os
 import signal
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from pathlib import Path
 from typing import IO
@@ -477,8 +477,10 @@ def _server_options() -> list[tuple[str, int]]:
     return list(options.items())
 
 
-async def serve(directory: Path) -> None:
-    """Serve until SIGTERM or SIGINT. Prints one line of JSON on standard output when the coordinator is ready."""
+async def serve(directory: Path, *beside: Callable[[CoordinatorServer], Awaitable[None]]) -> bool:
+    """Serve until SIGTERM or SIGINT (returns False), or until one of the tasks ``beside`` ends (returns True).
+
+    Prints one line of JSON on standard output when the coordinator is ready."""
     config = load_config(directory)
     server = CoordinatorServer(config, load_trust(config, int(time.time())))
     stop = asyncio.Event()
@@ -503,8 +505,13 @@ async def serve(directory: Path) -> None:
             flush=True,
         )
         _log.info("serving", name=config.name, cluster=config.cluster, address=server.address)
-        await stop.wait()
+        tasks = [asyncio.ensure_future(each) for each in (stop.wait(), *(task(server) for task in beside))]
+        ended, running = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for each in running:
+            each.cancel()
+        ended.pop().result()
         _log.info("stopping", grace=config.shutdown_grace)
     finally:
         await server.stop(config.shutdown_grace)
     _log.info("stopped")
+    return not stop.is_set()

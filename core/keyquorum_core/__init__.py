@@ -22,6 +22,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``datasets``: data that is sealed to a quorum, and grants
 - ``encoding``: canonical JSON, strict parsing and names
 - ``job``: manifests, bundles and encrypted files
+- ``joining``: links, words, and what members believe of the coordinator's board
 - ``leaves``: the entries of the ledger
 - ``ledger``: the ledger's trees, proofs and signatures
 - ``operators``: rosters, bulletins and approvals

@@ -16,6 +16,7 @@ import typer
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker import tpm_commands
 from keyquorum_gpu_worker.agent import commands as agent_commands
+from keyquorum_gpu_worker.join_command import join
 from keyquorum_protos.wire.help_texts import join_lines
 from keyquorum_protos.wire.refusals import refuse, show_refusal
 
@@ -189,6 +190,9 @@ def _print_evidence(found: dict[str, Any]) -> None:
             if name not in ("evidence", "endorsements"):
                 print(f"{name:>16}  {str(value)[:160]}")
         print(f"{'endorsements':>16}  {len(item['endorsements'])}")
+
+
+app.command()(join)
 
 
 def main() -> None:

@@ -48,7 +48,7 @@ from keyquorum_protos.wire.files import parse_toml, read_bytes
 from keyquorum_protos.wire.logs import logger
 from keyquorum_protos.wire.tls_files import TlsFiles
 
-__all__ = ["CONFIG_NAME", "WorkerConfig", "load_config", "load_roster", "load_sources", "load_tls"]
+__all__ = ["CONFIG_NAME", "WorkerConfig", "load_config", "load_roster", "load_sources", "load_tls", "sources_in"]
 
 CONFIG_NAME = "worker.toml"
 _SECTIONS: Mapping[str, Callable[[Fields, Path], Callable[[], EvidenceSource]]] = {
@@ -155,6 +155,14 @@ def load_roster(config: WorkerConfig, clock: Callable[[], float] = time.time) ->
     operators, threshold = parse_operators(read_bytes(config.operators, "operators file"))
     envelope = read_bytes(config.roster, "the roster", 2 * MAX_ROSTER)
     return open_roster(envelope, operators, threshold, int(clock()), cluster=config.cluster)
+
+
+def sources_in(sections: bytes, directory: Path) -> Collection:
+    """Like :func:`load_sources`, for TOML that has only evidence sections."""
+    fields = parse_toml(sections, "the evidence sections")
+    makers = [read(fields.object(name), directory) for name, read in _SECTIONS.items() if name in fields]
+    fields.done()
+    return Collection([make() for make in makers])
 
 
 def load_sources(config: WorkerConfig) -> Collection:

@@ -1,7 +1,8 @@
 """The roster that the worker uses: the one on disk, or a newer one that the coordinator sent.
 
 The coordinator is not trusted. A roster counts only if the operators in ``operators.json`` signed it, as for the file
-on disk. So the worker follows changes of the committee by itself, and new operators must be accepted by hand.
+on disk. So the worker follows changes of the committee by itself, and new operators must be accepted by hand. Only a
+worker that joined with a link follows them, too: the board has the signatures of their predecessors.
 """
 
 from __future__ import annotations
@@ -10,10 +11,13 @@ import time
 from collections.abc import Callable
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.operators.roster import Roster, open_roster, parse_operators, peek_roster
+from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, parse_operators, peek_roster
 from keyquorum_gpu_worker.config import WorkerConfig, load_roster
 from keyquorum_protos.wire.atomic import replace_file
 from keyquorum_protos.wire.files import read_bytes
+from keyquorum_protos.wire.joining.install import install_roster
+from keyquorum_protos.wire.joining.member import Member
+from keyquorum_protos.wire.joining.memory import MEMORY
 from keyquorum_protos.wire.logs import logger
 
 __all__ = ["RosterInUse"]
@@ -26,6 +30,7 @@ class RosterInUse:
         self._config = config
         self._clock = clock
         self._on_disk = True
+        self._ask_board()
         self.current: Roster = load_roster(config, clock)
         self.seen = self.current.version
         """The newest version that this worker was offered, also if it could not be used."""
@@ -48,6 +53,7 @@ class RosterInUse:
     def follow(self, envelope: bytes) -> None:
         """Use a newer roster from the coordinator, and save it. One that cannot be used is logged and ignored."""
         log = logger().bind(worker=self._config.name)
+        self._ask_board()
         try:
             self.seen = max(self.seen, peek_roster(envelope).version)
             operators, threshold = parse_operators(read_bytes(self._config.operators, "operators file"))
@@ -70,6 +76,18 @@ class RosterInUse:
         else:
             self._use(found, on_disk=True)
         log.info("following the cluster's new roster", version=found.version)
+
+    def _ask_board(self) -> None:
+        roster = self._config.roster
+        if (roster.parent / MEMORY).exists():
+            try:
+                member = Member(roster.parent, seconds=3)
+                member.look()
+                install_roster(
+                    member.learn(read_bytes(roster, "the roster", 2 * MAX_ROSTER)), roster, self._config.operators
+                )
+            except KeyquorumError as error:
+                logger().warning("could not look for a newer roster on the board", **error.as_dict())
 
     def _use(self, roster: Roster, *, on_disk: bool) -> None:
         self.current, self._on_disk = roster, on_disk

@@ -27,6 +27,7 @@ from keyquorum.cli import (
     drill,
     grant,
     identity,
+    inbox,
     job,
     job_packed,
     ledger,
@@ -78,6 +79,7 @@ def build() -> typer.Typer:
     app.add_typer(audit.app)
     app.add_typer(witness.app)
     app.add_typer(identity.app)
+    app.add_typer(inbox.app)
     app.add_typer(roster_change.app)  # the group `roster`; the module roster_change adds commands to it
     app.add_typer(policy.app)
     app.add_typer(prepare.app)

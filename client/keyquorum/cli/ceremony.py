@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from keyquorum.cli.inbox import inbox_of
 from keyquorum.cli.key import KeyArgument, app, dependents_of, show_ceremonies, show_record, warn_of_erasure
 from keyquorum.cli.operator import show_order
 from keyquorum.cli.ui import output
@@ -37,6 +38,9 @@ _Out = Annotated[
         show_default=False,
     ),
 ]
+_Inbox = Annotated[
+    bool, typer.Option("--inbox", help="Put the order into the operators' inboxes. It runs when enough have signed.")
+]
 _Yes = Annotated[bool, typer.Option("--yes", help="Do not ask before an epoch is destroyed.")]
 _Change = Annotated[
     str | None, typer.Option(help="New value, as in `key create`. Default: no change.", show_default=False)
@@ -64,6 +68,7 @@ def rotate(
     ] = None,
     epoch: Annotated[int, typer.Option(min=0, help="With --out: the new epoch's number. 0 means the next one.")] = 0,
     out: _Out = None,
+    inbox: _Inbox = False,
     operator_key: _OperatorKeys = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -77,7 +82,7 @@ def rotate(
     The options also change the key's policy. Some changes need as many operators as a new roster: longer leases, rarer
     rotation, shorter retention, and more absent custodians.
     """
-    if epoch and out is None:
+    if epoch and out is None and not inbox:
         raise typer.BadParameter("--epoch needs --out")
     with output.client_of(profile, passphrase_file) as client:
         changes = {
@@ -91,9 +96,14 @@ def rotate(
             given["absent_at_most"] = absent_at_most
         before = client.key(key)
         policy = _changed(before.policy, given) if given else None
-        if out is not None:
+        if out is not None or inbox:
             _write(
-                client, client.order_rotation(key, policy=policy, renew=renew, epoch=epoch), out, operator_key, as_json
+                client,
+                client.order_rotation(key, policy=policy, renew=renew, epoch=epoch),
+                out,
+                inbox,
+                operator_key,
+                as_json,
             )
             return
         with bars() as report:
@@ -104,13 +114,23 @@ def rotate(
         warn_of_erasure(client.key(key, before.epoch), dependents_of(client, key) or ())
 
 
-def _write(client: Client, order: bytes, out: Path, operator_keys: list[Path] | None, as_json: bool) -> None:
+def _write(
+    client: Client, order: bytes, out: Path | None, inbox: bool, operator_keys: list[Path] | None, as_json: bool
+) -> None:
     from keyquorum.files.keyfiles import write_new
 
     if operator_keys:
         raise typer.BadParameter("--out signs with your own key only; add others with `keyquorum operator cosign`")
-    write_new(out, order, private=False)
+    if out is not None:
+        write_new(out, order, private=False)
+    if inbox:
+        inbox_of(client.profile.path or "", None).add(order)
     show_order(order, [client.profile.principal("operator").name], as_json)
+    if inbox:
+        output.note(
+            "It runs when enough operators have signed it with `keyquorum sign`. See `keyquorum key ceremonies`."
+        )
+        return
     output.note(f"Nothing has changed yet. The next operator runs: keyquorum operator cosign {out} --operator-key KEY")
     output.note("with --out SIGNED. When enough have signed: keyquorum key send SIGNED")
 
@@ -135,6 +155,7 @@ def repair(
         ),
     ] = False,
     out: _Out = None,
+    inbox: _Inbox = False,
     operator_key: _OperatorKeys = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -145,9 +166,14 @@ def repair(
     The custodian gets them from the other custodians that hold them, and checks each against the epoch's certificate.
     """
     with output.client_of(profile, passphrase_file) as client:
-        if out is not None:
+        if out is not None or inbox:
             _write(
-                client, client.order_repair(key, custodian, epoch=epoch, replace=replace), out, operator_key, as_json
+                client,
+                client.order_repair(key, custodian, epoch=epoch, replace=replace),
+                out,
+                inbox,
+                operator_key,
+                as_json,
             )
             return
         with bars() as report:
@@ -163,6 +189,7 @@ def destroy(
     epoch: Annotated[int, typer.Option(min=1, help="The epoch to destroy.")],
     operator_key: _OperatorKeys = None,
     out: _Out = None,
+    inbox: _Inbox = False,
     yes: _Yes = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -174,9 +201,9 @@ def destroy(
     be decrypted again.
     """
     with output.client_of(profile, passphrase_file) as client:
-        _confirm(client, key, epoch, ask=not yes and out is None)
-        if out is not None:
-            _write(client, client.order_destruction(key, epoch), out, operator_key, as_json)
+        _confirm(client, key, epoch, ask=not yes and (out is None or inbox))
+        if out is not None or inbox:
+            _write(client, client.order_destruction(key, epoch), out, inbox, operator_key, as_json)
             return
         with bars() as report:
             ended = client.key_destroy(key, epoch, operator_keys=operator_key or (), progress=report)

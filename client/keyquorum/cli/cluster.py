@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from keyquorum.cli import cluster_plan
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 
@@ -18,7 +19,9 @@ if TYPE_CHECKING:
 
 __all__ = ["Look", "app"]
 
-app = typer.Typer(name="cluster", help="Show the state of the cluster.", no_args_is_help=True)
+app = typer.Typer(name="cluster", help="Show the state of the cluster, and change it.", no_args_is_help=True)
+app.command()(cluster_plan.plan)
+app.command()(cluster_plan.apply)
 
 
 @app.callback()

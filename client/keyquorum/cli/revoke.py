@@ -6,12 +6,13 @@ Custodians apply a revocation as soon as they receive it.
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from keyquorum.cli.inbox import inbox_of, show_changes
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.durations import duration
 from keyquorum_core.errors import Reason, RefusedError
@@ -194,7 +195,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     from keyquorum.files.keyfiles import unlock, write_new
     from keyquorum.operators.revocations import open_revocations, successor
     from keyquorum.profile import load_profile
-    from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
+    from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, peek_bulletin, sign_bulletin
     from keyquorum_core.revocations import NOTHING, Revocation, Revocations
     from keyquorum_protos.wire.files import read_bytes
 
@@ -203,13 +204,20 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     seconds = duration(wish.expires)
     if seconds == 0:
         raise typer.BadParameter("--expires: a list of revocations must expire")
-    found = load_profile(output.needs_profile(profile))
+    path = profile if profile and wish.offline else output.needs_profile(profile)
+    found = load_profile(path)
+    alone = 1 + len(wish.keys) < found.roster.operator_threshold
+    inbox = inbox_of(path, None) if alone and wish.out is None and output.has_joined(path) else None
     previous: Bulletin | None = None
     if wish.base is not None:
         previous = open_revocations(read_bytes(wish.base, "present document", MAX_BULLETIN_ENVELOPE), found)
     elif not wish.offline:
         with output.client_of(profile, passphrase_file) as client:
             previous = client.revocations().document
+        # A proposal that still waits is part of the next one, which would otherwise drop its entries.
+        latest = inbox.latest("revocations") if inbox else None
+        if latest and (previous is None or latest.version > previous.version):
+            previous = peek_bulletin(latest.envelope)
     ask = output.passphrase_source(passphrase_file)
     me = found.principal("operator")
     signers = [unlock(me.key_file, "operator", me.name, ask)]
@@ -224,6 +232,15 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         expires_at=now + seconds,
         signers=[each.identity for each in signers],
     )
+    if inbox is not None:
+        made = replace(made, version=max(made.version, inbox.tray().next_version(made.kind)))
+        item = inbox.add(sign_bulletin(made, [each.identity for each in signers]))
+        if as_json:
+            output.emit({**item.as_dict(), "version": made.version, "sha256": made.digest, "sent": False})
+        else:
+            show_changes(item.title, item.digest, item.changes)
+        output.note("NOT IN FORCE YET. Call the other operators: they must run `keyquorum sign`.")
+        return
     missing = found.roster.operator_threshold - len({each.identity.public for each in signers})
     if missing > 0 and wish.out is None:
         raise RefusedError(

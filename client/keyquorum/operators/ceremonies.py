@@ -313,7 +313,7 @@ class Ceremonies:
                 expected=f"{roster.operator_threshold} operators of the roster",
                 actual=", ".join(signers),
                 next_step="Write the order to a file with --out FILE. The others sign it with `keyquorum operator"
-                " cosign`, each on their own machine. Then run `keyquorum key send FILE`.",
+                " cosign`, each on their own machine. Then run `keyquorum key send FILE`. Or use --inbox.",
             )
 
     async def make(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> KeyRecord:

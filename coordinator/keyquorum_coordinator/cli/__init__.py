@@ -17,7 +17,7 @@ os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 
 import typer
 
-from keyquorum_coordinator.cli import ledger, worker
+from keyquorum_coordinator.cli import joining, ledger, worker
 from keyquorum_coordinator.cli.options import Directory, Json
 from keyquorum_core.errors import Reason, UnavailableError, printable
 from keyquorum_protos.wire.help_texts import join_lines
@@ -36,6 +36,7 @@ app = typer.Typer(
 policy_app = typer.Typer(
     no_args_is_help=True, help="Install the policies and lists that this coordinator checks jobs against."
 )
+app.add_typer(joining.app)
 app.add_typer(policy_app, name="policy")
 app.add_typer(ledger.app, name="ledger")
 app.add_typer(worker.app, name="worker")
@@ -162,15 +163,7 @@ def serve(
     """Serve until SIGTERM. All files are checked first. When the coordinator is ready, it prints one line of JSON."""
     if log_level not in ("debug", "info", "warning", "error"):
         raise typer.BadParameter("must be debug, info, warning or error", param_hint="--log-level")
-    import asyncio
-
-    from keyquorum_coordinator.server import serve as run
-    from keyquorum_protos.wire.logs import configure
-
-    # Unlike a custodian, the coordinator doesn't protect its memory against debuggers: it holds no secret keys.
-    with refusals():
-        configure(log_level)
-        asyncio.run(run(directory))
+    joining.run_server(directory, log_level)
 
 
 @app.command()

@@ -36,7 +36,7 @@ from keyquorum_protos.wire.certificates import CertificateAuthority, dates_of, s
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.ports import choose_port, parse_address
 
-__all__ = ["CALLER_ROLES", "initialise", "issue_certificate", "renew_authority"]
+__all__ = ["CALLER_ROLES", "initialise", "issue_certificate", "renew_authority", "with_free_port"]
 
 CALLER_ROLES = ("owner", "worker", "operator")
 
@@ -50,9 +50,9 @@ def initialise(config: CoordinatorConfig, *, now: int, signer: LogSigner | None 
     check_names(config.name, config.cluster)
     config = dataclasses.replace(
         config,
-        listen=_choose_port(config.listen, "--listen"),
-        metrics_listen=_choose_port(config.metrics_listen, "--metrics-listen") if config.metrics_listen else "",
-        ledger_listen=_choose_port(config.ledger_listen, "--ledger-listen") if config.ledger_listen else "",
+        listen=with_free_port(config.listen, "--listen"),
+        metrics_listen=with_free_port(config.metrics_listen, "--metrics-listen") if config.metrics_listen else "",
+        ledger_listen=with_free_port(config.ledger_listen, "--ledger-listen") if config.ledger_listen else "",
     )
     target = config.directory
     if target.exists() and (not target.is_dir() or any(target.iterdir())):
@@ -155,6 +155,6 @@ def _write(path: Path, data: bytes, mode: int) -> None:
         os.fsync(file.fileno())
 
 
-def _choose_port(address: str, what: str) -> str:
+def with_free_port(address: str, what: str) -> str:
     host, port = parse_address(address, what)
     return address if port else f"{host}:{choose_port(host.strip('[]'))}"

@@ -35,9 +35,10 @@ from keyquorum_core.attestation.sev_snp.products import CPUID_MODELS, Product
 from keyquorum_core.attestation.sev_snp.report import CHIP_ID_BYTES, REPORT_BYTES, SIGNED_BYTES
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["DEVELOPMENT_TCB", "DevelopmentChip", "DevelopmentVendor"]
+__all__ = ["DEVELOPMENT_TCB", "MEASUREMENT", "DevelopmentChip", "DevelopmentVendor", "development_reference"]
 
 DEVELOPMENT_TCB: Mapping[str, int] = {"fmc": 1, "bootloader": 3, "tee": 1, "snp": 8, "microcode": 115}
+MEASUREMENT = "6b65797175" + "00" * 43  # the development platform's launch measurement: "keyqu", then zeros
 _CA_SECONDS = 25 * 365 * 86400
 _CHIP_SECONDS = 7 * 365 * 86400
 _POLICY = 0x30000  # bit 16 allows SMT, and bit 17 must be one
@@ -323,6 +324,32 @@ def _integer(value: int) -> bytes:
 def _ia5(text: str) -> bytes:
     """DER IA5String of at most 127 characters."""
     return bytes([0x16, len(text)]) + text.encode("ascii")
+
+
+def development_reference(roots: list[str]) -> dict[str, object]:
+    """Returns reference values that accept only simulated chips of these vendors, with :data:`MEASUREMENT`."""
+    image = {
+        "name": "development platform",
+        "measurement": MEASUREMENT,
+        "host_data": ["00" * 32],
+        "id_key_digests": ["00" * 48],
+        "author_key_digests": ["00" * 48],
+        "minimum_guest_svn": 0,
+    }
+    return {
+        "max_evidence_age": 600,
+        "sev-snp": {
+            "roots": [],
+            "development_roots": roots,
+            "images": [image],
+            "minimum_tcb": {Product.MILAN.value: {name: DEVELOPMENT_TCB[name] for name in Product.MILAN.layout}},
+            "tcb_grace": [],
+            "vmpl": [0],
+            "platform_info": {"required": [], "allowed": ["SMT_EN"]},
+            "revocation": "when-given",
+            "max_revocation_age": 86400,
+        },
+    }
 
 
 def _fingerprint(der: bytes) -> str:

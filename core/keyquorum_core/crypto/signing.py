@@ -34,6 +34,7 @@ __all__ = [
     "PublicIdentity",
     "Unverified",
     "ed25519_public",
+    "keep_signatures",
     "merge",
     "open_envelope",
     "open_multi",
@@ -374,6 +375,29 @@ def set_apart(
         known = any(each._ed25519_verifies(message, pair[0][1]) for each in signers.values())
         (theirs if known else others).extend(pair)
     return _verify_pairs(message, theirs, signers, 0, what), _envelope(payload_type, payload, others)
+
+
+def keep_signatures(
+    copies: Sequence[bytes], signers: Iterable[PublicIdentity], max_bytes: int = MAX_ENVELOPE
+) -> tuple[frozenset[PublicIdentity], bytes]:
+    """Collect the valid signatures of ``signers`` over the first copy's payload, and drop all others.
+
+    Returns those that signed, and one envelope. Unlike in :func:`merge`, a spoilt copy cannot displace a good
+    signature. Raises :class:`MalformedError`.
+    """
+    payload_type = peek_type(copies[0], "document", max_bytes)
+    parsed = [_parse(each, payload_type, "document", max_bytes) for each in copies]
+    payload = parsed[0][0]
+    message = pae(payload_type, payload)
+    pairs = sorted({pair for _, found in parsed for pair in zip(found[::2], found[1::2], strict=False)})
+    kept = {}
+    for signer in sorted(signers, key=lambda each: each.fingerprint):
+        hints = f"{signer.fingerprint[:16]}/ed25519", f"{signer.fingerprint[:16]}/ml-dsa-65"
+        for first, second in pairs:
+            if (first[0], second[0]) == hints and not signer.verifies(message, first[1], second[1]):
+                kept[signer] = first, second
+                break
+    return frozenset(kept), _envelope(payload_type, payload, [entry for pair in kept.values() for entry in pair])
 
 
 def open_multi(

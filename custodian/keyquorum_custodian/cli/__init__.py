@@ -22,6 +22,7 @@ import typer
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, printable
 from keyquorum_custodian.cli.backup import backup_app, restore
+from keyquorum_custodian.cli.joining import joining_app
 from keyquorum_custodian.cli.operators import operators_app
 from keyquorum_custodian.cli.options import Directory as _Directory
 from keyquorum_custodian.cli.options import Json as _Json
@@ -56,6 +57,7 @@ app = typer.Typer(
     help="Run and manage one custodian. A custodian stores secret seeds of the cluster's keys. It checks every request"
     " for a key itself and releases its share only if all checks pass.",
 )
+app.add_typer(joining_app)
 app.add_typer(sealing_app)
 owner_app = typer.Typer(no_args_is_help=True, help="Manage the owners whose jobs this custodian accepts.")
 app.add_typer(owner_app, name="owner")

@@ -13,7 +13,9 @@ from __future__ import annotations
 import asyncio
 import os
 import sys
+import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NoReturn
 
@@ -56,9 +58,27 @@ def _serve(directory: Path, log_level: str, descriptor: int, state: str) -> None
 
     harden()  # needed again, because executing a program undoes it
     logs.configure(log_level)
+    _mend_roster(directory)
     node = open_node(directory, _read_secret(descriptor)) if state == "open" else open_sealed(directory)
     if asyncio.run(serve(node, _announce if state != _AGAIN else lambda line: None)):
         _execute(directory.absolute(), log_level, -1, _AGAIN)
+
+
+def _mend_roster(directory: Path) -> None:
+    """Asks the board if the roster expired while the custodian was stopped, or its installation was interrupted."""
+    from keyquorum_custodian.config import load_config
+    from keyquorum_custodian.node import load_roster
+    from keyquorum_custodian.trust.delivery import Delivery
+
+    config = load_config(directory)
+    try:
+        load_roster(config, int(time.time()))
+    except KeyquorumError:
+        with suppress(KeyquorumError):  # opening the custodian reports the roster's problem
+            delivery = Delivery(config)
+            with suppress(UnavailableError):
+                delivery.member.look()
+            delivery.install()
 
 
 def _announce(line: str) -> None:

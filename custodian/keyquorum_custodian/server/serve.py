@@ -24,7 +24,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_custodian import __version__
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import Metrics
-from keyquorum_custodian.node import Node
+from keyquorum_custodian.node import Node, assemble
 from keyquorum_custodian.offload import Beside
 from keyquorum_custodian.server.certificate_watch import watch_certificates
 from keyquorum_custodian.server.collateral import CollateralService
@@ -54,6 +54,7 @@ from keyquorum_custodian.server.sealed import SealedServer
 from keyquorum_custodian.server.sealed_node import SealedNode
 from keyquorum_custodian.server.services import AdminService, CeremoniesService, CustodianService
 from keyquorum_custodian.tls_files import certificates
+from keyquorum_custodian.trust.delivery import follow_board
 from keyquorum_protos.v1 import (
     custodian_pb2_grpc,
     data_notices_pb2_grpc,
@@ -288,6 +289,8 @@ async def serve(node: Node | SealedNode, announce: Callable[[str], None]) -> boo
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop.set)
     announced = False
+    new_roster = asyncio.Event()
+    follow_board(node.config, partial(loop.call_soon_threadsafe, new_roster.set))
     while True:
         server = CustodianServer(node) if isinstance(node, Node) else SealedServer(node)
         following: Node | None = None
@@ -298,11 +301,15 @@ async def serve(node: Node | SealedNode, announce: Callable[[str], None]) -> boo
                 announce(json.dumps(_ready(node, server)))
                 announced = True
             _say_serving(node, server)
-            await _first(stop, server.changed)
+            await _first(stop, server.changed, *([new_roster] if isinstance(node, Node) else []))
             log.info("stopping" if stop.is_set() else "restarting the listeners", custodian=node.config.id)
         finally:
             await server.stop(node.config.shutdown_grace)
             following = server.opened if isinstance(server, SealedServer) else None
+            if isinstance(node, Node) and new_roster.is_set() and not (stop.is_set() or server.changed.is_set()):
+                new_roster.clear()
+                node.epochs.wipe()
+                following = assemble(node.config, node.keystore, node.clock)  # the keystore stays open
             if following is None:
                 node.close()
             elif stop.is_set():

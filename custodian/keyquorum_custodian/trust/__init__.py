@@ -1,5 +1,6 @@
 """The operators, owners and documents that this custodian accepts, and its operator's decisions.
 
+- ``delivery``: installs the documents from the coordinator's board
 - ``owners``: operators, owners and hardware, read from files
 - ``collateral``: the vendors' newest revocations
 - ``bulletins``: the documents that the cluster's operators signed

@@ -6,7 +6,7 @@ refused.
 - ``owners/NAME.json``, ``{"name": NAME, "identity": identity}``: one file for each owner whose manifests are accepted.
   With ``"canary": true`` it is an owner for drills, who gets only canary keys.
 
-An identity is base64 of 1984 bytes. These files never come from the network.
+An identity is base64 of 1984 bytes. In a custodian that joined with a link, ``delivery`` writes these files, too.
 """
 
 from __future__ import annotations

@@ -21,7 +21,12 @@ from pathlib import Path
 
 from keyquorum.files.keyfiles import create_keys
 from keyquorum.operators.policies import load_source, sign_policy
-from keyquorum_core.attestation.development import DEVELOPMENT_TCB, DevelopmentChip, DevelopmentVendor
+from keyquorum_core.attestation.development import (
+    MEASUREMENT,
+    DevelopmentChip,
+    DevelopmentVendor,
+    development_reference,
+)
 from keyquorum_core.crypto.keywrap import load_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
@@ -42,7 +47,6 @@ CUSTODIANS: tuple[tuple[str, str], ...] = (
     ("jp-1", "JP"),
 )
 QUORUM: Mapping[str, object] = {"at_least": 3, "jurisdictions": 2}
-MEASUREMENT = "6b65797175" + "00" * 43  # the development platform's launch measurement: "keyqu", then zeros
 REGION = "eu"
 CONTROLS = "research-open"
 WORKER = "gpu-1"
@@ -262,32 +266,6 @@ def _install_policies(layout: Layout, operator: Identity, now: int) -> None:
         _write(place / "bulletins" / "policy.json", bundle)
 
 
-def _reference(vendor: DevelopmentVendor, chip: DevelopmentChip) -> dict[str, object]:
-    """Returns reference values that accept only the development platform."""
-    image = {
-        "name": "development platform",
-        "measurement": MEASUREMENT,
-        "host_data": ["00" * 32],
-        "id_key_digests": ["00" * 48],
-        "author_key_digests": ["00" * 48],
-        "minimum_guest_svn": 0,
-    }
-    return {
-        "max_evidence_age": 600,
-        "sev-snp": {
-            "roots": [],
-            "development_roots": [vendor.root],
-            "images": [image],
-            "minimum_tcb": {chip.product.value: {name: DEVELOPMENT_TCB[name] for name in chip.product.layout}},
-            "tcb_grace": [],
-            "vmpl": [0],
-            "platform_info": {"required": [], "allowed": ["SMT_EN"]},
-            "revocation": "when-given",
-            "max_revocation_age": 86400,
-        },
-    }
-
-
 def _inventory(chip: DevelopmentChip) -> dict[str, object]:
     machine = {"name": WORKER, "region": REGION, "provider": "this-machine", "model": "development", "owner": "you"}
     return {"machines": [{**machine, "hardware": {"sev-snp": [chip.chip_id.hex()]}}]}
@@ -305,7 +283,7 @@ def _hand_out(layout: Layout, vendor: DevelopmentVendor, operator: Identity, now
     _write(layout.worker / "platform" / "measurement", MEASUREMENT.encode())
     documents = {
         kind: sign_bulletin(Bulletin(CLUSTER, kind, 1, now, now + 365 * 86400, body), [operator])
-        for kind, body in (("reference-values", _reference(vendor, chip)), ("inventory", _inventory(chip)))
+        for kind, body in (("reference-values", development_reference([vendor.root])), ("inventory", _inventory(chip)))
     }
     public = (layout.root / "alice.pub.json").read_bytes()
     drill = (layout.coordinator / "drill.pub.json").read_bytes()

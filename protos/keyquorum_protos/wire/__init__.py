@@ -11,6 +11,7 @@
 - ``ahead``: reads a stream ahead of its consumer
 - ``paging``: divides long lists into several answers
 - ``blocks``: moves the blocks of a stored data set
+- ``joining``: joins a cluster, and receives its documents
 - ``witness_http``: serves a witness of the ledger over HTTP
 - ``http_listener``: serves HTTP next to other work
 - ``ports``: parses addresses and chooses free ports

@@ -26,6 +26,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 __all__ = [
     "DAY",
+    "EARLY",
     "LONGEST_DAYS",
     "OWN_DAYS",
     "CertificateAuthority",
@@ -49,7 +50,7 @@ OWN_DAYS: Final = 90
 LONGEST_DAYS: Final = 825
 """The longest lifetime of a caller's certificate."""
 _AUTHORITY_DAYS: Final = 3650
-_EARLY: Final = 300
+EARLY: Final = 300
 """Certificates are valid from this many seconds before they are issued, because clocks differ."""
 
 
@@ -147,7 +148,7 @@ class CertificateAuthority:
             .issuer_name(name)
             .public_key(key.public_key())
             .serial_number(x509.random_serial_number())
-            .not_valid_before(_time(now - _EARLY))
+            .not_valid_before(_time(now - EARLY))
             .not_valid_after(_time(now + days * DAY))
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .sign(key, hashes.SHA256())
@@ -186,7 +187,7 @@ class CertificateAuthority:
         old = _load(certificate)
         start, end = dates_of(certificate)
         seconds = min(end - start, LONGEST_DAYS * DAY)
-        made = self._certify(cluster, role, name, _checked(old.public_key()), now, now + seconds - _EARLY)
+        made = self._certify(cluster, role, name, _checked(old.public_key()), now, now + seconds - EARLY)
         return made.public_bytes(serialization.Encoding.PEM)
 
     def _certify(self, cluster: str, role: str, name: str, key: _PublicKey, now: int, end: int) -> x509.Certificate:
@@ -202,9 +203,9 @@ class CertificateAuthority:
         return builder.issuer_name(self._certificate.subject).sign(self._key, hashes.SHA256())
 
 
-def new_request(role: str, name: str) -> tuple[bytes, bytes]:
-    """A new private key and a signing request for it (PKCS #10), both in PEM format."""
-    key = ec.generate_private_key(ec.SECP256R1())
+def new_request(role: str, name: str, existing: bytes = b"") -> tuple[bytes, bytes]:
+    """A new private key, or the ``existing`` one, and a signing request for it (PKCS #10), all in PEM format."""
+    key = _private(existing, f"{role} {name}") if existing else ec.generate_private_key(ec.SECP256R1())
     request = x509.CertificateSigningRequestBuilder().subject_name(_subject(role, name)).sign(key, hashes.SHA256())
     return _private_pem(key), request.public_bytes(serialization.Encoding.PEM)
 
@@ -341,7 +342,7 @@ def _builder(
         .subject_name(subject)
         .public_key(key)
         .serial_number(x509.random_serial_number())
-        .not_valid_before(_time(now - _EARLY))
+        .not_valid_before(_time(now - EARLY))
         .not_valid_after(_time(end))
         .add_extension(names, critical=False)
         .add_extension(x509.BasicConstraints(ca=authority, path_length=0 if authority else None), critical=True)
@@ -365,7 +366,7 @@ def _encoded(key: object) -> bytes:
     )
 
 
-def _private_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
+def _private_pem(key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) -> bytes:
     return key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
     )

@@ -29,6 +29,7 @@ __all__ = [
     "ProfileOption",
     "client_of",
     "emit",
+    "has_joined",
     "line",
     "needs_profile",
     "new_passphrase",
@@ -46,6 +47,22 @@ PASSPHRASE = "KEYQUORUM_PASSPHRASE"  # noqa: S105 - the name of a variable
 
 def _profile_file(given: Path | None) -> Path | None:
     return find_profile(given) if given is not None or os.path.isfile(default_profile()) else None
+
+
+def has_joined(profile: Path) -> bool:
+    """Whether `keyquorum join` has connected the profile to a board."""
+    return os.path.isfile(profile.parent / "joining.db")
+
+
+def _follow_board(profile: Path) -> None:
+    """Pins the newest roster in a profile that has joined. Without the board, the pinned roster stays in use."""
+    if has_joined(profile):
+        from keyquorum.inbox.joining import catch_up
+
+        try:
+            catch_up(profile)
+        except KeyquorumError as error:
+            note(f"WARNING: could not look for a newer roster: {error.message}")
 
 
 ProfileOption = Annotated[
@@ -179,6 +196,7 @@ def needs_profile(profile: Path | None) -> Path:
     """Returns the profile's path. Without one, the command ends as wrong usage (exit status 2)."""
     if profile is None:
         raise typer.BadParameter(f"no profile: give --profile FILE, set {ENVIRONMENT}, or create {default_profile()}")
+    _follow_board(profile)
     return profile
 
 

@@ -1,0 +1,207 @@
+"""An operator's inbox. Each decision names a digest, so the operator signs exactly what was shown."""
+
+from __future__ import annotations
+
+import os
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Self
+
+from keyquorum.files.keyfiles import PassphraseSource, unlock
+from keyquorum.files.profiles import find_profile
+from keyquorum.inbox.items import Item, State, Tray
+from keyquorum.inbox.joining import key_file, update_profile
+from keyquorum.operators.bulletins import kind_named
+from keyquorum_core.crypto.signing import Identity, peek_payload, peek_type, sign
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, ROSTER, Document, read_refusal
+from keyquorum_core.joining.words import parse_words
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_protos.wire.joining.member import Member
+
+__all__ = ["Inbox"]
+
+_DAY: Final = 86400
+_MAX_SKIP: Final = 1000
+
+
+class Inbox:
+    """The inbox of the operator who ran ``keyquorum join`` for ``profile``.
+
+    Methods block, ask the coordinator's board, and raise :class:`KeyquorumError`. The key is unlocked for the first
+    signature.
+    """
+
+    def __init__(self, profile: str | os.PathLike[str] | None = None, passphrase: PassphraseSource = None) -> None:
+        self.profile = profile if isinstance(profile, Path) else find_profile(profile)
+        self._member = Member(self.profile.parent)
+        self.request = self._member.request
+        if self.request.role != "operator":
+            raise StateError(Reason.ROLE, "only operators have an inbox", actual=str(self.request))
+        self._passphrase = passphrase
+        self._identity: Identity | None = None
+        self._lock = threading.RLock()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Forgets the unlocked key."""
+        self._identity = None
+
+    def items(self, everything: bool = False) -> list[Item]:
+        """The items that wait for this operator, or ``everything`` that is proposed or in force."""
+        return [each for each in self.tray().items() if everything or each.state == "waiting"]
+
+    def item(self, digest: str) -> Item:
+        """Raises ``NOT_FOUND``."""
+        return self._find(digest)[1]
+
+    def sign(self, digest: str, words: str = "") -> Item:
+        """Signs a document, and returns its new state. A request needs its ``words``, and becomes a list of members.
+
+        Raises ``NOT_FOUND``, ``ROLLBACK`` if a newer version is known, and ``DIGEST`` for other words.
+        """
+        with self._lock:
+            tray, item = self._find(digest)
+            if item.needs_words:
+                return self._admit(tray, digest, words)
+            document = tray.documents[digest]
+            newest = tray.pending(document.slot)
+            if item.missing and newest and newest.rank > document.rank:
+                raise RefusedError(
+                    Reason.ROLLBACK,
+                    f"there is a newer proposal than this {document.title}",
+                    expected=f"{newest.title}, {newest.digest}",
+                    next_step="Sign the newer one. If you want the older one, refuse the newer one first.",
+                )
+            return self.propose(document) if item.missing else item
+
+    def refuse(self, digest: str, reason: str) -> None:
+        """Tells the others that this operator will not sign. It is no veto, and takes back no signature."""
+        with self._lock:
+            if self.item(digest).state == "complete":
+                raise StateError(Reason.STATE, "enough operators have signed it", next_step="Propose a newer version.")
+            body, now = {"refused": digest, "reason": reason}, int(time.time())
+            read_refusal(body)
+            signed = sign_bulletin(
+                Bulletin(self.request.cluster, REFUSAL, 1, now, now + 30 * _DAY, body), [self._key()]
+            )
+            self._decide(digest, b"refused")
+            self._send(signed)
+
+    def postpone(self, digest: str, seconds: int = _DAY) -> None:
+        """Hides an item for a time. The others do not learn of it."""
+        self._find(digest)
+        self._decide(digest, b"%d" % (time.time() + seconds))
+
+    def add(self, envelope: bytes) -> Item:
+        """Puts a roster, bulletin or order into the inboxes. At least one operator must have signed it."""
+        with self._lock:
+            document = Document.peek(envelope)
+            self.tray()
+            self._send(envelope)
+            return self.item(document.digest)
+
+    def propose(self, document: Document) -> Item:
+        """Signs a document, and puts it into the inboxes."""
+        with self._lock:
+            self._check(self.tray(), document)
+            payload_type = peek_type(document.envelope, "document", MAX_DOCUMENT)
+            payload = peek_payload(document.envelope, payload_type, "document", MAX_DOCUMENT)
+            self._send(sign(self._key(), payload_type, payload))
+            self._decide(document.digest, b"")
+            return self.item(document.digest)
+
+    def latest(self, slot: str) -> Document | None:
+        """The version that this operator's next change builds on: a proposal with their signature, or the one in force.
+
+        Raises ``STATE`` if another proposal waits. The change would either drop it, or sign it unseen.
+        """
+        tray = self.tray()
+        pending = tray.pending(slot)
+        if pending and pending not in tray.signed(slot):
+            raise StateError(
+                Reason.STATE, f"{pending.title} waits for you", next_step="Sign or refuse it first: `keyquorum sign`."
+            )
+        return pending or tray.register.last(slot)
+
+    def tray(self) -> Tray:
+        """Exchanges documents with the board, which gets back what it has lost, and updates the profile."""
+        with self._lock:
+            member = self._member
+            member.look()
+            known = member.learn()
+            documents = (*known.chain, *known.proposals, *known.accepted.values())
+            for item in (*(each.envelope for each in documents), *(each.encode() for each in known.admitted())):
+                if item not in member.shown:
+                    with suppress(StateError):
+                        member.board.post(item)
+            return Tray(update_profile(member, self.profile), self.request, self._decided)
+
+    def _check(self, tray: Tray, document: Document) -> None:
+        if document.kind == ROSTER:
+            for other in tray.signed(ROSTER):
+                if other.digest != document.digest and self._decided(other.digest) != "refused":
+                    raise RefusedError(
+                        Reason.ROSTER,
+                        f"you have signed another {other.title}, and others can still complete it",
+                        next_step="Make sure by telephone that no other operator signs it. Then run "
+                        f"`keyquorum sign {other.digest} --refuse REASON`.",
+                    )
+        elif isinstance(document.content, Bulletin):
+            last = tray.register.last(document.slot)
+            if document.version > (last.version if last else 0) + _MAX_SKIP:
+                raise RefusedError(Reason.BULLETIN, f"{document.title} skips too many versions", next_step="Refuse it.")
+            if document.kind != MEMBERS:
+                kind = kind_named(document.kind)
+                value = kind.read(document.content)
+                if last and isinstance(last.content, Bulletin) and last.digest != document.digest:
+                    kind.follows(kind.read(last.content), value)
+
+    def _admit(self, tray: Tray, digest: str, words: str) -> Item:
+        request = tray.register.requests[digest]
+        if parse_words(words, str(request)) != request.words:
+            raise RefusedError(
+                Reason.DIGEST,
+                f"this request of {request} has other words",
+                next_step="Compare the words again. If they are right, someone else made this request: refuse it.",
+            )
+        base, now = self.latest(MEMBERS), int(time.time())
+        body = {**(base.body if base else {}), str(request): digest}
+        made = Bulletin(request.cluster, MEMBERS, tray.next_version(MEMBERS), now, now + 365 * _DAY, body)
+        return self.propose(Document.peek(sign_bulletin(made, ())))
+
+    def _send(self, envelope: bytes) -> None:
+        self._member.memory.learn([envelope])  # first, so that the board cannot make an operator forget a signature
+        self._member.board.post(envelope)
+
+    def _find(self, digest: str) -> tuple[Tray, Item]:
+        tray = self.tray()
+        for item in tray.items():
+            if item.digest == digest:
+                return tray, item
+        raise StateError(
+            Reason.NOT_FOUND,
+            "nothing in the inbox has this digest",
+            actual=digest[:80],
+            next_step="It may have expired, or a newer version is in force. Look at `keyquorum sign --all`.",
+        )
+
+    def _decide(self, digest: str, decision: bytes) -> None:
+        self._member.memory.note(**{f"decision {digest}": decision})
+
+    def _decided(self, digest: str) -> State:
+        note = self._member.memory.get(f"decision {digest}")
+        return "refused" if note == b"refused" else "postponed" if int(note or 0) > time.time() else "waiting"
+
+    def _key(self) -> Identity:
+        if self._identity is None:
+            file = key_file(self.profile, "operator", self.request.name)
+            self._identity = unlock(file, "operator", self.request.name, self._passphrase).identity
+        return self._identity

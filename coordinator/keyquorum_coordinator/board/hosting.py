@@ -1,0 +1,118 @@
+"""Runs a coordinator that has a board: waits for a roster, uses each signed document, and restarts for each roster."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import time
+from collections.abc import Iterator
+from contextlib import aclosing, contextmanager
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from keyquorum_coordinator.board.service import listening
+from keyquorum_coordinator.board.store import Board
+from keyquorum_coordinator.config import load_config, load_trust
+from keyquorum_coordinator.jobs.policy import install_document
+from keyquorum_coordinator.server import CoordinatorServer, serve
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.joining.documents import CEREMONY, Document
+from keyquorum_protos.wire.joining.install import install_roster, replaces
+from keyquorum_protos.wire.joining.memory import Memory
+
+__all__ = ["host"]
+
+_STEP_SECONDS: Final = 0.5
+_LOOK_SECONDS: Final = 10
+_POLICIES: Final = ("policy of the coordinator", "export-list", "sanctions-list")
+_log = structlog.get_logger("board")
+
+
+async def host(directory: Path) -> None:
+    """Serves until SIGTERM or SIGINT, with the board if the folder has one."""
+    if not Memory(directory).begun:
+        await serve(directory)
+        return
+    board = Board(load_config(directory))
+    delivery = _Delivery(board)
+    async with listening(board):
+        _log.info("board.serving", address=board.listen)
+        while await delivery.wait_for_roster() and await serve(directory, delivery.until_next_roster):
+            _log.info("restarting with the new roster")
+
+
+class _Delivery:
+    def __init__(self, board: Board) -> None:
+        self._board = board
+        self._config = board.config
+        self._looked = time.monotonic()
+        self._problems: dict[str, str] = {}
+
+    async def wait_for_roster(self) -> bool:
+        """Returns False if the process must end. The board serves meanwhile, so an expired roster can be replaced."""
+        stop = asyncio.Event()
+        for number in (signal.SIGTERM, signal.SIGINT):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+        while not stop.is_set():
+            self._install_roster()
+            if self._board.register.roster is not None:
+                with self._reported("start"):
+                    load_trust(self._config, int(time.time()))
+                    return True
+            await self._step()
+        return False
+
+    async def until_next_roster(self, server: CoordinatorServer) -> None:
+        done: set[bytes] = set()
+        while not await asyncio.to_thread(self._install_roster):
+            register = self._board.register
+            for document in register.in_force(int(time.time())):
+                if document.envelope not in done:
+                    with self._reported(document.title):
+                        await self._deliver(document, server)
+                        done.add(document.envelope)
+            with self._reported("revocations"):  # operators can also send them without the board
+                if (held := await server.withdrawals.document()) and held not in done:
+                    await asyncio.to_thread(self._board.learn, held)
+                    done.add(held)
+            while self._board.register is register:
+                await self._step()
+
+    async def _deliver(self, document: Document, server: CoordinatorServer) -> None:
+        if document.slot in _POLICIES:
+            if replaces(document, self._config.path(self._config.bulletins)):
+                await asyncio.to_thread(install_document, self._config, document.envelope)
+            return
+        if document.kind in ("revocations", CEREMONY) and server.confirmation.problem is not None:
+            raise server.confirmation.problem.with_traceback(None)
+        if document.kind == "revocations":
+            await server.withdrawals.accept(document.envelope)
+        elif document.kind == CEREMONY and not self._board.memory.get(f"ordered {document.digest}"):
+            async with aclosing(server.ceremonies.run(document.envelope)) as steps:
+                await anext(steps)  # it is stored now, and continues without a follower
+            self._board.memory.note(**{f"ordered {document.digest}": b"yes"})
+
+    def _install_roster(self) -> bool:
+        config, register, installed = self._config, self._board.register, False
+        with self._reported("roster"):
+            if register.roster is not None:
+                installed = install_roster(register, config.path(config.roster), config.path(config.operators))
+        return installed
+
+    async def _step(self) -> None:
+        await asyncio.sleep(_STEP_SECONDS)
+        if time.monotonic() - self._looked > _LOOK_SECONDS:
+            self._looked = time.monotonic()
+            with self._reported("board"):
+                await asyncio.to_thread(self._board.learn)
+
+    @contextmanager
+    def _reported(self, what: str) -> Iterator[None]:
+        try:
+            yield
+        except KeyquorumError as error:
+            if self._problems.get(what) != error.message:
+                _log.error("board.not_used", what=what, **error.as_dict())
+            self._problems[what] = error.message

@@ -1,0 +1,88 @@
+"""The board's listener: TLS without client certificates, on a port of its own."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import Executor, ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from typing import Any, Final, TypeVar
+
+import grpc
+import grpc.aio
+from grpc_status import rpc_status
+
+from keyquorum_coordinator.board.store import Board
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.joining.documents import MAX_DOCUMENT
+from keyquorum_protos.v1 import board_pb2 as pb
+from keyquorum_protos.v1 import board_pb2_grpc as rpc
+from keyquorum_protos.wire.errors import to_status
+from keyquorum_protos.wire.joining.board import MAX_MESSAGE
+from keyquorum_protos.wire.tls import server_options
+
+__all__ = ["listening"]
+
+T = TypeVar("T")
+_MAX_CALLS: Final = 128
+
+
+class _Service(rpc.BoardServicer):
+    def __init__(self, board: Board, thread: Executor) -> None:
+        self._board = board
+        self._thread = thread
+
+    async def Read(self, request: pb.ReadBoardRequest, context: Any) -> pb.ReadBoardResponse:
+        items = await self._checked(request.caller, context, lambda: self._board.items)
+        answer, room = pb.ReadBoardResponse(listed=items), MAX_DOCUMENT
+        for digest in items.keys() - set(request.known):
+            if len(items[digest]) <= room:
+                answer.items.append(items[digest])
+                room -= len(items[digest])
+        return answer
+
+    async def Post(self, request: pb.PostToBoardRequest, context: Any) -> pb.PostToBoardResponse:
+        await self._checked(request.caller, context, lambda: self._board.post(request.item))
+        return pb.PostToBoardResponse()
+
+    async def Certify(self, request: pb.BoardPass, context: Any) -> pb.BoardCertificate:
+        issued = await self._checked(request, context, lambda: self._board.certify(request))
+        return pb.BoardCertificate(certificate=issued)
+
+    async def _checked(self, caller: pb.BoardPass, context: Any, work: Callable[[], T]) -> T:
+        def run() -> T:
+            self._board.check(caller)
+            return work()
+
+        try:
+            return await asyncio.wrap_future(self._thread.submit(run))
+        except KeyquorumError as error:
+            await context.abort_with_status(rpc_status.to_status(to_status(error)))
+            raise
+
+
+@asynccontextmanager
+async def listening(board: Board) -> AsyncIterator[None]:
+    """Serves the board. It has one thread, so that strangers cannot occupy those of jobs."""
+    limits = {
+        "grpc.max_receive_message_length": MAX_MESSAGE,
+        "grpc.max_connection_age_ms": 60_000,
+        "grpc.max_connection_age_grace_ms": 30_000,
+    }
+    options = list((dict(server_options()) | limits).items())
+    server = grpc.aio.server(options=options, maximum_concurrent_rpcs=_MAX_CALLS)
+    try:
+        server.add_secure_port(board.listen, grpc.ssl_server_credentials([(board.tls.key, board.tls.certificate)]))
+    except RuntimeError:
+        raise UnavailableError(
+            Reason.UNAVAILABLE,
+            f"can't listen on {board.listen}",
+            next_step="Check that the address belongs to this machine, and that the coordinator is not running already",
+        ) from None
+    with ThreadPoolExecutor(1, "board") as thread:
+        rpc.add_BoardServicer_to_server(_Service(board, thread), server)
+        await server.start()
+        try:
+            yield
+        finally:
+            await server.stop(1)

@@ -1,0 +1,158 @@
+"""What is on the board, and who may use it. These checks protect the coordinator; members repeat their own."""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import json
+import secrets
+import ssl
+import threading
+import time
+from dataclasses import replace
+from typing import Final
+
+from keyquorum_coordinator.api.certificates import load_authority, refuse_earlier
+from keyquorum_coordinator.config import CoordinatorConfig
+from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
+from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
+from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.joining.documents import Document
+from keyquorum_core.joining.link import Link, pin_of
+from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.request import JoinRequest
+from keyquorum_protos.v1.board_pb2 import BoardPass
+from keyquorum_protos.wire.certificates import EARLY, TlsIdentity, self_signed
+from keyquorum_protos.wire.files import read_bytes
+from keyquorum_protos.wire.joining.board import BOARD_NAME, MAX_BOARD, by_digest
+from keyquorum_protos.wire.joining.install import content_of
+from keyquorum_protos.wire.joining.member import make_request
+from keyquorum_protos.wire.joining.memory import Memory
+from keyquorum_protos.wire.timestamps import utc
+
+__all__ = ["Board", "create_board"]
+
+_MAX_STRANGERS: Final = 256
+_NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. Your words stay."
+
+
+def create_board(config: CoordinatorConfig, address: str, listen: str) -> None:
+    """Gives a coordinator a board at ``listen``. Others reach the coordinator at ``address``."""
+    host = address.rpartition(":")[0]
+    identity = self_signed(*BOARD_NAME, now=int(time.time()) - 86400, days=36500)
+    Memory(config.directory).note(
+        listen=listen.encode(), certificate=identity.certificate, key=identity.key, secret=secrets.token_bytes(32)
+    )
+    ledger = f"{'https' if config.ledger_tls else 'http'}://{host}:{config.ledger_listen.rpartition(':')[2]}"
+    parts = {
+        "address": address.encode(),
+        "certificate": read_bytes(config.tls_files[0], "the coordinator's TLS certificate"),
+        "log_key": read_bytes(config.path(LOG_VKEY), "the ledger's public keys").strip(),
+        "log_url": ledger.encode() if config.ledger_listen else b"",
+        "public": read_bytes(config.path(DRILL_PUBLIC), "the drill identity (see `drill-key`)"),
+    }
+    pin = pin_of(ssl.PEM_cert_to_DER_cert(identity.certificate.decode()))
+    link = Link(f"{host}:{listen.rpartition(':')[2]}", config.cluster, pin, bytes(20))
+    make_request(config.directory, link, "coordinator", config.name, parts)
+
+
+class Board:
+    """The board in a coordinator's folder. Methods block, and any thread may call them."""
+
+    register: Register
+    items: dict[bytes, bytes]
+    """By SHA-256."""
+
+    def __init__(self, config: CoordinatorConfig) -> None:
+        self.config = config
+        self.memory = Memory(config.directory)
+        self.listen = self.memory.get("listen").decode()
+        self.tls = TlsIdentity(self.memory.get("certificate"), self.memory.get("key"))
+        self._lock = threading.RLock()
+        self.learn()
+
+    def link(self, expires_at: int) -> Link:
+        return replace(Link.parse(self.memory.get("link").decode()), invitation=self._invitation(expires_at))
+
+    def withdraw_links(self) -> None:
+        """Ends all earlier links, and removes the requests that were not admitted."""
+        self.memory.note(secret=secrets.token_bytes(32))
+        self.memory.learn()
+
+    def check(self, caller: BoardPass) -> None:
+        """Raises :class:`RefusedError` unless the caller is a member, or has a valid link."""
+        if caller.cluster != self.config.cluster:
+            raise RefusedError(Reason.ROLE, "the link is for another cluster", next_step=_NEW_LINK)
+        if self._member(caller) is None:
+            end = int.from_bytes(caller.invitation[:5])
+            if not hmac.compare_digest(caller.invitation, self._invitation(end)):
+                raise RefusedError(Reason.REVOKED, "the link was withdrawn, or is not valid", next_step=_NEW_LINK)
+            if end <= time.time():
+                raise RefusedError(Reason.EXPIRED, f"the link expired at {utc(end)} UTC", next_step=_NEW_LINK)
+
+    def post(self, item: bytes) -> None:
+        """Raises an error unless the item is on the board afterwards."""
+        with self._lock:
+            stranger = item.startswith(b'{"cluster"')
+            digest = (JoinRequest.parse(item) if stranger else Document.peek(item)).digest
+            # Requests get a quarter of the room, so that they cannot displace the operators' documents.
+            full = sum(map(len, self.items.values())) + len(item) > MAX_BOARD // (4 if stranger else 1)
+            if full or (stranger and len(self.register.requests) - len(self._tickets) >= _MAX_STRANGERS):
+                raise RefusedError(
+                    Reason.QUOTA,
+                    "the coordinator's board is full",
+                    next_step="Its operator removes the waiting requests with `keyquorum-coordinator link --replace`.",
+                )
+            found = self.learn(item)
+            documents = (*found.chain, *found.accepted.values(), *found.proposals)
+            if digest not in {*found.requests, *(each.digest for each in documents)}:
+                raise StateError(
+                    Reason.STATE,
+                    "the coordinator does not take this document: it is outdated, or not from an operator it knows",
+                    next_step="Look at `keyquorum sign --all`."
+                    if found.roster
+                    else "Its operator must run `keyquorum-coordinator trust` with the first operator's words.",
+                )
+
+    def certify(self, caller: BoardPass) -> bytes:
+        """Each request gets one certificate. So a stolen ticket cannot replace a certificate that was withdrawn."""
+        with self._lock:
+            member = self._member(caller)
+            if member is None or "csr" not in member.parts:
+                raise RefusedError(Reason.APPROVAL, "the operators have not admitted this request")
+            note = f"certificate {member.digest}"
+            if not self.memory.get(note):
+                issued = load_authority(self.config).certify(
+                    member.cluster, member.role, member.name, member.parts["csr"], now=int(time.time())
+                )
+                self.memory.note(**{note: issued})
+            return self.memory.get(note)
+
+    def learn(self, *items: bytes) -> Register:
+        """Adds the items that count, and notices what has expired or was changed by a command."""
+        with self._lock:
+            installed = content_of(self.config.path(self.config.roster))
+            found = self.memory.learn(items, installed=installed, strangers=True)
+            before = json.loads(self.memory.get("members") or "{}")
+            if before != found.members():
+                for digest in set(before.values()) - set(found.members().values()):
+                    if (left := found.requests.pop(digest, None)) is not None:
+                        self._remove(left)
+                        if str(left) in found.members():
+                            time.sleep(1)  # the successor's certificate must be of a later second
+                self.memory.note(members=json.dumps(found.members()).encode())
+            self._tickets = {each.ticket: each for each in found.admitted()}
+            self.register, self.items = found, by_digest(self.memory.items())
+            return found
+
+    def _remove(self, member: JoinRequest) -> None:
+        if "csr" in member.parts:
+            refuse_earlier(self.config, member.role, member.name, int(time.time()) - EARLY + 1)
+        self.memory.forget(member)
+
+    def _member(self, caller: BoardPass) -> JoinRequest | None:
+        return self._tickets.get(hashlib.sha256(caller.ticket).hexdigest())
+
+    def _invitation(self, expires_at: int) -> bytes:
+        end = expires_at.to_bytes(5)
+        return end + hmac.digest(self.memory.get("secret"), end, "sha256")[:15]

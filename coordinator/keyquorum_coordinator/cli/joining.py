@@ -1,0 +1,119 @@
+"""``start``, ``link`` and ``trust``: the commands of a coordinator that others join with a link."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from keyquorum_coordinator.cli.options import Directory, Json
+from keyquorum_protos.wire.refusals import refusals
+
+__all__ = ["app", "run_server"]
+
+app = typer.Typer()
+
+
+def run_server(directory: Path, log_level: str) -> None:
+    import asyncio
+
+    from keyquorum_coordinator.board.hosting import host
+    from keyquorum_protos.wire.logs import configure
+
+    # Unlike a custodian, the coordinator doesn't protect its memory against debuggers: it holds no secret keys.
+    with refusals():
+        configure(log_level)
+        asyncio.run(host(directory))
+
+
+@app.command()
+def start(
+    directory: Directory,
+    cluster: Annotated[str, typer.Option(help="The cluster's name.")],
+    address: Annotated[str, typer.Option(help="host:port where others reach this coordinator.")],
+    listen: Annotated[str, typer.Option(help="host:port for callers. Default: the port of --address.")] = "",
+    board_listen: Annotated[str, typer.Option(help="host:port for the link. Default: port 7444.")] = "",
+    ledger_listen: Annotated[str, typer.Option(help="host:port for readers of the ledger. Default: port 7480.")] = "",
+    metrics_listen: Annotated[str, typer.Option(help="host:port for Prometheus metrics. Empty: no metrics.")] = "",
+    no_start: Annotated[bool, typer.Option("--no-start", help="End after the link. Run `serve` later.")] = False,
+) -> None:
+    """Set up a coordinator, print the link with which the others join, and serve.
+
+    You can repeat the command. An existing coordinator keeps its keys and its configuration.
+    """
+    from keyquorum_coordinator.board.store import create_board
+    from keyquorum_coordinator.cli.init import initialise, with_free_port
+    from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
+    from keyquorum_protos.wire.joining.member import check_same, listen_for
+    from keyquorum_protos.wire.joining.memory import Memory
+
+    with refusals():
+        default = listen_for(address)
+        listen = listen or default
+        host = listen.rpartition(":")[0]
+        board_listen = with_free_port(board_listen or f"{host}:7444", "--board-listen")
+        if not (directory / CONFIG_NAME).exists():
+            ledger = ledger_listen or f"{host}:7480"
+            new = CoordinatorConfig(directory.absolute(), "main", cluster, listen, metrics_listen, ledger_listen=ledger)
+            initialise(new, now=int(time.time()))
+        config, memory = load_config(directory), Memory(directory)
+        check_same(directory, config.cluster, cluster)
+        if not memory.begun:
+            create_board(config, address, board_listen)
+        check_same(directory, memory.request.text("address"), address)
+    link(directory)
+    if not no_start:
+        run_server(directory, "info")
+
+
+@app.command()
+def link(
+    directory: Directory,
+    days: Annotated[int, typer.Option(min=1, max=90, help="Days until the link expires.")] = 14,
+    replace: Annotated[
+        bool, typer.Option("--replace", help="End all earlier links, and remove the requests that still wait.")
+    ] = False,
+    as_json: Json = False,
+) -> None:
+    """Print a new link for custodians, workers, owners and operators, and this coordinator's words."""
+    from keyquorum_coordinator.board.store import Board
+    from keyquorum_coordinator.config import load_config
+    from keyquorum_protos.wire.joining.dialogue import say, show_words
+
+    with refusals(as_json):
+        board = Board(load_config(directory))
+        if replace:
+            board.withdraw_links()
+        end = int(time.time()) + days * 86400
+        text = board.link(end).encode()
+        if as_json:
+            typer.echo(json.dumps({"link": text, "expires_at": end, "words": board.memory.request.words}))
+            return
+        say(f"Send this link to everyone who joins. It is valid for {days} days:")
+        typer.echo(text)
+        show_words(board.memory.request)
+        if board.memory.sponsor is None and board.register.roster is None:
+            say(f'When the first operator calls you: keyquorum-coordinator trust "THEIR WORDS" --dir {directory}')
+
+
+@app.command()
+def trust(
+    words: Annotated[str, typer.Argument(help="The 16 words that the cluster's first operator reads to you.")],
+    directory: Directory,
+) -> None:
+    """Say whose first roster this coordinator will serve."""
+    from keyquorum_coordinator.board.store import Board
+    from keyquorum_coordinator.config import load_config
+    from keyquorum_core.errors import Reason, StateError
+    from keyquorum_core.joining.words import parse_words
+
+    with refusals():
+        board = Board(load_config(directory))
+        sponsor = board.register.find(parse_words(words, "the operator"), "operator")
+        if board.register.roster is not None and board.memory.sponsor != sponsor:
+            raise StateError(Reason.STATE, "this coordinator has a roster already. Only its operators can change it")
+        board.memory.trust(sponsor)
+        typer.echo(f"This coordinator will serve the roster that {sponsor} signs.")

@@ -1,0 +1,8 @@
+"""How members join a cluster, and what they believe of the coordinator's board (docs/spec/joining.md).
+
+- ``words``: fingerprints that people read to each other
+- ``link``: the link to a board
+- ``request``: the public keys of someone who wants to join
+- ``documents``: the signed documents on a board
+- ``register``: decides which documents are in force, and which wait for signatures
+"""

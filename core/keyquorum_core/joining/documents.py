@@ -1,0 +1,117 @@
+"""One view of rosters, bulletins and orders; and the two kinds of bulletins that exist only on a board."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
+from keyquorum_core.ceremony.states import PLAN_LIFETIME
+from keyquorum_core.crypto.signing import PublicIdentity, keep_signatures, peek_payload, peek_type
+from keyquorum_core.encoding.names import PRINCIPAL, check
+from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.joining.request import PARTS
+from keyquorum_core.operators.bulletin import BULLETIN_TYPE, Bulletin, peek_bulletin
+from keyquorum_core.operators.roster import Roster, peek_roster
+
+__all__ = ["CEREMONY", "MAX_DOCUMENT", "MEMBERS", "REFUSAL", "ROSTER", "Document", "read_members", "read_refusal"]
+
+MAX_DOCUMENT: Final = 4 << 20
+ROSTER: Final = "roster"
+CEREMONY: Final = "ceremony"
+MEMBERS: Final = "members"
+REFUSAL: Final = "refusal"
+
+
+def read_members(body: Mapping[str, object]) -> dict[str, str]:
+    """The digest of each admitted request, by ``"ROLE NAME"``. Raises :class:`MalformedError`."""
+    fields = Fields(dict(body), MEMBERS)
+    for member in fields.names():
+        role, _, name = member.partition(" ")
+        check(PRINCIPAL, name, "name of a member")
+        if role not in PARTS:
+            raise MalformedError(Reason.ROLE, "a member has an unknown role", expected=", ".join(PARTS))
+    return {member: fields.hex(member, 32).hex() for member in fields.names()}
+
+
+def read_refusal(body: Mapping[str, object]) -> tuple[str, str]:
+    """The digest of the refused document or request, and the reason. Raises :class:`MalformedError`."""
+    fields = Fields(dict(body), REFUSAL)
+    found = fields.hex("refused", 32).hex(), fields.text("reason", max_length=500)
+    fields.done()
+    return found
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """A document with its verified ``signers``. Versions of one thing have the same ``slot``."""
+
+    kind: str
+    slot: str
+    digest: str
+    version: int
+    issued_at: int
+    expires_at: int
+    content: Roster | Bulletin | CeremonyPlan = field(repr=False)
+    envelope: bytes = field(repr=False)
+    signers: frozenset[PublicIdentity] = frozenset()
+
+    @staticmethod
+    def peek(envelope: bytes) -> Document:
+        """The document in an envelope, NOT VERIFIED and so without signers. Raises :class:`KeyquorumError`."""
+        payload_type = peek_type(envelope, "document", MAX_DOCUMENT)
+        if payload_type == PLAN_TYPE:
+            plan = CeremonyPlan.parse(peek_payload(envelope, PLAN_TYPE, "order"))
+            slot = f"order to {plan.kind} {plan.key_id} epoch {plan.epoch} {plan.target}".strip()
+            end = plan.created_at + PLAN_LIFETIME
+            return Document(CEREMONY, slot, plan.digest, 0, plan.created_at, end, plan, envelope)
+        found = peek_bulletin(envelope) if payload_type == BULLETIN_TYPE else peek_roster(envelope)
+        kind, slot = (found.kind, _slot(found)) if isinstance(found, Bulletin) else (ROSTER, ROSTER)
+        return Document(kind, slot, found.digest, found.version, found.issued_at, found.expires_at, found, envelope)
+
+    @property
+    def title(self) -> str:
+        return f"{self.slot}, version {self.version}" if self.version else self.slot
+
+    @property
+    def rank(self) -> tuple[int, int, str]:
+        """Sorts the documents of one slot, the newest last."""
+        return self.version, self.issued_at, self.digest
+
+    @property
+    def roster(self) -> Roster:
+        if not isinstance(self.content, Roster):
+            raise MalformedError(Reason.ROSTER, f"{self.title} is not a roster")
+        return self.content
+
+    @property
+    def body(self) -> Mapping[str, object]:
+        """A bulletin's body. Other documents have an empty one."""
+        return self.content.body if isinstance(self.content, Bulletin) else {}
+
+    def verified(self, rosters: Iterable[Roster], copies: Iterable[Document] = ()) -> Document:
+        """The document with exactly the valid signatures of these rosters' operators, here or on the ``copies``."""
+        operators = {operator.identity for roster in rosters for operator in roster.operators}
+        signers, envelope = keep_signatures([each.envelope for each in (self, *copies)], operators, MAX_DOCUMENT)
+        return replace(self, signers=signers, envelope=envelope)
+
+    def signed_by(self, roster: Roster) -> tuple[str, ...]:
+        return tuple(each.name for each in roster.operators if each.identity in self.signers)
+
+    def missing(self, *rosters: Roster) -> int:
+        """At least this many more operators must sign, to meet the threshold of each roster."""
+        return max(0, *(each.operator_threshold - len(self.signed_by(each)) for each in rosters))
+
+
+def _slot(bulletin: Bulletin) -> str:
+    if bulletin.kind in (ROSTER, CEREMONY):
+        raise MalformedError(Reason.BULLETIN, f"a {bulletin.kind} is not a bulletin")
+    if bulletin.kind == MEMBERS:
+        read_members(bulletin.body)
+    if bulletin.kind == REFUSAL:
+        read_refusal(bulletin.body)
+    if bulletin.kind == "policy":
+        return "policy of the coordinator" if bulletin.body.get("seat") == "coordinator" else "policy of the custodians"
+    return bulletin.kind

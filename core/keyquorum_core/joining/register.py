@@ -1,0 +1,167 @@
+"""Decides what a member believes of the bytes on a board (docs/spec/joining.md, "What a member believes").
+
+Trust begins with the sponsor: the operator whose words the member typed. The sponsor's signature selects a chain of
+rosters, and the newest roster says whose signatures count. Everything else is ignored. The register never goes back, so
+documents may come late, twice or in any order.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.joining.documents import MEMBERS, REFUSAL, ROSTER, Document, read_members, read_refusal
+from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.operators.roster import Roster
+
+__all__ = ["Register"]
+
+_Copies = Sequence[Sequence[Document]]
+"""For each document, its copies. They can have different signatures."""
+
+
+class Register:
+    """One member's knowledge. ``settled`` is from :meth:`settled` of its previous register, and is trusted.
+
+    ``offered`` are requests and envelopes from any source. Without a ``sponsor``, no first roster is believed.
+    """
+
+    def __init__(
+        self, cluster: str, sponsor: JoinRequest | None, settled: Iterable[bytes], offered: Iterable[bytes], now: int
+    ) -> None:
+        known = sorted(map(Document.peek, settled), key=lambda each: each.version)
+        self.chain = [each for each in known if each.kind == ROSTER]
+        """The rosters that are or were in force, the oldest first."""
+        self.accepted = {each.slot: each for each in known if each.kind != ROSTER}
+        """The newest bulletin of each slot that had enough signatures. After a change of operators it can lack some."""
+        self.proposals: list[Document] = []
+        """Rosters and bulletins that lack signatures, orders and refusals. An operator has signed each."""
+        self.requests: dict[str, JoinRequest] = {}
+        """By digest. NOT VERIFIED: use :meth:`find` or :meth:`admitted`."""
+        copies = defaultdict(list, {each.digest: [each] for each in known})
+        for found in _readable(offered):
+            if isinstance(found, JoinRequest):
+                if found.cluster == cluster:
+                    self.requests[found.digest] = found
+            elif found.content.cluster == cluster:
+                copies[found.digest].append(found)
+        newest_first = sorted(copies.values(), key=lambda each: each[0].rank, reverse=True)
+        self._read_rosters([each for each in newest_first if each[0].kind == ROSTER], sponsor)
+        self.proposals = [each for each in self.proposals if now < each.expires_at]
+        self.authority = self.roster or next((each.roster for each in self.proposals), None)
+        """The roster whose operators sign. Before the first one is in force, it is the sponsor's newest draft."""
+        if self.authority is not None:
+            self._read_others([each for each in newest_first if each[0].kind != ROSTER], self.authority, now)
+
+    @property
+    def roster(self) -> Roster | None:
+        return self.chain[-1].roster if self.chain else None
+
+    def settled(self) -> list[bytes]:
+        return [each.envelope for each in (*self.chain, *self.accepted.values())]
+
+    def last(self, slot: str) -> Document | None:
+        """The version that the next one of this slot replaces."""
+        return self.chain[-1] if slot == ROSTER and self.chain else self.accepted.get(slot)
+
+    def deciding(self, document: Document) -> list[Roster]:
+        """The rosters whose thresholds a document must meet."""
+        rosters = (self.roster, document.roster) if document.kind == ROSTER else (self.authority,)
+        return [each for each in rosters if each is not None]
+
+    def in_force(self, now: int) -> list[Document]:
+        """The bulletins and orders that enough of today's operators have signed, and that have not expired."""
+        found = (*self.accepted.values(), *(each for each in self.proposals if isinstance(each.content, CeremonyPlan)))
+        return [each for each in found if self.roster and not each.missing(self.roster) and now < each.expires_at]
+
+    def members(self) -> dict[str, str]:
+        """The digest of each admitted request, by ``"ROLE NAME"``."""
+        return read_members(self.accepted[MEMBERS].body) if MEMBERS in self.accepted else {}
+
+    def admitted(self, *roles: str) -> list[JoinRequest]:
+        """The admitted requests of these roles, or of all, as far as they were offered."""
+        found = ((name, self.requests.get(digest)) for name, digest in self.members().items())
+        return [each for name, each in found if each and str(each) == name and (not roles or each.role in roles)]
+
+    def refusals(self, digest: str) -> dict[str, str]:
+        """The reason of each operator who refused a document or request."""
+        return {
+            name: read_refusal(each.body)[1]
+            for each in self.proposals
+            if self.authority and each.kind == REFUSAL and read_refusal(each.body)[0] == digest
+            for name in each.signed_by(self.authority)
+        }
+
+    def find(self, words: str, role: str, name: str = "") -> JoinRequest:
+        """The request with these words. Raises :class:`RefusedError`: ``DIGEST``, or ``ROLE`` if it is another's."""
+        whose = f"{role} {name}" if name else f"the {role}"
+        found = next((each for each in self.requests.values() if each.words == words), None)
+        if found is None:
+            others = sum(each.role == role and name in ("", each.name) for each in self.requests.values())
+            raise RefusedError(
+                Reason.DIGEST,
+                f"the coordinator shows no request with the words of {whose}",
+                actual=f"{others} with other words" if others else "none at all",
+                next_step="Compare the words again, and check that you both used a link to the same cluster. If so, "
+                "the request was withheld or exchanged on the way: do not continue with this coordinator.",
+            )
+        if found.role != role or name not in ("", found.name):
+            raise RefusedError(Reason.ROLE, "these are the words of another member", expected=whose, actual=str(found))
+        return found
+
+    def _read_rosters(self, rosters: _Copies, sponsor: JoinRequest | None) -> None:
+        if self.chain:
+            self.chain, self.proposals = _followed(self.chain, rosters)
+        elif sponsor is not None:
+            identity = sponsor.person[1]
+            for first, *copies in rosters:
+                pinned = first.digest == sponsor.text("roster")
+                if not pinned and first.version > 1:
+                    continue
+                first = first.verified([first.roster], copies)
+                if not first.missing(first.roster):
+                    chain, proposals = _followed([first], rosters)
+                    if pinned or any(identity in each.signers for each in chain):
+                        self.chain, self.proposals = chain, proposals
+                        return
+                elif identity in first.signers:
+                    self.proposals.append(first)
+
+    def _read_others(self, documents: _Copies, authority: Roster, now: int) -> None:
+        for first, *copies in documents:
+            last = self.accepted.get(first.slot)
+            again = last is not None and last.digest == first.digest
+            if last is not None and first.version <= last.version and not again:
+                continue
+            if isinstance(first.content, CeremonyPlan) and first.content.roster_digest != authority.digest:
+                continue
+            found = first.verified([authority], copies)
+            if again or (self.chain and found.version and found.kind != REFUSAL and not found.missing(authority)):
+                self.accepted[found.slot] = found
+                self.proposals = [p for p in self.proposals if (p.slot, p.version) != (found.slot, found.version)]
+            elif found.signers and now < found.expires_at:
+                self.proposals.append(found)
+
+
+def _followed(chain: list[Document], rosters: _Copies) -> tuple[list[Document], list[Document]]:
+    """The chain with all its successors, and the drafts of the next one."""
+    while True:
+        last = chain[-1]
+        drafts = [
+            first.verified([last.roster, first.roster], copies)
+            for first, *copies in rosters
+            if (first.roster.previous, first.version) == (last.digest, last.version + 1)
+        ]
+        following = next((each for each in drafts if not each.missing(last.roster, each.roster)), None)
+        if following is None:
+            return chain, [each for each in drafts if each.signed_by(last.roster)]
+        chain = [*chain, following]
+
+
+def _readable(offered: Iterable[bytes]) -> Iterator[JoinRequest | Document]:
+    for data in dict.fromkeys(offered):
+        with suppress(KeyquorumError):
+            yield JoinRequest.parse(data) if data.startswith(b'{"cluster"') else Document.peek(data)

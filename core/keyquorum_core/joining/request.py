@@ -1,0 +1,99 @@
+"""The request to join a cluster. It is not signed: its words, which cover every byte, say who made it."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from functools import cached_property
+from typing import Final
+
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.encoding import jcs
+from keyquorum_core.encoding.names import CLUSTER, PRINCIPAL, SHA256_HEX, check
+from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.joining.words import words_of
+from keyquorum_core.operators.enrolment import open_card
+from keyquorum_core.operators.roster_entries import RosterCustodian, read_identity
+
+__all__ = ["PARTS", "JoinRequest"]
+
+_TYPE: Final = "application/vnd.keyquorum.join-request.v1+json"
+_WHAT: Final = "request to join"
+_MAX_REQUEST: Final = 1 << 20
+PARTS: Final = {
+    "coordinator": ("address", "certificate", "log_key", "log_url", "public"),
+    "custodian": ("card",),
+    "operator": ("csr", "public", "roster"),
+    "owner": ("csr", "public"),
+    "worker": ("csr", "development_root", "hardware"),
+}
+"""The parts of a request, by role."""
+
+
+@dataclass(frozen=True)
+class JoinRequest:
+    """``ticket`` is the SHA-256 of the secret with which the member reads the board after its link has expired."""
+
+    cluster: str
+    role: str
+    name: str
+    ticket: str
+    parts: Mapping[str, bytes]
+
+    def __str__(self) -> str:
+        return f"{self.role} {self.name}"
+
+    def encode(self) -> bytes:
+        """RFC 8785 JSON."""
+        parts = {name: base64.b64encode(data).decode() for name, data in self.parts.items()}
+        return jcs.dumps({**asdict(self), "parts": parts, "type": _TYPE})
+
+    @cached_property
+    def digest(self) -> str:
+        return hashlib.sha256(self.encode()).hexdigest()
+
+    @property
+    def words(self) -> str:
+        return words_of(self.digest)
+
+    def text(self, part: str) -> str:
+        return self.parts[part].decode("ascii", "replace")
+
+    @cached_property
+    def custodian(self) -> RosterCustodian:
+        """A custodian's entry for the roster."""
+        return open_card(self.parts["card"], cluster=self.cluster).custodian
+
+    @cached_property
+    def person(self) -> tuple[str, PublicIdentity]:
+        """Name and identity of an owner, of an operator, or of the coordinator's drills."""
+        fields = Fields(loads(self.parts["public"], _WHAT, max_depth=1), _WHAT)
+        fields.literal("role", "operator" if self.role == "operator" else "owner")
+        name = fields.text("name")
+        check(PRINCIPAL, name, "name")
+        return name, read_identity(fields)
+
+    @staticmethod
+    def parse(data: bytes) -> JoinRequest:
+        """Strict inverse of :meth:`encode`. Raises :class:`MalformedError`, and the errors of :func:`open_card`."""
+        fields = Fields(loads(data, _WHAT, max_bytes=_MAX_REQUEST, max_depth=2), _WHAT)
+        fields.literal("type", _TYPE)
+        role, given = fields.text("role"), fields.object("parts")
+        if role not in PARTS:
+            raise MalformedError(Reason.ROLE, f"{_WHAT}: unknown role", expected=", ".join(PARTS), actual=ascii(role))
+        parts = {name: given.base64(name, min_bytes=0) for name in PARTS[role]}
+        request = JoinRequest(fields.text("cluster"), role, fields.text("name"), fields.text("ticket"), parts)
+        check(CLUSTER, request.cluster, "cluster name")
+        check(PRINCIPAL, request.name, "name")
+        check(SHA256_HEX, request.ticket, "ticket")
+        if request.encode() != data:
+            raise MalformedError(Reason.MALFORMED, f"the {_WHAT} is not canonical", expected="RFC 8785 JSON")
+        inner = request.custodian.id if "card" in parts else request.person[0] if "public" in parts else request.name
+        if inner != request.name and role != "coordinator":
+            raise MalformedError(
+                Reason.MALFORMED, f"the {_WHAT} has the keys of another name", expected=request.name, actual=inner
+            )
+        return request

@@ -1,0 +1,137 @@
+"""``join`` and ``review``: a custodian that gets its documents from the coordinator's board."""
+
+from __future__ import annotations
+
+import json
+import sys
+import time
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import typer
+
+from keyquorum_core.errors import Reason, StateError, UnavailableError, printable
+from keyquorum_custodian.cli.options import Directory, Json, PassphraseFile, passphrase_from
+from keyquorum_protos.wire.refusals import refusals
+
+if TYPE_CHECKING:
+    from keyquorum_custodian.trust.delivery import Delivery
+
+__all__ = ["joining_app"]
+
+joining_app = typer.Typer()
+_ACCEPT = "automatic: use every document that enough operators signed. review: only after your `review`."
+
+
+@joining_app.command()
+def join(
+    link: Annotated[str, typer.Argument(help="The link from the coordinator's operator.")],
+    directory: Directory,
+    custodian_id: Annotated[str, typer.Option("--id", help="The custodian's name, for example ch-1.")],
+    jurisdiction: Annotated[str, typer.Option(help="Country whose law applies to this custodian, for example CH.")],
+    address: Annotated[str, typer.Option(help="host:port where the coordinator reaches this custodian.")],
+    accept: Annotated[Literal["automatic", "review"], typer.Option(help=_ACCEPT)],
+    words: Annotated[str, typer.Option(help="The words that an operator read to you. Default: a prompt.")] = "",
+    listen: Annotated[str, typer.Option(help="host:port to listen on. Default: the port of --address.")] = "",
+    metrics_listen: Annotated[str, typer.Option(help="host:port to serve Prometheus metrics on. Default: none.")] = "",
+    passphrase_file: PassphraseFile = None,
+    no_start: Annotated[bool, typer.Option("--no-start", help="End after the approval. Run `serve` later.")] = False,
+) -> None:
+    """Create a custodian, ask the operators to admit it, wait for that, and serve.
+
+    You can repeat the command: an existing custodian keeps its keys and its
+    configuration. For a hardware module or officers' shares, run `init` first.
+    """
+    from keyquorum_core.operators.enrolment import open_card
+    from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, load_config
+    from keyquorum_custodian.enrolment import CARD, initialise
+    from keyquorum_custodian.keystore.locked import peek_scheme
+    from keyquorum_custodian.keystore.sealing.record import Scheme
+    from keyquorum_custodian.server.launch import become
+    from keyquorum_custodian.trust.delivery import Delivery
+    from keyquorum_protos.wire.files import read_bytes
+    from keyquorum_protos.wire.joining.dialogue import introduce, say, wait_for_admission
+    from keyquorum_protos.wire.joining.member import check_same, listen_for, make_request, open_link
+    from keyquorum_protos.wire.process import harden
+
+    with refusals():
+        harden()
+        found, secret = open_link(link, directory, "custodian", custodian_id), None
+        if not (directory / CONFIG_NAME).exists():
+            listeners = listen or listen_for(address), "127.0.0.1:0", metrics_listen
+            new = CustodianConfig(directory.absolute(), custodian_id, jurisdiction, found.cluster, *listeners)
+            secret = passphrase_from(passphrase_file, confirm=True)
+            initialise(new, secret, now=int(time.time()), address=address)
+        config, card = load_config(directory), read_bytes(directory / CARD, "the enrolment card")
+        entry = open_card(card, cluster=found.cluster).custodian
+        there = f"{entry.id} in {entry.jurisdiction} at {entry.address}"
+        check_same(directory, there, f"{custodian_id} in {jurisdiction} at {address}")
+        if secret is None and not no_start and peek_scheme(config.keystore) is not Scheme.SLIP39:
+            secret = passphrase_from(passphrase_file)
+        make_request(directory, found, "custodian", custodian_id, {"card": card})
+        delivery = Delivery(config)
+        if not delivery.member.memory.get("joined"):
+            delivery.choose(accept)
+            introduce(delivery.member, words)
+            wait_for_admission(delivery.member, lambda: _install(delivery))
+        say(f"Custodian {custodian_id} has joined. Accepts documents: {delivery.member.memory.get('accept').decode()}.")
+        if not no_start:
+            become(directory, secret, "info")
+
+
+def _install(delivery: Delivery) -> str:
+    from keyquorum_protos.wire.joining.install import lacking
+
+    member = delivery.member
+    if text := lacking(delivery.register(), member.request):
+        return text
+    if delivery.waiting():
+        return f"your review. In another terminal, run `keyquorum-custodian review --dir {member.folder}`"
+    delivery.install()
+    member.memory.note(joined=b"yes")
+    return ""
+
+
+@joining_app.command()
+def review(
+    directory: Directory,
+    digests: Annotated[
+        list[str] | None, typer.Argument(metavar="[DIGEST]...", help="Accept these documents without a question.")
+    ] = None,
+    accept: Annotated[Literal["automatic", "review"] | None, typer.Option(help=f"From now on. {_ACCEPT}")] = None,
+    as_json: Json = False,
+) -> None:
+    """Show the signed documents that wait for you, and accept them.
+
+    The running custodian uses an accepted document within seconds.
+    """
+    from keyquorum_custodian.config import load_config
+    from keyquorum_custodian.trust.delivery import Delivery
+
+    with refusals(as_json):
+        delivery = Delivery(load_config(directory))
+        if accept:
+            delivery.choose(accept)
+        try:
+            delivery.member.look()
+        except UnavailableError as error:
+            typer.echo(printable(f"WARNING: there may be newer documents: {error.message}"), err=True)
+        waiting, listed = delivery.waiting(), []
+        for unknown in set(digests or ()) - {document.digest for document, _ in waiting}:
+            raise StateError(
+                Reason.NOT_FOUND,
+                "no waiting document has this digest",
+                actual=unknown[:80],
+                next_step="A newer version may have replaced it. Run `review` without a digest.",
+            )
+        for document, changes in waiting:
+            if not as_json:
+                typer.echo("\n".join([f"\n{document.title}  {document.digest}", *changes]))
+            ask = not digests and not as_json and sys.stdin.isatty()
+            accepted = document.digest in (digests or ()) or (ask and typer.confirm("Accept it?", err=True))
+            if accepted:
+                delivery.approve(document)
+            listed.append(
+                {"title": document.title, "digest": document.digest, "changes": changes, "accepted": accepted}
+            )
+        left = sum(not each["accepted"] for each in listed)
+        typer.echo(json.dumps({"documents": listed}) if as_json else f"Documents that still wait for you: {left}")

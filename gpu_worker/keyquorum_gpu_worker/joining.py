@@ -1,0 +1,90 @@
+"""Joins a cluster as a worker: reports this machine's hardware, and writes the folder after the admission."""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+from typing import Any, Final, cast
+
+from keyquorum_core.attestation.development import MEASUREMENT, DevelopmentVendor
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_gpu_worker.attest import made_document, shown
+from keyquorum_gpu_worker.config import CONFIG_NAME, load_config, sources_in
+from keyquorum_protos.wire.atomic import make_folder, replace_file
+from keyquorum_protos.wire.files import read_bytes
+from keyquorum_protos.wire.joining import install
+from keyquorum_protos.wire.joining.dialogue import introduce, say, wait_for_admission
+from keyquorum_protos.wire.joining.member import Member, check_same, make_request, open_link
+from keyquorum_protos.wire.joining.memory import Memory
+
+__all__ = ["join_cluster"]
+
+_SECTIONS: Final = {
+    "development": b'[development]\ndir = "platform"\n',
+    "nitro": b"[nitro]\n",
+    "sev-snp": b"[sev-snp]\n",
+}
+_IDENTITIES: Final = {"chip_id": "sev-snp", "instance_id": "nitro"}
+
+
+def join_cluster(link: str, folder: Path, name: str, evidence: str, words: str) -> None:
+    """Returns when the worker can run."""
+    found, memory = open_link(link, folder, "worker", name), Memory(folder)
+    if (folder / CONFIG_NAME).exists():
+        config = load_config(folder)
+        check_same(folder, f"{config.name} of {config.cluster}", f"{name} of {found.cluster}")
+    if not memory.get("joined"):
+        if evidence not in _SECTIONS and not Path(evidence).is_file():
+            raise MalformedError(
+                Reason.EVIDENCE_TYPE,
+                "unknown --evidence",
+                expected=f"{', '.join(_SECTIONS)} or a file",
+                actual=evidence,
+            )
+        sections = _SECTIONS.get(evidence) or read_bytes(Path(evidence), "the evidence sections")
+        if not memory.begun:
+            make_folder(folder)
+            parts = {
+                "development_root": _simulate(folder / "platform") if evidence == "development" else b"",
+                "hardware": _hardware(sections, folder),
+                "csr": install.signing_request(folder, "worker", name),
+            }
+            memory.note(evidence=sections)
+            make_request(folder, found, "worker", name, parts)
+        check_same(folder, memory.get("evidence").decode(), sections.decode(errors="replace"))
+        member = Member(folder)
+        introduce(member, words)
+        wait_for_admission(member, lambda: _install(member, sections))
+    say(f"Worker {name} has joined.")
+
+
+def _simulate(folder: Path) -> bytes:
+    """Makes a simulated chip, unless there is one. Returns the fingerprint of its root."""
+    if not (folder / "measurement").exists():
+        vendor = DevelopmentVendor.create(now=int(time.time()))
+        files = vendor.chip(now=int(time.time())).to_files()
+        make_folder(folder)
+        for name, data in {**files, "root": vendor.root.encode(), "measurement": MEASUREMENT.encode()}.items():
+            replace_file(folder / name, data, mode=0o600)
+    return install.content_of(folder / "root")
+
+
+def _hardware(sections: bytes, folder: Path) -> bytes:
+    """Makes evidence, so that a machine that cannot attest fails now. Returns the identities that its reports state."""
+    facts = shown(made_document(sources_in(sections, folder), ()), development=False)
+    items = cast("list[dict[str, Any]]", facts["items"])
+    found = {kind: item[fact] for item in items for fact, kind in _IDENTITIES.items() if fact in item}
+    return json.dumps({kind: [each] for kind, each in found.items() if each.strip("0")}).encode()
+
+
+def _install(member: Member, sections: bytes) -> str:
+    folder, register = member.folder, member.learn()
+    if text := install.lacking(register, member.request):
+        return text
+    if not (folder / CONFIG_NAME).exists():
+        install.install_roster(register, folder / "roster.json", folder / "operators.json")
+        settings = install.caller_settings(register) + install.install_certificate(member)
+        replace_file(folder / CONFIG_NAME, f'name = "{member.request.name}"\n{settings}\n'.encode() + sections)
+    member.memory.note(joined=b"yes")
+    return ""

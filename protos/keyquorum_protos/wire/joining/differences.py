@@ -1,0 +1,135 @@
+"""What a document changes, as lines for people: ``-`` for what disappears and ``+`` for what is new.
+
+The lines are made from the signed bytes on the reader's own machine, and leave out no change.
+"""
+
+from __future__ import annotations
+
+import difflib
+import hashlib
+import json
+import ssl
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.encoding import jcs
+from keyquorum_core.errors import MalformedError
+from keyquorum_core.joining.documents import MEMBERS, Document, read_members
+from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.joining.words import words_of
+from keyquorum_core.operators.roster import Roster
+from keyquorum_protos.wire.certificates import dates_of, name_of
+from keyquorum_protos.wire.timestamps import utc
+
+__all__ = ["certificate_facts", "changes", "differences", "names_keys_of"]
+
+
+def differences(before: Document | None, after: Document, register: Register) -> tuple[str, ...]:
+    """The changes from ``before`` to ``after``. For new keys in a roster, also the words of their request."""
+    lines = _compared(_facts(before) if before else {}, _facts(after))
+    if isinstance(after.content, Roster):
+        lines += sorted(
+            f"  words of {each}: {each.words}"
+            for each in register.requests.values()
+            if names_keys_of(after.roster, each) and not (before and names_keys_of(before.roster, each))
+        )
+    if isinstance(after.content, CeremonyPlan) and after.content.kind == "destroy":
+        lines.append("  Data under this epoch can NEVER be decrypted again.")
+    return tuple(lines)
+
+
+def changes(before: Roster, after: Roster) -> list[str]:
+    """The changes between two rosters."""
+    return _compared(dict(_members(before)), dict(_members(after)))
+
+
+def names_keys_of(roster: Roster, request: JoinRequest) -> bool:
+    """Whether the roster has exactly the keys of a custodian's, operator's or coordinator's request."""
+    if request.role == "custodian":
+        return request.custodian in roster.custodians
+    if request.role == "coordinator":
+        log_key = roster.log_key.encode() if roster.log_key else ""
+        return request.text("certificate") in roster.coordinator_tls and request.text("log_key") == log_key
+    return request.role == "operator" and request.person in roster.operator_identities().items()
+
+
+def _compared(old: Mapping[str, object], new: Mapping[str, object]) -> list[str]:
+    lines = []
+    for name in {**old, **new}:
+        if old.get(name) == new.get(name):
+            continue
+        first, second = (str(side[name]).split("\n") if name in side else [] for side in (old, new))
+        if max(len(first), len(second)) > 1:
+            found = list(difflib.unified_diff(first, second, n=8, lineterm=""))[2:]
+            lines += [f"  {name}:" if each[0] == "@" else f"{each[0]}   {each[1:]}" for each in found]
+        else:
+            lines += [f"{sign} {name}: {each}" for sign, side in (("-", first), ("+", second)) for each in side]
+    return [each if each.isprintable() else ascii(each)[1:-1] for each in lines]
+
+
+def _facts(document: Document) -> dict[str, object]:
+    content = document.content
+    if isinstance(content, Roster):
+        return dict(_members(content))
+    valid = {"valid": f"{utc(document.issued_at)} to {utc(document.expires_at)} UTC"}
+    if document.kind == MEMBERS:
+        return {**valid, **{name: words_of(digest) for name, digest in read_members(document.body).items()}}
+    body = json.loads(content.to_payload()) if isinstance(content, CeremonyPlan) else document.body
+    return {**valid, **dict(_flat("", body))}
+
+
+def _flat(path: str, value: object) -> Iterator[tuple[str, str]]:
+    """Each value with its path. An object in a list stays on one line, so that an insertion changes only that line."""
+    if isinstance(value, dict) and value:
+        for name, each in value.items():
+            yield from _flat(f"{path}/{json.dumps(name) if '/' in name else name}", each)
+    elif isinstance(value, list) and any(isinstance(each, dict) for each in value):
+        yield path, "\n".join(map(json.dumps, value))
+    else:
+        yield path, value if isinstance(value, str) and "\n" in value else json.dumps(value)
+
+
+class CertificateFacts(NamedTuple):
+    """``sha256`` is the fingerprint that `openssl x509 -fingerprint -sha256` prints."""
+
+    name: str
+    sha256: str
+    expires_at: int
+
+
+def certificate_facts(pem: str) -> CertificateFacts:
+    try:
+        return CertificateFacts(
+            name_of(pem.encode()), _sha256(ssl.PEM_cert_to_DER_cert(pem)), dates_of(pem.encode())[1]
+        )
+    except (MalformedError, ValueError):
+        return CertificateFacts("UNREADABLE", _sha256(pem.encode()), 0)
+
+
+def _members(roster: Roster) -> Iterator[tuple[str, object]]:
+    yield "cluster", f"{roster.cluster}, committee {roster.committee}"
+    yield "valid", f"{utc(roster.issued_at)} to {utc(roster.expires_at)} UTC"
+    yield "quorum rule", jcs.dumps(roster.quorum_of().rule).decode()
+    for each in roster.custodians:
+        yield f"custodian {each.id}", f"in {each.jurisdiction} at {each.address}"
+        yield f"fingerprint of {each.id}", each.identity.fingerprint
+        yield f"encryption key of {each.id}", _sha256(each.hpke)
+        yield f"witness keys of {each.id}", _sha256(each.witness_key.encode().encode())
+        yield f"TLS certificate of {each.id}", certificate_facts(each.tls_certificate).sha256
+    for operator in roster.operators:
+        yield f"operator {operator.name}", operator.identity.fingerprint
+    yield "operators who must sign", roster.operator_threshold
+    for name, digest, _ in map(certificate_facts, roster.coordinator_tls):
+        yield f"coordinator certificate {digest}", name
+    if roster.log_key is not None:
+        yield "ledger", f"{roster.log_key.origin}, keys {_sha256(roster.log_key.encode().encode())}"
+    yield "ledger URL", roster.log_url or "none"
+    for witness in roster.independent:
+        yield f"witness {witness.name}", f"{witness.url}, {_sha256(jcs.dumps(witness.as_json()))}"
+    yield "witnesses who must cosign", roster.witnesses_needed
+
+
+def _sha256(data: bytes) -> str:
+    return hashlib.sha256(data).hexdigest()

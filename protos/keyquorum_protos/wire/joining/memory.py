@@ -1,0 +1,120 @@
+"""``joining.db``: a member's request, its sponsor, the documents that it has verified, and its decisions.
+
+Each change is one transaction, so processes can share the file and can be killed at any time.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+import time
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Final
+
+from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.operators.roster import peek_roster
+
+__all__ = ["MEMORY", "Memory"]
+
+MEMORY: Final = "joining.db"
+_SCHEMA: Final = """
+BEGIN IMMEDIATE;
+CREATE TABLE IF NOT EXISTS notes (name TEXT PRIMARY KEY, value BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS items (settled INTEGER NOT NULL, data BLOB NOT NULL);
+"""
+
+
+class Memory:
+    """The file in one member's folder. Any thread may use it. Every method can raise ``STORAGE``."""
+
+    def __init__(self, folder: Path) -> None:
+        self.path = folder / MEMORY
+
+    def get(self, name: str) -> bytes:
+        """A note. It is empty if it was never written."""
+        if not self.path.exists():
+            return b""
+        with self._transaction() as database:
+            row = database.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
+        return bytes(row[0]) if row else b""
+
+    def note(self, **notes: bytes) -> None:
+        """Writes all of these notes, or none."""
+        with self._transaction() as database:
+            database.executemany("REPLACE INTO notes VALUES (?, ?)", notes.items())
+
+    @property
+    def begun(self) -> bool:
+        return bool(self.get("request"))
+
+    @property
+    def request(self) -> JoinRequest:
+        """Raises :class:`StateError` (``NOT_FOUND``) if the folder was set up by hand."""
+        if not self.begun:
+            raise StateError(
+                Reason.NOT_FOUND,
+                f"{self.path.parent} has not joined a cluster's board",
+                next_step="Run `join LINK` for this folder, or `start` for a coordinator. Existing keys are kept.",
+            )
+        return JoinRequest.parse(self.get("request"))
+
+    @property
+    def sponsor(self) -> JoinRequest | None:
+        found = self.get("sponsor")
+        return JoinRequest.parse(found) if found else None
+
+    def trust(self, sponsor: JoinRequest) -> None:
+        """Sets the operator whose signature selects the first roster. It has no effect once a roster is in force."""
+        self.note(sponsor=sponsor.encode())
+
+    def items(self) -> list[bytes]:
+        with self._transaction() as database:
+            return [data for (data,) in database.execute("SELECT data FROM items")]
+
+    def learn(self, offered: Iterable[bytes] = (), *, installed: bytes = b"", strangers: bool = False) -> Register:
+        """Verifies ``offered`` items, and stores those that count.
+
+        ``installed`` is the roster that this member uses. It is trusted, because its own operator may have installed a
+        newer one by hand. With ``strangers``, requests that wait for admission are stored, too.
+        """
+        own, sponsor, now = self.request, self.sponsor, int(time.time())
+        with self._transaction() as database:
+            before = set(database.execute("SELECT settled, data FROM items"))
+            settled = [data for is_settled, data in before if is_settled]
+            others = [*(data for is_settled, data in before if not is_settled), *offered, own.encode()]
+            register = Register(own.cluster, sponsor, settled, others, now)
+            if installed and peek_roster(installed).digest not in {each.digest for each in register.chain}:
+                # The installed roster wins against one of the same version, and against what followed that.
+                version = peek_roster(installed).version
+                later = {each.envelope for each in register.chain if each.version >= version}
+                settled = [*(each for each in settled if each not in later), installed]
+                register = Register(own.cluster, sponsor, settled, others, now)
+            requests = register.requests.values() if strangers else [own, *register.admitted()]
+            after = {(1, each) for each in register.settled()}
+            after |= {(0, each.envelope) for each in register.proposals} | {(0, each.encode()) for each in requests}
+            database.executemany("DELETE FROM items WHERE settled = ? AND data = ?", before - after)
+            database.executemany("INSERT INTO items VALUES (?, ?)", after - before)
+        return register
+
+    def forget(self, request: JoinRequest) -> None:
+        with self._transaction() as database:
+            database.execute("DELETE FROM items WHERE data = ?", (request.encode(),))
+
+    @contextmanager
+    def _transaction(self) -> Iterator[sqlite3.Connection]:
+        try:
+            if not self.path.exists():
+                self.path.touch(0o600)
+            with closing(sqlite3.connect(self.path, timeout=60)) as database, database:
+                database.executescript(_SCHEMA)
+                yield database
+        except (OSError, sqlite3.Error) as error:
+            raise UnavailableError(
+                Reason.STORAGE,
+                f"{self.path} cannot be used",
+                actual=str(error),
+                next_step="Check the disk and the permissions. If the file is damaged, remove it and join again.",
+            ) from None
