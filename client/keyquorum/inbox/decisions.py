@@ -80,7 +80,7 @@ class Inbox:
                     expected=f"{newest.title}, {newest.digest}",
                     next_step="Sign the newer one. If you want the older one, refuse the newer one first.",
                 )
-            return self.propose(document) if item.missing else item
+            return self._propose(tray, document) if item.missing else item
 
     def refuse(self, digest: str, reason: str) -> None:
         """Tells the others that this operator will not sign. It is no veto, and takes back no signature."""
@@ -90,7 +90,7 @@ class Inbox:
             body, now = {"refused": digest, "reason": reason}, int(time.time())
             read_refusal(body)
             signed = sign_bulletin(
-                Bulletin(self.request.cluster, REFUSAL, 1, now, now + 30 * _DAY, body), [self._key()]
+                Bulletin(self.request.cluster, REFUSAL, 1, now, now + 365 * _DAY, body), [self._key()]
             )
             self._decide(digest, b"refused")
             self._send(signed)
@@ -111,12 +111,7 @@ class Inbox:
     def propose(self, document: Document) -> Item:
         """Signs a document, and puts it into the inboxes."""
         with self._lock:
-            self._check(self.tray(), document)
-            payload_type = peek_type(document.envelope, "document", MAX_DOCUMENT)
-            payload = peek_payload(document.envelope, payload_type, "document", MAX_DOCUMENT)
-            self._send(sign(self._key(), payload_type, payload))
-            self._decide(document.digest, b"")
-            return self.item(document.digest)
+            return self._propose(self.tray(), document)
 
     def latest(self, slot: str) -> Document | None:
         """The version that this operator's next change builds on: a proposal with their signature, or the one in force.
@@ -136,13 +131,23 @@ class Inbox:
         with self._lock:
             member = self._member
             member.look()
-            known = member.learn()
+            known = update_profile(member, self.profile) if self.profile.exists() else member.learn()
             documents = (*known.chain, *known.proposals, *known.accepted.values())
             for item in (*(each.envelope for each in documents), *(each.encode() for each in known.admitted())):
                 if item not in member.shown:
                     with suppress(StateError):
                         member.board.post(item)
-            return Tray(update_profile(member, self.profile), self.request, self._decided)
+            return Tray(
+                known if self.profile.exists() else update_profile(member, self.profile), self.request, self._decided
+            )
+
+    def _propose(self, tray: Tray, document: Document) -> Item:
+        self._check(tray, document)
+        payload_type = peek_type(document.envelope, "document", MAX_DOCUMENT)
+        payload = peek_payload(document.envelope, payload_type, "document", MAX_DOCUMENT)
+        self._send(sign(self._key(), payload_type, payload))
+        self._decide(document.digest, b"")
+        return self.item(document.digest)
 
     def _check(self, tray: Tray, document: Document) -> None:
         if document.kind == ROSTER:
@@ -175,7 +180,7 @@ class Inbox:
         base, now = self.latest(MEMBERS), int(time.time())
         body = {**(base.body if base else {}), str(request): digest}
         made = Bulletin(request.cluster, MEMBERS, tray.next_version(MEMBERS), now, now + 365 * _DAY, body)
-        return self.propose(Document.peek(sign_bulletin(made, ())))
+        return self._propose(tray, Document.peek(sign_bulletin(made, ())))
 
     def _send(self, envelope: bytes) -> None:
         self._member.memory.learn([envelope])  # first, so that the board cannot make an operator forget a signature
@@ -183,7 +188,7 @@ class Inbox:
 
     def _find(self, digest: str) -> tuple[Tray, Item]:
         tray = self.tray()
-        for item in tray.items():
+        for item in [tray.item(tray.documents[digest])] if digest in tray.documents else tray.items():
             if item.digest == digest:
                 return tray, item
         raise StateError(

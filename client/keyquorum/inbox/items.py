@@ -61,8 +61,8 @@ class Tray:
         return [*map(self.item, self.documents.values()), *map(self._request, sorted(requests, key=str))]
 
     def pending(self, slot: str) -> Document | None:
-        """The newest proposal for a slot that this operator has not refused."""
-        found = (p for p in self.register.proposals if p.slot == slot and self._decided(p.digest) != "refused")
+        """The newest proposal for a slot that neither this operator nor all of its signers have refused."""
+        found = (each for each in self.register.proposals if each.slot == slot and self._decision(each) != "refused")
         return max(found, key=lambda each: each.rank, default=None)
 
     def signed(self, slot: str) -> list[Document]:
@@ -80,7 +80,7 @@ class Tray:
         document = document.verified(rosters) if document in register.chain else document
         missing, newest = document.missing(*rosters), self.pending(document.slot)
         may_sign = any(self._identity in each.operator_identities().values() for each in rosters)
-        state = self._decided(document.digest)
+        state = self._decision(document)
         if not missing:
             state = "complete"
         elif state != "refused" and newest and newest.digest != document.digest:
@@ -92,6 +92,11 @@ class Tray:
         names = tuple(dict.fromkeys(name for each in rosters for name in document.signed_by(each)))
         refusals = self._refusals(document.digest)
         return Item(document.digest, document.kind, document.title, changes, state, names, missing, refusals)
+
+    def _decision(self, document: Document) -> State:
+        signers = {name for each in self.register.deciding(document) for name in document.signed_by(each)}
+        withdrawn = signers and signers <= self.register.refusals(document.digest).keys()
+        return "refused" if withdrawn else self._decided(document.digest)
 
     def _request(self, request: JoinRequest) -> Item:
         changes = [f"+ {request}: gets a certificate" + (", and may ask for keys" if request.role == "owner" else "")]

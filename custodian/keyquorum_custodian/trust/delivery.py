@@ -78,10 +78,14 @@ class Delivery:
         new = [
             each
             for each in register.in_force(int(time.time()))
-            if (each.slot in slots and replaces(each, config.path(config.bulletins)))
+            if (each.slot in slots and self._addressed(each) and replaces(each, config.path(config.bulletins)))
             or (each.kind == MEMBERS and each.envelope != self._memory.get(MEMBERS))
         ]
         return new if installed and installed.digest == head.digest else [*new, head]
+
+    def _addressed(self, bulletin: Document) -> bool:
+        named = bulletin.body.get("custodians")
+        return bulletin.kind != "policy" or (isinstance(named, list) and self._config.id in named)
 
     def _approved(self, document: Document) -> bool:
         # Revocations never wait for a review, as when the coordinator relays them.

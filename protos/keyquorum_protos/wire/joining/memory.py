@@ -84,7 +84,11 @@ class Memory:
         with self._transaction() as database:
             before = set(database.execute("SELECT settled, data FROM items"))
             settled = [data for is_settled, data in before if is_settled]
-            others = [*(data for is_settled, data in before if not is_settled), *offered, own.encode()]
+            others = [
+                *(data for is_settled, data in before if not is_settled),
+                *set(offered).difference(settled),
+                own.encode(),
+            ]
             register = Register(own.cluster, sponsor, settled, others, now)
             if installed and peek_roster(installed).digest not in {each.digest for each in register.chain}:
                 # The installed roster wins against one of the same version, and against what followed that.

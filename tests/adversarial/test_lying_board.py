@@ -1,0 +1,416 @@
+"""Joining and the inbox, with a coordinator that lies about each item, and with people who make mistakes."""
+
+import base64
+import json
+import os
+import random
+import shutil
+import sqlite3
+import time
+from contextlib import contextmanager
+from dataclasses import replace
+
+import pytest
+
+from keyquorum.files.keyfiles import unlock
+from keyquorum.operators.rosters import change_roster
+from keyquorum.profile import load_profile
+from keyquorum_coordinator.api.certificates import load_authority
+from keyquorum_core.attestation.development import DevelopmentVendor
+from keyquorum_core.crypto.keywrap import save_keys
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.joining.documents import Document
+from keyquorum_core.joining.request import PARTS
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_custodian.enrolment import initialise
+from keyquorum_custodian.node import open_node
+from keyquorum_gpu_worker import config as worker_config
+from keyquorum_protos.wire.joining.member import Member
+from keyquorum_protos.wire.joining.memory import Memory
+from tests.support.board import PASSPHRASE, Scene
+
+soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
+MEMBERS = {"per": "operator", "alice": "owner", "gpu-1": "worker"} | dict.fromkeys(
+    ("ch-1", "de-1", "is-1"), "custodian"
+)
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory):
+    """Folders after the telephone calls (``called``), and after the first signatures (``founded``)."""
+    root = tmp_path_factory.mktemp("board")
+    vendor = DevelopmentVendor.create(now=int(time.time()))
+    with pytest.MonkeyPatch.context() as patch:
+        for function in (initialise, save_keys):
+            patch.setattr(function, "__kwdefaults__", function.__kwdefaults__ | {"opslimit": 1, "memlimit": 8 << 20})
+        patch.setattr(DevelopmentVendor, "create", lambda now: vendor)
+        patch.setattr("keyquorum_protos.wire.process.harden", lambda: None)
+        with Scene(root / "founded").serving() as scene:
+            scene.join("operator", "olga", "--first")
+            scene.coordinator("trust", scene.request("olga").words)
+            for name, role in MEMBERS.items():
+                assert "operators are needed" in scene.join(role, name)
+                Memory(scene.root / name).trust(scene.request("olga"))
+            shutil.copytree(scene.root, root / "called")
+            scene.agree()
+            scene.deliver("ch-1")
+        yield root
+
+
+@pytest.fixture
+def called(made, tmp_path):
+    with Scene(shutil.copytree(made / "called", tmp_path / "scene")).serving() as scene:
+        yield scene
+
+
+@pytest.fixture
+def founded(made, tmp_path):
+    with Scene(shutil.copytree(made / "founded", tmp_path / "scene")).serving() as scene:
+        yield scene
+
+
+@contextmanager
+def refused(reason, text=None):
+    with pytest.raises(KeyquorumError, match=text) as caught:
+        yield
+    assert caught.value.reason is reason
+
+
+def key_of(scene, name):
+    return unlock(scene.root / name / f"{name}.key.json", "operator", name, PASSPHRASE).identity
+
+
+def exchange(scene, true, false):
+    scene.board.lie = lambda items: [false if each == true else each for each in items]
+
+
+def policy_version(scene, name):
+    return peek_bulletin((scene.root / name / "bulletins/policy.json").read_bytes()).version
+
+
+def files(folder):
+    return {each: each.read_bytes() for each in folder.rglob("*") if each.is_file()}
+
+
+# -- links -------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("role", ["custodian", "worker", "owner"])
+def test_a_bad_link_is_explained_before_any_key_is_made(called, role):
+    link = called.link
+    for text, error in (
+        (link.encode().replace("/demo/", "/dome/"), "typing error"),
+        (replace(link, cluster="other").encode(), "for another cluster"),
+        (replace(link, pin=bytes(16)).encode(), "not the coordinator that made this link"),
+        (called.board.link(int(time.time()) - 365 * 86400).encode(), "the link expired"),
+        (replace(link, invitation=b"\1" + link.invitation[1:]).encode(), "not valid"),
+    ):
+        assert error in called.join(role, "jp-1", link=text)
+        assert not (called.root / "jp-1").exists()
+
+
+def test_a_valid_link_of_another_cluster_gets_nowhere(called, tmp_path):
+    with Scene(tmp_path / "other").serving() as other:
+        other.join("operator", "olga", "--first")
+        link = other.link.encode()
+        assert "another cluster" in called.join("custodian", "ch-1", link=link)
+        shown = called.join("owner", "bob", "--words", called.request("olga").words, link=link)
+    assert "no request with the words of the operator" in shown
+    assert Memory(called.root / "bob").sponsor is None
+
+
+def test_withdrawn_links_stop_strangers_but_not_members(founded):
+    founded.coordinator("link", "--replace")
+    assert "withdrawn" in founded.join("worker", "gpu-1")
+    assert "have joined" in founded.join("owner", "alice")
+    assert founded.request("gpu-1").digest not in founded.board.learn().requests
+
+
+def test_the_board_takes_no_documents_from_strangers_and_gives_them_no_certificate(founded):
+    board = Member(founded.root / "gpu-1").board
+    with refused(Reason.APPROVAL):
+        board.certify()
+    with refused(Reason.STATE):
+        board.post(sign_bulletin(founded.plan(owners={})[0].content, [Identity.generate()]))
+
+
+# -- lies --------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("name", ["main", "per", "ch-1", "alice", "gpu-1"])
+def test_every_exchanged_part_of_a_request_stops_the_plan(called, name):
+    true = called.request(name)
+    declared = {"workers": called.words("gpu-1"), "regions": ["eu"], "evidence": "development"}
+    assert len(called.plan(**declared)) == 6
+    if name == "main":
+        Scene(called.root / "twin")
+    else:
+        called.join(true.role, name, folder=f"twin/{name}")
+    twin = called.request(f"twin/{name}").parts
+    for part in PARTS[true.role]:
+        false = replace(true, parts={**true.parts, part: twin[part] if twin[part] != true.parts[part] else b"other"})
+        exchange(called, true.encode(), false.encode())
+        assert false.digest in called.inbox("olga").tray().register.requests
+        with refused(Reason.DIGEST, str(true.role)):
+            called.plan(**declared)
+
+
+def test_a_whole_false_cluster_is_not_believed_even_if_it_names_the_sponsor(founded):
+    true, eve = founded.board.register, Identity.generate()
+    first = replace(true.roster, operators=(*true.roster.operators, Operator("eve", eve.public)), operator_threshold=1)
+    second = replace(first, version=2, previous=true.roster.digest)
+    false = [sign_roster(each, [eve]) for each in (first, second)]
+    false += [sign_bulletin(replace(each.content, version=9), [eve]) for each in true.accepted.values()]
+    founded.board.lie = lambda items: [*(set(items) - set(true.settled())), *false]
+    assert founded.deliver("de-1").register().authority is None
+    assert not (founded.root / "de-1/roster.json").exists()
+    founded.board.lie = lambda items: [*items, *false]
+    for name in ("ch-1", "de-1"):
+        assert set(founded.deliver(name).register().settled()) == set(true.settled())
+    assert [each.title for each in founded.inbox("per").items()] == ["request of worker gpu-1"]
+
+
+def test_a_changed_document_reaches_neither_inbox_nor_custodian(founded):
+    founded.agree(workers=founded.words("gpu-1"), regions=["eu"], evidence="development")
+    for true in founded.board.register.settled():
+        content = Document.peek(true).content
+        payload = replace(content, expires_at=content.expires_at + 1).payload()
+        false = json.dumps(json.loads(true) | {"payload": base64.b64encode(payload).decode()}).encode()
+        exchange(founded, true, false)
+        believed = founded.deliver("de-1").register()
+        known = [*believed.chain, *believed.accepted.values(), *believed.proposals, *founded.inbox("per").items(True)]
+        assert Document.peek(false).digest not in {each.digest for each in known}
+
+
+def test_one_operator_and_the_coordinator_change_nothing(founded):
+    before = files(founded.root / "ch-1")
+    founded.apply(operator_threshold=1, classifications=["anything"], owners={})
+    founded.deliver("ch-1")
+    assert [path.name for path, _ in set(files(founded.root / "ch-1").items() ^ before.items())] == ["joining.db"] * 2
+    assert founded.deliver("de-1").register().roster.operator_threshold == 2
+
+
+def test_an_admitted_member_cannot_be_exchanged_afterwards(founded):
+    founded.join("owner", "alice", folder="twin")
+    exchange(founded, founded.request("alice").encode(), b"{}")
+    founded.deliver("de-1")
+    assert not (founded.root / "de-1/owners/alice.json").exists()
+    founded.board.lie = list
+    founded.deliver("de-1")
+    owner = json.loads((founded.root / "de-1/owners/alice.json").read_text())
+    assert base64.b64decode(owner["identity"]) == founded.request("alice").person[1].to_bytes()
+
+
+def test_a_certificate_for_another_key_is_refused(founded):
+    authority = load_authority(founded.board.config)
+    founded.board.certify = lambda _: authority.issue("demo", "owner", "alice", now=int(time.time())).certificate
+    assert "do not belong together" in founded.join("owner", "alice")
+    assert not (founded.root / "alice/profile.toml").exists()
+
+
+def test_withheld_delayed_and_reordered_documents_never_move_a_custodian_back(founded):
+    history = set(founded.board.truth.values())
+    for quorum, name in ((3, "second"), (2, "third")):
+        founded.agree(quorum=quorum, classifications=[name])
+        history |= set(founded.board.truth.values())
+    chance, seen = random.Random(17), []  # noqa: S311
+    for count in [len(history) // 3] * 8 + [len(history)] + [len(history) // 2] * 4:
+        founded.board.lie = lambda _, count=count: chance.sample(sorted(history), count)
+        seen.append((founded.deliver("ch-1").register().roster.version, policy_version(founded, "ch-1")))
+    assert all(list(versions) == sorted(versions) for versions in zip(*seen, strict=True))
+    assert seen[8:] == [(3, 3)] * 5
+
+
+def test_an_operator_gives_the_board_back_what_it_has_lost(founded, made):
+    shutil.copy(made / "called/main/joining.db", founded.root / "main")
+    assert founded.board.learn().roster is None
+    founded.inbox("per").items()
+    assert "has joined" in founded.join("custodian", "de-1")
+
+
+# -- people ------------------------------------------------------------------------------------------------------------
+
+
+def test_of_two_custodians_with_one_name_the_words_select_one(called):
+    called.join("custodian", "ch-1", folder="twin")
+    Memory(called.root / "twin").trust(called.request("olga"))
+    called.agree()
+    assert "several requests have the name custodian ch-1" in called.client(
+        "olga", "cluster", "plan", called.root / "cluster.yaml"
+    )
+    assert called.deliver("twin").register().roster.custodian("ch-1") == called.request("ch-1").custodian
+    assert not (called.root / "twin/roster.json").exists()
+
+
+def test_the_older_of_two_versions_is_not_signed_even_if_the_newer_is_hidden_again(founded):
+    older = founded.apply(classifications=["older"])[-1]
+    earlier = list(founded.board.truth.values())
+    newer = founded.apply(classifications=["newer"])[-1]
+    per = founded.inbox("per")
+    assert per.item(older.digest).state == "superseded"
+    founded.board.lie = lambda _: earlier
+    with refused(Reason.ROLLBACK, "newer proposal"):
+        per.sign(older.digest)
+    per.sign(newer.digest)
+    with refused(Reason.NOT_FOUND):
+        per.sign(older.digest)
+
+
+def test_an_operator_does_not_sign_two_rosters_of_one_version_by_accident(founded):
+    (first,) = founded.apply(quorum=3)
+    other = {"at_least": 2, "jurisdictions": 2}
+    with refused(Reason.ROSTER, "signed another"):
+        founded.apply(quorum=other)
+    founded.inbox("olga").refuse(first.digest, "a mistake")
+    (second,) = founded.apply(quorum=other)
+    assert founded.inbox("per").sign(second.digest).state == "complete"
+
+
+def test_postponing_and_refusing(founded):
+    (item,) = founded.apply(owners={})
+    assert f"- owner alice: {founded.request('alice').words}" in founded.client("per", "sign")
+    assert "postponed" in founded.client("per", "sign", item.digest, "--postpone", "3d")
+    assert item.digest not in founded.client("per", "sign")
+    founded.client("per", "sign", item.digest, "--refuse", "she stays")
+    assert "per: she stays" in founded.client(
+        "olga", "cluster", "apply", founded.root / "cluster.yaml", "--yes", "--wait"
+    )
+    founded.inbox("per").refuse(founded.request("gpu-1").digest, "not ours")
+    assert "not ours" in founded.join("worker", "gpu-1")
+
+
+def test_a_request_needs_its_words_and_the_threshold(founded):
+    founded.join("owner", "bob")
+    bob, olga = founded.request("bob"), founded.inbox("olga")
+    assert bob.words not in founded.client("olga", "sign", "--json")
+    with refused(Reason.DIGEST):
+        olga.sign(bob.digest, founded.request("alice").words)
+    members = olga.sign(bob.digest, bob.words.upper())
+    with refused(Reason.APPROVAL):
+        Member(founded.root / "bob").board.certify()
+    founded.inbox("per").sign(members.digest)
+    assert "have joined" in founded.join("owner", "bob", "--words", founded.request("per").words)
+    founded.deliver("ch-1")
+    assert (founded.root / "ch-1/owners/bob.json").exists()
+
+
+def test_a_reviewing_custodian_uses_only_what_its_operator_accepted(founded):
+    founded.deliver("ch-1").choose("review")
+    founded.agree(classifications=["second"], owners={})
+    delivery = founded.deliver("ch-1")
+    waiting = {document.kind: (document, changes) for document, changes in delivery.waiting()}
+    assert any(each.startswith("+") and "second" in each for each in waiting["policy"][1])
+    assert (founded.root / "ch-1/owners/alice.json").exists()
+    for document, _ in waiting.values():
+        delivery.approve(document)
+    founded.agree(classifications=["third"], owners={})
+    founded.deliver("ch-1")
+    assert policy_version(founded, "ch-1") == 1
+    assert not (founded.root / "ch-1/owners/alice.json").exists()
+
+
+def test_plans_repeat_nothing_renew_in_time_and_keep_replaced_keys_out(founded):
+    assert founded.plan() == []
+    assert [each.version for each in founded.plan(days_later=320)] == [2] * 4
+    assert founded.apply(owners={}) == founded.apply(owners={})
+    founded.join("custodian", "ch-1", folder="renewed")
+    now, card = int(time.time()), founded.request("renewed").parts["card"]
+    by_hand = change_roster(
+        founded.board.register.roster,
+        issued_at=now,
+        expires_at=now + 10**7,
+        cards=[card],
+        signers=[key_of(founded, "olga")],
+    )
+    founded.inbox("per").sign(founded.inbox("olga").add(by_hand.envelope).digest)
+    assert founded.plan() == []
+
+
+def test_mistakes_in_the_file_are_named(called):
+    for change, text in (
+        ({"cluster": "other"}, "another cluster"),
+        ({"region": ["eu"]}, "region"),
+        ({"owners": {"bob": None}}, "its words are needed"),
+        ({"owners": {"bob": called.request("alice").words}}, "another member"),
+        ({"owners": {"alice": "acorn " * 15 + "zebar"}}, "word 16 of owner alice"),
+        ({"operators": called.words("per")}, "does not name your keys"),
+        ({"workers": called.words("gpu-1")}, "region of worker gpu-1"),
+        ({"classifications": "research-open", "regions": ["eu"]}, "limit nothing"),
+        ({"quorum": 4}, "QUORUM_RULE"),
+    ):
+        with pytest.raises(KeyquorumError, match=text):
+            called.plan(**change)
+
+
+def test_a_cluster_without_a_board_gets_one_and_keeps_its_keys(founded):
+    founded.agree(quorum=3)
+    founded.inbox("olga").items()
+    founded.deliver("ch-1")
+    for name in ("roster.json", "operators.json"):
+        shutil.copy(founded.root / "ch-1" / name, founded.root / "main")
+    for name in ("main", "olga", "per", "ch-1"):
+        (founded.root / name / "joining.db").unlink()
+    with Scene(founded.root).serving() as scene:
+        for name in ("olga", "per"):
+            scene.join("operator", name, "--first")
+        scene.join("custodian", "ch-1")
+        custodians = {"de-1": None, "is-1": None} | scene.words("ch-1")
+        scene.inbox("olga").add((scene.root / "ch-1/bulletins/policy.json").read_bytes())
+        signed = scene.agree(quorum=3, custodians=custodians, owners={}, classifications=["new"])
+        assert [each.kind for each in signed] == ["policy", "policy", "members"]
+        assert "has joined" in scene.join("custodian", "ch-1", "--words", scene.request("olga").words)
+    assert policy_version(founded, "ch-1") == 2
+
+
+# -- deaths ------------------------------------------------------------------------------------------------------------
+
+
+@contextmanager
+def states_of(folder, copies):
+    """Copies the folder as a kill would leave it: before each rename, link, sync and transaction."""
+    states, last = [], [{}]
+
+    def watched(function):
+        def call(*arguments, **options):
+            if "main" not in str(arguments[0]) and (now := files(folder)) != last[0]:
+                last[0] = now
+                states.append(shutil.copytree(folder, copies / str(len(states))))
+            return function(*arguments, **options)
+
+        return call
+
+    with pytest.MonkeyPatch.context() as patch:
+        for module, name in ((os, "replace"), (os, "rename"), (os, "link"), (os, "fsync"), (sqlite3, "connect")):
+            patch.setattr(module, name, watched(getattr(module, name)))
+        yield states
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("role", ["owner", pytest.param("worker", marks=soak), pytest.param("custodian", marks=soak)])
+def test_joining_continues_from_every_state_that_a_kill_can_leave(founded, role):
+    def finish(parent):
+        folder = parent / "jp-1"
+        if not Memory(folder).begun:
+            founded.join(role, "jp-1", folder=folder)
+            others = founded.words("ch-1", "de-1", "is-1") if role == "custodian" else {}
+            founded.agree(regions=["eu"], **{f"{role}s": others | {"jp-1": founded.request(folder).words}})
+        words = founded.request(folder).words
+        assert " joined" in founded.join(role, "jp-1", "--words", founded.request("olga").words, folder=folder)
+        assert founded.request(folder).words == words
+
+    with states_of(founded.root / "first", founded.root / "states") as states:
+        finish(founded.root / "first")
+    assert len(states) > 15
+    for parent in reversed(states):  # the later ones have the request that is admitted now
+        finish(parent)
+        if role == "owner":
+            owner = load_profile(parent / "jp-1/profile.toml").owner
+            keys = unlock(owner.key_file, role, "jp-1", PASSPHRASE)
+            assert keys.identity.public == founded.request(parent / "jp-1").person[1]
+        elif role == "custodian":
+            open_node(parent / "jp-1", PASSPHRASE).close()
+        else:
+            for load in (worker_config.load_tls, worker_config.load_roster, worker_config.load_sources):
+                load(worker_config.load_config(parent / "jp-1"))

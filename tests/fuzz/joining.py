@@ -1,0 +1,34 @@
+"""The parsers of links, words, items on a board, and cluster.yaml."""
+
+from keyquorum.inbox.declaration import read_declaration
+from keyquorum_core.joining.documents import Document
+from keyquorum_core.joining.link import Link
+from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.joining.words import parse_words
+from tests.fuzz.target import Target
+from tests.support.signed_vectors import load
+
+_WORDS = b"acorn " * 16
+_CLUSTER = b"""cluster: demo
+coordinator: %b
+operators: {olga: null}
+custodians: {ch-1: null, de-1: null}
+quorum: 2
+classifications: {research: {maximum_lifetime: 7d}}
+regions: [eu]
+evidence: development
+workers: {gpu-1: {region: eu}}
+"""
+
+
+def _seeds(*names):
+    return lambda: [each["envelope"] for each in load("joining")["vectors"] if each["name"] in names]
+
+
+JOINING = (
+    Target("link", lambda data: Link.parse(data.decode("latin-1")), lambda: [load("joining")["link"].encode()]),
+    Target("words", lambda data: parse_words(data.decode("latin-1"), "someone"), lambda: [_WORDS]),
+    Target("join-request", JoinRequest.parse, _seeds("request")),
+    Target("board-document", Document.peek, _seeds("members", "refusal")),
+    Target("cluster-yaml", read_declaration, lambda: [_CLUSTER % _WORDS]),
+)

@@ -1,0 +1,133 @@
+"""A real board on loopback that can lie, and members who join it with the real commands, in this process."""
+
+import asyncio
+import json
+import threading
+import time
+from contextlib import contextmanager
+
+from typer.testing import CliRunner
+
+import keyquorum.cli
+import keyquorum_coordinator.cli
+import keyquorum_custodian.cli
+import keyquorum_gpu_worker.cli
+from keyquorum.inbox import Inbox
+from keyquorum.inbox.planning import plan
+from keyquorum_coordinator.board.service import listening
+from keyquorum_coordinator.board.store import Board
+from keyquorum_coordinator.config import load_config
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_custodian.config import load_config as custodian_config
+from keyquorum_custodian.trust.delivery import Delivery
+from keyquorum_protos.wire.joining.board import by_digest
+from keyquorum_protos.wire.joining.memory import Memory
+
+PASSPHRASE = "correct horse"
+
+
+class LyingBoard(Board):
+    """``lie`` gets the true items, and returns those to show."""
+
+    lie = staticmethod(list)
+
+    @property
+    def items(self):
+        return by_digest(self.lie(list(self.truth.values())))
+
+    @items.setter
+    def items(self, truth):
+        self.truth = truth
+
+
+def command(app, *arguments):
+    """What the command showed, with its error if it failed."""
+    result = CliRunner().invoke(app, [str(each) for each in arguments], env={"KEYQUORUM_PASSPHRASE": PASSPHRASE})
+    if isinstance(result.exception, KeyquorumError):
+        return result.output + result.exception.for_people()
+    if result.exception and not isinstance(result.exception, SystemExit):
+        raise result.exception
+    return result.output
+
+
+class Scene:
+    def __init__(self, root, cluster="demo"):
+        self.root = root
+        self.coordinator(
+            "start", "--cluster", cluster, "--address", "127.0.0.1:7443", "--board-listen", "127.0.0.1:0", "--no-start"
+        )
+        self.board = LyingBoard(load_config(root / "main"))
+        self.link = self.board.link(int(time.time()) + 3600)
+
+    @contextmanager
+    def serving(self):
+        ready, stop = threading.Event(), threading.Event()
+
+        async def serve():
+            async with listening(self.board):
+                ready.set()
+                await asyncio.to_thread(stop.wait)
+
+        thread = threading.Thread(target=lambda: asyncio.run(serve()))
+        thread.start()
+        try:
+            assert ready.wait(60)
+            yield self
+        finally:
+            stop.set()
+            thread.join()
+
+    def coordinator(self, *arguments):
+        return command(keyquorum_coordinator.cli.app, *arguments, "--dir", self.root / "main")
+
+    def client(self, folder, *arguments):
+        return command(keyquorum.cli.build(), *arguments, "--profile", self.root / folder / "profile.toml")
+
+    def join(self, role, name, *more, folder=None, link=None):
+        """Without ``--words``, the command ends after it has sent its request."""
+        arguments = ["join", link or self.link.encode(), *more]
+        if role in ("owner", "operator"):
+            return self.client(folder or name, *arguments, "--role", role, "--name", name)
+        arguments += ["--dir", self.root / (folder or name), "--no-start"]
+        if role == "worker":
+            return command(keyquorum_gpu_worker.cli.app, *arguments, "--name", name, "--evidence", "development")
+        arguments += ["--id", name, "--jurisdiction", name[:2].upper(), "--address", f"127.0.0.1:7{ord(name[0])}"]
+        return command(keyquorum_custodian.cli.app, *arguments, "--accept", "automatic")
+
+    def request(self, folder):
+        return Memory(self.root / folder).request
+
+    def words(self, *folders):
+        return {each: self.request(each).words for each in folders}
+
+    def inbox(self, name):
+        return Inbox(self.root / name / "profile.toml", PASSPHRASE)
+
+    def plan(self, days_later=0, **changes):
+        declared = {
+            "cluster": "demo",
+            "coordinator": self.request("main").words,
+            "operators": self.words("olga", "per"),
+            "custodians": self.words("ch-1", "de-1", "is-1"),
+            "quorum": 2,
+            "classifications": ["research"],
+            "owners": self.words("alice"),
+        }
+        (self.root / "cluster.yaml").write_text(json.dumps(declared | changes))
+        inbox = self.inbox("olga")
+        return plan(self.root / "cluster.yaml", inbox.tray(), inbox.request, int(time.time()) + days_later * 86400)
+
+    def apply(self, **changes):
+        inbox = self.inbox("olga")
+        return [inbox.propose(each) for each in self.plan(**changes)]
+
+    def agree(self, **changes):
+        inbox = self.inbox("per")
+        return [inbox.sign(each.digest) for each in self.apply(**changes)]
+
+    def deliver(self, name):
+        """One round of a running custodian."""
+        delivery = Delivery(custodian_config(self.root / name))
+        delivery.member.look()
+        delivery.install()
+        return delivery
