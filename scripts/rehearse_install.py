@@ -123,6 +123,8 @@ class Rehearsal:
     def start(self, name: str, command: str) -> tuple[subprocess.Popen[bytes], threading.Thread]:
         """Types a command in a new terminal. The thread answers its questions."""
         party = self.parties[name]
+        if self._closed.is_set():
+            raise RuntimeError("another command has failed")
         party.home.mkdir(parents=True, exist_ok=True)
         environment = {
             "HOME": str(party.home),
@@ -137,18 +139,18 @@ class Rehearsal:
         )
         os.close(theirs)
         party.processes.append(process)
-        person = threading.Thread(target=self._attend, args=(party, ours), daemon=True)
+        person = threading.Thread(target=self._attend, args=(party, ours, process), daemon=True)
         person.start()
         return process, person
 
-    def run(self, name: str, command: str, status: int = 0) -> str:
+    def run(self, name: str, command: str) -> str:
         """Runs a command to its end. Returns what the party's terminals showed meanwhile."""
         party = self.parties[name]
         before = len(party.screen)
         process, person = self.start(name, command)
         person.join()
         shown = party.screen[before:]
-        if process.wait() != status:
+        if process.wait():
             raise RuntimeError(f"{name}: `{command}` ended with status {process.returncode}:\n{shown[-1500:]}")
         party.screen += f"ended: {command}\n"
         return shown
@@ -159,7 +161,7 @@ class Rehearsal:
             process.kill()
             process.wait()
 
-    def _attend(self, party: Party, terminal: int) -> None:
+    def _attend(self, party: Party, terminal: int, process: subprocess.Popen[bytes]) -> None:
         unanswered = ""
         with suppress(OSError, RuntimeError):  # the command or the rehearsal has ended
             while text := os.read(terminal, 1 << 16).decode(errors="replace"):
@@ -170,6 +172,8 @@ class Rehearsal:
                         unanswered = ""
                         os.write(terminal, f"{self.filled(answer)}\n".encode())
         os.close(terminal)
+        if process.wait() > 0:  # the others would wait in vain
+            self.close()
 
 
 def _install(environment: Path, program: str) -> None:

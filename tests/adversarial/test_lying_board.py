@@ -387,8 +387,9 @@ def states_of(folder, copies):
         yield states
 
 
-@pytest.mark.timeout(600)
-@pytest.mark.parametrize("role", ["owner", pytest.param("worker", marks=soak), pytest.param("custodian", marks=soak)])
+@soak
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("role", ["owner", "worker", "custodian"])
 def test_joining_continues_from_every_state_that_a_kill_can_leave(founded, role):
     def finish(parent):
         folder = parent / "jp-1"

@@ -10,6 +10,7 @@ from tests.fuzz.documents import DOCUMENTS
 from tests.fuzz.evidence import EVIDENCE
 from tests.fuzz.inputs import INPUTS
 from tests.fuzz.job_environment import JOB_ENVIRONMENT
+from tests.fuzz.joining import JOINING
 from tests.fuzz.long_jobs import LONG_JOBS
 from tests.fuzz.services import SERVICES
 from tests.fuzz.target import Target
@@ -18,5 +19,5 @@ __all__ = ["TARGETS"]
 
 TARGETS: Mapping[str, Target] = {
     each.name: each
-    for each in (*EVIDENCE, *COLLATERAL, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT, *LONG_JOBS, *SERVICES)
+    for each in (*EVIDENCE, *COLLATERAL, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT, *JOINING, *LONG_JOBS, *SERVICES)
 }

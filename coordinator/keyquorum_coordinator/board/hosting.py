@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import aclosing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -30,8 +30,8 @@ _POLICIES: Final = ("policy of the coordinator", "export-list", "sanctions-list"
 _log = structlog.get_logger("board")
 
 
-async def host(directory: Path) -> None:
-    """Serves until SIGTERM or SIGINT, with the board if the folder has one."""
+async def host(directory: Path, invite: Callable[[], None]) -> None:
+    """Serves until SIGTERM or SIGINT, with the board if the folder has one. Calls ``invite`` when that listens."""
     if not Memory(directory).begun:
         await serve(directory)
         return
@@ -39,6 +39,7 @@ async def host(directory: Path) -> None:
     delivery = _Delivery(board)
     async with listening(board):
         _log.info("board.serving", address=board.listen)
+        invite()
         while await delivery.wait_for_roster() and await serve(directory, delivery.until_next_roster):
             _log.info("restarting with the new roster")
 

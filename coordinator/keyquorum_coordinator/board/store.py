@@ -17,9 +17,8 @@ from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.joining.documents import Document
 from keyquorum_core.joining.link import Link, pin_of
-from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.register import Register, peek_item
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_protos.v1.board_pb2 import BoardPass
 from keyquorum_protos.wire.certificates import EARLY, TlsIdentity, self_signed
@@ -93,8 +92,8 @@ class Board:
     def post(self, item: bytes) -> None:
         """Raises an error unless the item is on the board afterwards."""
         with self._lock:
-            stranger = item.startswith(b'{"cluster"')
-            digest = (JoinRequest.parse(item) if stranger else Document.peek(item)).digest
+            posted = peek_item(item)
+            stranger = isinstance(posted, JoinRequest)
             # Requests get a quarter of the room, so that they cannot displace the operators' documents.
             full = sum(map(len, self.items.values())) + len(item) > MAX_BOARD // (4 if stranger else 1)
             if full or (stranger and len(self.register.requests) - len(self._tickets) >= _MAX_STRANGERS):
@@ -105,7 +104,7 @@ class Board:
                 )
             found = self.learn(item)
             documents = (*found.chain, *found.accepted.values(), *found.proposals)
-            if digest not in {*found.requests, *(each.digest for each in documents)}:
+            if posted.digest not in {*found.requests, *(each.digest for each in documents)}:
                 raise StateError(
                     Reason.STATE,
                     "the coordinator does not take this document: it is outdated, or not from an operator it knows",

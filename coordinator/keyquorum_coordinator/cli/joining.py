@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated
 
@@ -17,7 +18,7 @@ __all__ = ["app", "run_server"]
 app = typer.Typer()
 
 
-def run_server(directory: Path, log_level: str) -> None:
+def run_server(directory: Path, log_level: str, invite: Callable[[], None] = lambda: None) -> None:
     import asyncio
 
     from keyquorum_coordinator.board.hosting import host
@@ -26,7 +27,7 @@ def run_server(directory: Path, log_level: str) -> None:
     # Unlike a custodian, the coordinator doesn't protect its memory against debuggers: it holds no secret keys.
     with refusals():
         configure(log_level)
-        asyncio.run(host(directory))
+        asyncio.run(host(directory, invite))
 
 
 @app.command()
@@ -61,12 +62,18 @@ def start(
             initialise(new, now=int(time.time()))
         config, memory = load_config(directory), Memory(directory)
         check_same(directory, config.cluster, cluster)
-        if not memory.begun:
+        if first := not memory.begun:
             create_board(config, address, board_listen)
         check_same(directory, memory.request.text("address"), address)
-    link(directory)
-    if not no_start:
-        run_server(directory, "info")
+
+    def invite() -> None:
+        if first or not config.path(config.roster).exists():  # later starts keep links out of a service's log
+            link(directory)
+
+    if no_start:
+        invite()
+    else:
+        run_server(directory, "info", invite)
 
 
 @app.command()

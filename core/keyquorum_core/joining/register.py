@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import lru_cache
 
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -17,8 +18,16 @@ from keyquorum_core.joining.documents import MEMBERS, REFUSAL, ROSTER, Document,
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["Register"]
+__all__ = ["Register", "peek_item"]
 
+
+def peek_item(data: bytes) -> JoinRequest | Document:
+    """An item of a board, NOT VERIFIED. Raises :class:`KeyquorumError`."""
+    return JoinRequest.parse(data) if data.startswith(b'{"cluster"') else Document.peek(data)
+
+
+_remembered = lru_cache(maxsize=64)(peek_item)  # each look at a board finds mostly the same items
+_SMALL = 128 << 10
 _Copies = Sequence[Sequence[Document]]
 """For each document, its copies. They can have different signatures."""
 
@@ -164,4 +173,4 @@ def _followed(chain: list[Document], rosters: _Copies) -> tuple[list[Document], 
 def _readable(offered: Iterable[bytes]) -> Iterator[JoinRequest | Document]:
     for data in dict.fromkeys(offered):
         with suppress(KeyquorumError):
-            yield JoinRequest.parse(data) if data.startswith(b'{"cluster"') else Document.peek(data)
+            yield (_remembered if len(data) <= _SMALL else peek_item)(data)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
@@ -49,7 +49,8 @@ class JoinRequest:
     def encode(self) -> bytes:
         """RFC 8785 JSON."""
         parts = {name: base64.b64encode(data).decode() for name, data in self.parts.items()}
-        return jcs.dumps({**asdict(self), "parts": parts, "type": _TYPE})
+        names = {"cluster": self.cluster, "role": self.role, "name": self.name, "ticket": self.ticket}
+        return jcs.dumps({**names, "parts": parts, "type": _TYPE})
 
     @cached_property
     def digest(self) -> str:

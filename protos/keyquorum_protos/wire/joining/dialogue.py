@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
@@ -81,8 +82,8 @@ def wait_for(missing: Callable[[], str]) -> None:
 def wait_for_admission(member: Member, install: Callable[[], str]) -> None:
     """Waits until ``install`` lacks nothing. Raises ``APPROVAL`` if an operator refuses the request."""
 
-    def missing() -> str:
-        member.look()
+    @lru_cache(maxsize=1)
+    def missing(state: object) -> str:
         text = install()
         for name, reason in member.learn().refusals(member.request.digest).items() if text else ():
             raise RefusedError(
@@ -90,4 +91,4 @@ def wait_for_admission(member: Member, install: Callable[[], str]) -> None:
             )
         return text
 
-    wait_for(missing)
+    wait_for(lambda: missing((member.look(), member.memory.get("decided"))))

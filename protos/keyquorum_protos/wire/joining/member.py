@@ -81,12 +81,12 @@ class Member:
         self.shown: frozenset[bytes] = frozenset()
         """The items on the board at the last look, NOT VERIFIED."""
 
-    def look(self) -> bool:
-        """Reads the board, and posts this member's request if it is missing. Returns whether the board has changed."""
-        before, self.shown = self.shown, self.board.read(self.shown or self.memory.items())
+    def look(self) -> frozenset[bytes]:
+        """Reads the board, and posts this member's request if it is missing. Returns :attr:`shown`."""
+        self.shown = self.board.read(self.shown or self.memory.items())
         if self.request.encode() not in self.shown and not self.memory.get("joined"):
             self.board.post(self.request.encode())
-        return before != self.shown
+        return self.shown
 
     def learn(self, installed: bytes = b"") -> Register:
         """What this member believes after its last look. ``installed`` is the roster that it uses."""
