@@ -180,10 +180,11 @@ def _install(environment: Path, program: str) -> None:
     """Installs one role with pinned packages, as the page describes."""
     folder, wheel = _ROLES[program]
     wheels = [max(ROOT.glob(f"dist/{name}-*.whl")) for name in ("keyquorum_core", "keyquorum_protos", wheel)]
-    pip = [sys.executable, "-m", "pip", "--python", str(environment), "install", "-q", "--disable-pip-version-check"]
+    pip = [sys.executable, "-m", "uv", "pip", "install", "-q", "--no-sources", "--no-python-downloads"]
+    pip += ["--python", str(environment / "bin/python")]
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", environment], check=True)
-    subprocess.run([*pip, "--no-compile", "--require-hashes", "-r", ROOT / folder / "requirements.lock"], check=True)
-    subprocess.run([*pip, "--no-compile", "--no-index", "--no-deps", *wheels], check=True)
+    subprocess.run([*pip, "--require-hashes", "-r", ROOT / folder / "requirements.lock"], check=True)
+    subprocess.run([*pip, "--no-index", "--no-deps", *wheels], check=True)
 
 
 def _in_namespaces(folder: Path) -> int:

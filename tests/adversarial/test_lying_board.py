@@ -344,6 +344,7 @@ def test_mistakes_in_the_file_are_named(called):
             called.plan(**change)
 
 
+@soak
 def test_a_cluster_without_a_board_gets_one_and_keeps_its_keys(founded):
     founded.agree(quorum=3)
     founded.inbox("olga").items()

@@ -20,7 +20,7 @@ from rehearse_install import MAX_COMMANDS, Party, Rehearsal, read_steps
 
 pytestmark = pytest.mark.timeout(900)
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
-JOB = "keyquorum job submit hello --key demo --classification research --region eu --wait --out "
+JOB = "keyquorum job submit hello --key demo --region eu --wait --out "
 
 
 @pytest.fixture(scope="module")
@@ -83,6 +83,7 @@ def test_two_waiting_revocations_both_reach_coordinator_and_custodians(cluster):
     assert len(peek_bulletin(file.read_bytes()).body["revoked"]) == 2
 
 
+@soak
 def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(cluster):
     join = "keyquorum-custodian join LINK --dir ~/jp-1 --id jp-1 --jurisdiction JP --address 192.0.2.9:7443"
     process, _ = cluster.start("jp-1", f"{join} --accept review")

@@ -19,5 +19,15 @@ __all__ = ["TARGETS"]
 
 TARGETS: Mapping[str, Target] = {
     each.name: each
-    for each in (*EVIDENCE, *COLLATERAL, *DOCUMENTS, *DATA_SETS, *INPUTS, *JOB_ENVIRONMENT, *JOINING, *LONG_JOBS, *SERVICES)
+    for each in (
+        *EVIDENCE,
+        *COLLATERAL,
+        *DOCUMENTS,
+        *DATA_SETS,
+        *INPUTS,
+        *JOB_ENVIRONMENT,
+        *JOINING,
+        *LONG_JOBS,
+        *SERVICES,
+    )
 }
