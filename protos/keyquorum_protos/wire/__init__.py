@@ -4,6 +4,8 @@
 - ``guard``: checks which roles may call each RPC
 - ``certificates``: issues and reads TLS certificates
 - ``expiry``: says when certificates and rosters end
+- ``roster_expiry``: says when a roster and its certificates end
+- ``caller_tls``: the TLS connection of an owner, operator or worker
 - ``tls_files``: the TLS identity of a process, from files that may change
 - ``channels``: a channel whose certificates can change
 - ``tls``: encrypted connections
