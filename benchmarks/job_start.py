@@ -2,7 +2,9 @@
 
 ``start_s`` is the time from the return of ``submit`` to the job's first instruction; it includes the release.
 ``added_s`` is the time from ``submit`` to the result, without the job's own run. ``slowdown`` compares a computation in
-the jail with its floor: the same computation outside.
+the jail with its floor: the same computation outside. ``minute`` repeats this with a computation of a minute; its
+``whole`` is the time from ``submit`` to the result, divided by the floor. ``array`` compares the time to submit an
+array with that for as many single jobs.
 """
 
 from __future__ import annotations
@@ -12,6 +14,7 @@ import statistics
 import subprocess
 import time
 from pathlib import Path
+from typing import Any
 
 import keyquorum
 from keyquorum_local.cluster import Cluster
@@ -20,7 +23,11 @@ from tests.support.software import docker_archive, tar, wheel, write
 
 ROUNDS = 3
 FILES = 50_000
-SCRIPT = "echo $EPOCHREALTIME; for ((i = 0; i < 400000; i++)); do :; done; echo $EPOCHREALTIME"
+LOOPS = 400_000
+MINUTE = 60
+ARRAY = 10
+OPTIONS: dict[str, Any] = {"key": "bench", "classification": "research", "regions": [REGION]}
+SCRIPT = "echo $EPOCHREALTIME; for ((i = 0; i < $0; i++)); do :; done; echo $EPOCHREALTIME"
 COMMAND = ["/bin/bash", "-c", SCRIPT]
 
 
@@ -30,14 +37,28 @@ def _times(output: bytes) -> tuple[float, float]:
     return began, ended - began
 
 
-def _round(client: keyquorum.Client, folder: Path) -> dict[str, float]:
-    _, floor = _times(subprocess.check_output(COMMAND, env={}))
+def _outside(loops: int) -> float:
+    return _times(subprocess.check_output([*COMMAND, str(loops)], env={}))[1]
+
+
+def _round(client: keyquorum.Client, folder: Path, loops: int = LOOPS) -> dict[str, float]:
+    floor = _outside(loops)
     before = time.time()
-    job = client.submit(folder, key="bench", classification="research", regions=[REGION], entrypoint=COMMAND)
+    job = client.submit(folder, entrypoint=[*COMMAND, str(loops)], **OPTIONS)
     submitted = time.time()
     with client.result(job.id) as result:
         began, ran = _times(result.log)
-    return {"start_s": began - submitted, "added_s": time.time() - before - ran, "slowdown": ran / floor}
+    took = time.time() - before
+    return {"start_s": began - submitted, "added_s": took - ran, "slowdown": ran / floor, "whole": took / floor}
+
+
+def _array(client: keyquorum.Client, folder: Path) -> dict[str, float]:
+    began = time.monotonic()
+    client.submit_array(folder, range(ARRAY), entrypoint="true", **OPTIONS)
+    between = time.monotonic()
+    for _ in range(ARRAY):
+        client.submit(folder, entrypoint="true", **OPTIONS)
+    return {"jobs": ARRAY, "submit_s": between - began, "ratio": (between - began) / (time.monotonic() - between)}
 
 
 def measure(scratch: Path) -> dict[str, object]:
@@ -54,12 +75,19 @@ def measure(scratch: Path) -> dict[str, object]:
     write(folders["image"], {"image.tar": docker_archive([layer]), "job.toml": settings + 'image = "image.tar"'})
     write(folders["files"], {f"{number % 100}/{number}": bytes(100) for number in range(FILES)})
     layout = create(scratch / "cluster")
-    out: dict[str, object] = {"software_mb": 50, "target": "start_s under 1.5; added_s under 1.2 (2 % of a minute)"}
-    with Cluster(layout), keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
+    out: dict[str, object] = {"software_mb": 50, "target": "start_s under 1.5; whole under 1.02"}
+    with (
+        Cluster(layout) as cluster,
+        keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client,
+    ):
         client.key_create("bench")
         for name, folder in folders.items():
             first = _round(client, folder)
             rounds = [first] if name == "files" else [_round(client, folder) for _ in range(ROUNDS)]
-            medians = {key: statistics.median(each[key] for each in rounds) for key in first}
+            medians = {key: statistics.median(each[key] for each in rounds) for key in first if key != "whole"}
             out[name] = {"first_start_s": first["start_s"], **medians}
+        loops = int(LOOPS * MINUTE / _outside(LOOPS))
+        out["minute"] = {name: _round(client, folders[name], loops) for name in ("plain", "image")}
+        cluster.worker.stop()
+        out["array"] = _array(client, folders["packages"])
     return out
