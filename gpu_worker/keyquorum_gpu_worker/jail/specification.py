@@ -150,6 +150,7 @@ def _environment(folder: JobFolder, resources: Resources, gpus: Mapping[int, str
         "KEYQUORUM_OUTPUT": str(folder.output),
         "KEYQUORUM_CHECKPOINT": str(folder.checkpoint),
         "UCX_TLS": "^sysv,cma",  # MPI's transports that the seccomp filter refuses
+        "MPIR_CVAR_CH4_CMA_ENABLE": "0",  # the same for MPICH's large messages
         "RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES": str((resources.memory_mib << 20) // 3),  # not the machine's third
     }
     for name in ("OMP", "OPENBLAS", "MKL", "NUMEXPR"):
