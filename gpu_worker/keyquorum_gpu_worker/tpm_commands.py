@@ -12,9 +12,10 @@ import typer
 from keyquorum_protos.wire.refusals import refusals
 
 if TYPE_CHECKING:
+    from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
     from keyquorum_gpu_worker.tss import Tss
 
-__all__ = ["app"]
+__all__ = ["app", "configured_tpm"]
 
 app = typer.Typer(
     help="Enrol this machine's TPM. This is needed once, before custodians accept its evidence.", no_args_is_help=True
@@ -129,7 +130,12 @@ def _chosen(table: Mapping[str, Value], name: str, option: str) -> Value:
 
 
 def _place(directory: Path) -> tuple[Tss, int]:
-    """The TPM and the key's handle from section ``[tpm2]``. Raises :class:`MalformedError` if it is missing."""
+    tpm = configured_tpm(directory)
+    return tpm.tss, tpm.handle
+
+
+def configured_tpm(directory: Path) -> Tpm2:
+    """The TPM of section ``[tpm2]``. Raises :class:`MalformedError` if it is missing."""
     from keyquorum_core.errors import MalformedError, Reason
     from keyquorum_gpu_worker.config import load_config
     from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
@@ -137,7 +143,7 @@ def _place(directory: Path) -> tuple[Tss, int]:
     for make in load_config(directory).sources:
         source = make()
         if isinstance(source, Tpm2):
-            return source.tss, source.handle
+            return source
     raise MalformedError(
         Reason.MALFORMED,
         "worker.toml does not configure a TPM",

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from keyquorum.cli.ui import output
+
+if TYPE_CHECKING:
+    from keyquorum_core.attestation.sev_snp.measure import DirectBoot
 
 __all__ = ["RuntimeLogOption", "app", "read_logs"]
 
@@ -30,6 +33,12 @@ InitrdOption = Annotated[Path | None, typer.Option(help="With --kernel: the init
 CmdlineOption = Annotated[
     str, typer.Option(help="With --kernel: the kernel's command line, exactly as the hypervisor gets it.")
 ]
+ImageOption = Annotated[
+    Path | None, typer.Option(help="A guest image's folder, instead of --kernel, --initrd and --cmdline.")
+]
+IntoOption = Annotated[
+    Path | None, typer.Option(help="Add the result to this JSON file of reference values, for `operator sign`.")
+]
 
 
 @app.callback()
@@ -47,6 +56,8 @@ def snp(
     kernel: KernelOption = None,
     initrd: InitrdOption = None,
     cmdline: CmdlineOption = "",
+    image: ImageOption = None,
+    into: IntoOption = None,
     guest_features: Annotated[int, typer.Option(help="The guest's SEV_FEATURES. 1 means only SEV-SNP.")] = 1,
     hypervisor: Annotated[str, typer.Option(help="The hypervisor: qemu, ec2 or gce.")] = "qemu",
     as_json: output.JsonOption = False,
@@ -56,13 +67,10 @@ def snp(
     Not covered: guests with an SVSM, guests from an IGVM file (such as Hyper-V's), and other hypervisors. The
     measurement does not include what the guest loads after its launch; the image itself must verify that.
     """
-    from keyquorum_core.attestation.sev_snp.measure import DirectBoot, snp_measurement
+    from keyquorum.operators.reference_values import add_snp
+    from keyquorum_core.attestation.sev_snp.measure import snp_measurement
 
-    if kernel is None and (initrd is not None or cmdline):
-        raise typer.BadParameter("--initrd and --cmdline need --kernel")
-    boot = None
-    if kernel is not None:
-        boot = DirectBoot(_read(kernel, "kernel"), b"" if initrd is None else _read(initrd, "initrd"), cmdline)
+    boot = _boot(image, kernel, initrd, cmdline)
     measurement = snp_measurement(
         _read(ovmf, "firmware image", _MAX_FIRMWARE),
         cpus=vcpus,
@@ -71,6 +79,8 @@ def snp(
         hypervisor=hypervisor,
         boot=boot,
     )
+    if into is not None:
+        add_snp(into, measurement.hex())
     _show({"measurement": measurement.hex()}, as_json)
 
 
@@ -80,11 +90,16 @@ def tdx(
     kernel: KernelOption = None,
     initrd: InitrdOption = None,
     cmdline: CmdlineOption = "",
+    image: ImageOption = None,
+    into: IntoOption = None,
     event_log: Annotated[
         Path | None,
         typer.Option(help="Event log (CCEL) to compute RTMR0 to RTMR3 from. It must be from a machine that you trust."),
     ] = None,
     runtime_log: RuntimeLogOption = None,
+    rtmr0: Annotated[
+        str, typer.Option(help="With --into and a kernel: RTMR0 in hex, from a machine of this type that you trust.")
+    ] = "",
     two_passes: Annotated[
         bool,
         typer.Option(
@@ -103,17 +118,18 @@ def tdx(
     Not covered without an event log: RTMR0, which depends on the machine's memory map, ACPI tables and variables, and
     the RTMRs of a TD that uses a boot loader.
     """
+    from keyquorum.operators.reference_values import add_tdx
     from keyquorum_core.attestation.tdx.measure import direct_boot_rtmrs, tdx_mrtd, tdx_rtmrs
 
-    if kernel is None and (initrd is not None or cmdline):
-        raise typer.BadParameter("--initrd and --cmdline need --kernel")
-    if kernel is not None and event_log is not None:
+    if (kernel or image) and event_log is not None:
         raise typer.BadParameter("use --kernel or --event-log, not both")
-    out = {"mrtd": tdx_mrtd(_read(tdvf, "firmware image", _MAX_FIRMWARE), two_passes=two_passes).hex()}
-    if kernel is not None:
-        rtmr1, rtmr2 = direct_boot_rtmrs(
-            _read(kernel, "kernel"), b"" if initrd is None else _read(initrd, "initrd"), cmdline
-        )
+    boot = _boot(image, kernel, initrd, cmdline)
+    if bool(rtmr0) != bool(into and boot) or (into and not boot and not event_log):
+        raise typer.BadParameter("--into needs --event-log, or a kernel and --rtmr0; --rtmr0 has no other use")
+    firmware = _read(tdvf, "firmware image", _MAX_FIRMWARE)
+    out = {"mrtd": tdx_mrtd(firmware, two_passes=two_passes).hex()}
+    if boot is not None:
+        rtmr1, rtmr2 = direct_boot_rtmrs(boot.kernel, boot.initrd, boot.cmdline, firmware)
         out |= {"rtmr1": rtmr1.hex(), "rtmr2": rtmr2.hex(), "rtmr3": bytes(48).hex()}
     if (log := read_logs(event_log, runtime_log)) is not None:
         registers, events = tdx_rtmrs(log)
@@ -127,7 +143,62 @@ def tdx(
                     for each in events
                 ],
             )
+    if into is not None:
+        add_tdx(into, {"rtmr0": rtmr0} | out)
     _show(out, as_json)
+
+
+@app.command()
+def tpm(
+    ovmf: Annotated[Path, typer.Option(help="The guest's firmware image (OVMF).")],
+    kernel: KernelOption = None,
+    initrd: InitrdOption = None,
+    cmdline: CmdlineOption = "",
+    image: ImageOption = None,
+    into: IntoOption = None,
+    tpm_firmware: Annotated[
+        list[str] | None,
+        typer.Option(help="With --into: an accepted version of the TPM's firmware, 16 hex digits. Can be repeated."),
+    ] = None,
+    pcr0: Annotated[
+        str, typer.Option(help="With --into: PCR 0 in hex, from a machine with this firmware that you trust.")
+    ] = "",
+    bank: Annotated[str, typer.Option(help="The PCR bank: sha256, sha384 or sha512.")] = "sha256",
+    as_json: output.JsonOption = False,
+) -> None:
+    """Compute PCR 2, 4 and 9 of a guest that QEMU boots directly with OVMF.
+
+    Not covered: PCR 0, other firmware, boot loaders, and devices with option ROMs.
+    """
+    from keyquorum.operators.reference_values import add_tpm
+    from keyquorum_core.attestation.tpm2.measure import direct_boot_pcrs
+
+    if bank not in ("sha256", "sha384", "sha512"):
+        raise typer.BadParameter("choose sha256, sha384 or sha512", param_hint="--bank")
+    if not bool(into) == bool(tpm_firmware) == bool(pcr0):
+        raise typer.BadParameter("--into, --pcr0 and --tpm-firmware need each other")
+    boot = _boot(image, kernel, initrd, cmdline)
+    if boot is None or not boot.initrd:
+        raise typer.BadParameter("give --image, or --kernel and --initrd")
+    pcrs = direct_boot_pcrs(_read(ovmf, "firmware image", _MAX_FIRMWARE), boot.kernel, boot.initrd, boot.cmdline, bank)
+    if into and tpm_firmware:
+        add_tpm(into, bank, {0: pcr0} | {index: value.hex() for index, value in pcrs.items()}, tpm_firmware)
+    _show({f"pcr{index}": value.hex() for index, value in pcrs.items()}, as_json)
+
+
+def _boot(image: Path | None, kernel: Path | None, initrd: Path | None, cmdline: str) -> DirectBoot | None:
+    from keyquorum_core.attestation.sev_snp.measure import DirectBoot
+
+    if image is not None:
+        if kernel or initrd or cmdline:
+            raise typer.BadParameter("--image replaces --kernel, --initrd and --cmdline")
+        kernel, initrd = image / "vmlinuz", image / "initrd"
+        cmdline = _read(image / "cmdline", "command line", 4096).decode(errors="replace").rstrip("\n")
+    if kernel is not None:
+        return DirectBoot(_read(kernel, "kernel"), b"" if initrd is None else _read(initrd, "initrd"), cmdline)
+    if initrd is not None or cmdline:
+        raise typer.BadParameter("--initrd and --cmdline need --kernel")
+    return None
 
 
 def read_logs(event_log: Path | None, runtime_log: Path | None) -> bytes | None:

@@ -7,6 +7,7 @@
 - ``rosters``: makes rosters, changes them and signs them
 - ``roster_review``: what a roster changes, and whose signatures it lacks
 - ``bulletins``: makes and signs the other documents that operators sign together
+- ``reference_values``: adds computed measurements to reference values
 - ``policies``: reads policies, and signs them
 - ``revocations``: revokes, and lifts revocations
 - ``drills``: runs drills, and verifies their reports

@@ -3,7 +3,9 @@
 - ``base64url``: URL-safe base64
 - ``cbor``: a strict reader for CBOR
 - ``der``: a strict reader for DER
+- ``direct_boot``: the events of a boot without a boot loader
 - ``firmware_image``: OVMF and TDVF firmware images
+- ``firmware_volumes``: the compressed parts of such an image
 - ``pe_image``: PE images, for measurements of kernels
 - ``reference_members``: members that several sections of the reference values have
 - ``tcg_event_log``: event logs of firmware, in the TCG's form

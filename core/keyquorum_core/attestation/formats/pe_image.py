@@ -11,7 +11,7 @@ import hashlib
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["authenticode_sha384"]
+__all__ = ["authenticode", "authenticode_sha384"]
 
 _MAX_IMAGE = 1 << 30
 _PE_OFFSET = 0x3C
@@ -23,7 +23,12 @@ _COUNT_OF_DIRECTORIES = {_PE32: 92, _PE32_PLUS: 108}
 
 
 def authenticode_sha384(image: bytes) -> bytes:
-    """The digest with SHA-384, 48 bytes. Raises :class:`MalformedError` if the image is not a PE image."""
+    """The digest with SHA-384, 48 bytes."""
+    return authenticode(image, "sha384")
+
+
+def authenticode(image: bytes, algorithm: str) -> bytes:
+    """The digest with a hash of :mod:`hashlib`. Raises :class:`MalformedError` if the image is not a PE image."""
     if len(image) > _MAX_IMAGE:
         raise _malformed("too large", f"at most {_MAX_IMAGE} bytes", f"{len(image)} bytes")
     pe = _number(image, _PE_OFFSET, 4)
@@ -46,7 +51,7 @@ def authenticode_sha384(image: bytes) -> bytes:
         holes.append((certificates, certificates + 8))
     if not holes[-1][1] <= headers <= len(image):
         raise _malformed("wrong size of the headers", "all headers inside the image", f"{headers} bytes")
-    digest = hashlib.sha384()
+    digest = hashlib.new(algorithm)
     at = 0
     for start, end in holes:
         digest.update(image[at:start])

@@ -25,6 +25,7 @@ from __future__ import annotations
 
 import hashlib
 
+from keyquorum_core.attestation.formats.direct_boot import CALLING, SEPARATOR, extended, load_options
 from keyquorum_core.attestation.formats.firmware_image import PAGE_BYTES, TdvfSection, parse_firmware
 from keyquorum_core.attestation.formats.pe_image import authenticode_sha384
 from keyquorum_core.attestation.tdx.event_log import Event, parse_event_log, replay
@@ -35,12 +36,7 @@ __all__ = ["direct_boot_rtmrs", "tdx_mrtd", "tdx_rtmrs"]
 _CHUNK_BYTES = 256
 _EXTEND, _LATER = 1, 2  # section attributes: MR.EXTEND, PAGE.AUG
 _BOOT_FIRMWARE = 0
-_BOOT_EVENTS = (
-    b"Calling EFI Application from Boot Option",
-    bytes(4),  # the separator
-    b"Exit Boot Services Invocation",
-    b"Exit Boot Services Returned with Success",
-)
+_BOOT_EVENTS = (CALLING, SEPARATOR, b"Exit Boot Services Invocation", b"Exit Boot Services Returned with Success")
 
 
 def tdx_mrtd(image: bytes, *, two_passes: bool = False) -> bytes:
@@ -68,18 +64,12 @@ def tdx_mrtd(image: bytes, *, two_passes: bool = False) -> bytes:
     return digest.digest()
 
 
-def direct_boot_rtmrs(kernel: bytes, initrd: bytes, cmdline: str) -> tuple[bytes, bytes]:
+def direct_boot_rtmrs(kernel: bytes, initrd: bytes, cmdline: str, firmware: bytes = b"") -> tuple[bytes, bytes]:
     """RTMR1 and RTMR2 of a direct boot. Raises :class:`MalformedError` if the kernel is not a PE image."""
-    options = f"initrd=initrd {cmdline}".encode("utf-16-le") + bytes(2)
-    started = [authenticode_sha384(kernel), *(hashlib.sha384(each).digest() for each in _BOOT_EVENTS)]
-    return _extended(started), _extended([hashlib.sha384(each).digest() for each in (options, initrd)])
-
-
-def _extended(digests: list[bytes]) -> bytes:
-    register = bytes(hashlib.sha384().digest_size)
-    for each in digests:
-        register = hashlib.sha384(register + each).digest()
-    return register
+    return (
+        extended("sha384", *_BOOT_EVENTS, first_digest=authenticode_sha384(kernel)),
+        extended("sha384", load_options(firmware, cmdline), initrd),
+    )
 
 
 def tdx_rtmrs(event_log: bytes) -> tuple[tuple[bytes, bytes, bytes, bytes], tuple[Event, ...]]:

@@ -1,0 +1,98 @@
+"""The commands of ``python -m deploy.guest``."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from deploy.guest import binding, packages
+from deploy.guest.build import build as build_image
+from deploy.guest.demo import demonstrate
+from deploy.guest.emulator import require_programs
+from keyquorum_protos.wire.atomic import replace_file
+from keyquorum_protos.wire.refusals import refusals
+
+app = typer.Typer(
+    help="Build the measured machine for workers.",
+    no_args_is_help=True,
+    add_completion=False,
+    pretty_exceptions_enable=False,
+)
+
+Mirror = Annotated[str, typer.Option(help="URL of a Debian mirror or snapshot. Default: the one that apt uses.")]
+Worker = Annotated[Path, typer.Option("--dir", help="A worker's folder, which contains worker.toml.")]
+_PLAIN, _NVIDIA, _CACHE = Path("build/guest"), Path("build/guest-nvidia"), Path("build/guest-cache")
+_STARTED = time.monotonic()
+
+
+@app.command()
+def build(
+    nvidia: Annotated[bool, typer.Option("--nvidia", help="Include NVIDIA's driver.")] = False,
+    out: Annotated[Path | None, typer.Option(help=f"Default: {_PLAIN} or {_NVIDIA}.")] = None,
+    cache: Annotated[Path, typer.Option(help="Folder for downloads and the compiled driver.")] = _CACHE,
+    mirror: Mirror = "",
+) -> None:
+    """Build kernel, initial file system and command line. They are the same for every cluster."""
+    out = out or (_NVIDIA if nvidia else _PLAIN)
+    build_image(out, packages.Archive(cache, mirror.rstrip("/")), gpu=nvidia, step=_step)
+    _show(out)
+
+
+@app.command()
+def bind(
+    worker: Worker,
+    out: Annotated[Path, typer.Option(help="Folder for the cluster's image.")],
+    image: Annotated[Path, typer.Option(help="The output of `build`.")] = _PLAIN,
+    minimum_roster: Annotated[int, typer.Option(min=1, help="The oldest roster version that the guest accepts.")] = 1,
+) -> None:
+    """Add a cluster's operators and settings to the image. Measure and boot the result."""
+    binding.bind(image, worker, out, minimum_roster=minimum_roster)
+    _show(out)
+
+
+@app.command()
+def volume(
+    worker: Worker,
+    out: Annotated[Path, typer.Option(help="The disk file to write. It contains the worker's TLS key.")],
+    address: Annotated[str, typer.Option(help="The machine's IP address and prefix, such as 192.0.2.5/24.")],
+    gateway: Annotated[str, typer.Option(help="IP address of the router.")] = "",
+    dns: Annotated[str, typer.Option(help="IP address of a name server.")] = "",
+    service: Annotated[str, typer.Option(help="Run this service with the agent, instead of jobs.")] = "",
+    enrol: Annotated[bool, typer.Option("--enrol", help="Enrol the TPM over the console first.")] = False,
+) -> None:
+    """Write one machine's configuration volume."""
+    data = binding.make_volume(worker, address=address, gateway=gateway, dns=dns, service=service, enrol=enrol)
+    replace_file(out, data, mode=0o600)
+
+
+@app.command()
+def demo(mirror: Mirror = "") -> None:
+    """Build the image, and let it run a job under QEMU. Then change one byte."""
+    require_programs()
+    build(mirror=mirror)
+    demonstrate(_PLAIN, _step)
+
+
+@app.command()
+def pin(
+    mirror: Mirror = "",
+    security: Annotated[bool, typer.Option(help="Include security updates since the last point release.")] = True,
+) -> None:
+    """Pin today's versions of the Debian packages. This changes the measurements."""
+    packages.pin(mirror.rstrip("/"), security=security)
+
+
+def _step(text: str) -> None:
+    print(f"{time.monotonic() - _STARTED:5.0f} s  {text}", flush=True)
+
+
+def _show(image: Path) -> None:
+    print(f"{image}/SHA256SUMS:\n{(image / 'SHA256SUMS').read_text()}", end="", flush=True)
+
+
+if __name__ == "__main__":
+    with refusals():
+        app()

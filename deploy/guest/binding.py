@@ -1,0 +1,85 @@
+"""Splits a worker's folder in two: what the worker trusts goes into the image, and the rest onto a volume."""
+
+from __future__ import annotations
+
+import base64
+import json
+import tomllib
+from pathlib import Path
+from typing import Any
+
+from deploy.guest import cpio
+from deploy.guest.build import FILES, write_image
+from keyquorum_core.encoding import jcs
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.operators.roster import parse_operators
+from keyquorum_gpu_worker.config import CONFIG_NAME, load_config
+from keyquorum_gpu_worker.guest import volume
+from keyquorum_gpu_worker.guest.folder import MEASURED_SETTINGS, OPERATORS
+from keyquorum_protos.wire.files import read_bytes
+
+__all__ = ["bind", "make_volume", "measured_files"]
+
+_SECTOR = 512
+
+
+def bind(image: Path, worker: Path, out: Path, *, minimum_roster: int = 1) -> None:
+    """Write a copy of the image whose initial file system ends with the worker's measured settings."""
+    if out.resolve() == image.resolve():
+        raise MalformedError(Reason.MALFORMED, "the bound image needs its own folder", next_step="Change --out.")
+    files = {name: read_bytes(image / name, f"{name} from `make guest`", 2 << 30) for name in FILES}
+    measured = measured_files(worker, minimum_roster)
+    files["initrd"] += cpio.archive({f"measured/{name}": data for name, data in measured.items()})
+    write_image(out, files)
+
+
+def measured_files(worker: Path, minimum_roster: int) -> dict[str, bytes]:
+    """The operators' keys, and every setting that the volume does not have. They contain nothing secret."""
+    settings = _settings(worker)
+    operators = read_bytes(worker / settings.pop("operators"), "operators file")
+    parse_operators(operators)
+    for name in (*volume.SETTINGS, *volume.FILES):
+        settings.pop(name, None)
+    return {
+        OPERATORS: jcs.dumps(json.loads(operators)),
+        MEASURED_SETTINGS: jcs.dumps(settings | {"minimum_roster": minimum_roster}),
+    }
+
+
+def make_volume(worker: Path, **members: str | bool) -> bytes:
+    """One machine's volume. ``members`` are those that worker.toml does not have; empty ones are left out."""
+    settings = _settings(worker)
+    vendors = worker / volume.ENDORSEMENTS
+    document = {
+        **{name: settings[name] for name in volume.SETTINGS if name in settings},
+        **{name: _encoded(worker / settings[name]) for name in volume.FILES},
+        volume.ENDORSEMENTS: {str(at.relative_to(vendors)): _encoded(at) for at in vendors.rglob("*") if at.is_file()},
+        **{name: value for name, value in members.items() if value},
+    }
+    data = jcs.dumps(document)
+    volume.Volume.parse(data)
+    return data + bytes(-len(data) % _SECTOR)
+
+
+def _settings(worker: Path) -> dict[str, Any]:
+    load_config(worker)
+    settings = tomllib.loads((worker / CONFIG_NAME).read_text())
+    if "development" in settings:
+        raise MalformedError(
+            Reason.UNSUPPORTED,
+            "the guest has no imitated chip",
+            next_step=f"In {CONFIG_NAME}, replace [development] with [sev-snp], [tdx] or [tpm2].",
+        )
+    for section in settings.values():
+        for name in ("endorsements", "collateral") if isinstance(section, dict) else ():
+            if name in section and Path(section[name]).parts[:1] != (volume.ENDORSEMENTS,):
+                raise MalformedError(
+                    Reason.MALFORMED,
+                    f"the guest would not find {section[name]}",
+                    next_step=f"Move it into the folder {volume.ENDORSEMENTS}, and change `{name}` in {CONFIG_NAME}.",
+                )
+    return settings
+
+
+def _encoded(path: Path) -> str:
+    return base64.b64encode(read_bytes(path, path.name, volume.MAX_VOLUME)).decode()

@@ -1,0 +1,54 @@
+"""``make guest-demo``: the image gets a key and runs a job. With one byte changed, it gets none."""
+
+from __future__ import annotations
+
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from deploy.guest.trial import Trial, change_one_byte, trial
+from keyquorum_core.errors import Reason, StateError
+from keyquorum_local.demo import KEY, example
+
+__all__ = ["demonstrate"]
+
+
+def demonstrate(built: Path, step: Callable[[str], None]) -> None:
+    """Raises :class:`KeyquorumError` if any step ends otherwise than it should."""
+    step("starting five custodians and a coordinator")
+    with tempfile.TemporaryDirectory(prefix="keyquorum-") as folder, trial(Path(folder), built) as cluster:
+        _genuine(cluster, step)
+        _changed(cluster, step)
+
+
+def _genuine(cluster: Trial, step: Callable[[str], None]) -> None:
+    step("booting the image under QEMU, with the operator's public key in its measured part")
+    started = time.monotonic()
+    with cluster.boot(cluster.volume(enrol=True)) as machine:
+        cluster.client.key_create(KEY)
+        firmware = cluster.enrol(machine)
+        step("the operator enrolled the machine's TPM, and signs these values, computed from the image's files:")
+        for name, value in cluster.accept_image(**firmware).items():
+            step(f"  {name} {value}")
+        job = cluster.submit(example(), KEY)
+        custodians = ", ".join(machine.expect("key combined")["custodians"])
+        step(f"{custodians} accepted the quote: the guest has the key, {time.monotonic() - started:.0f} s after boot")
+        machine.expect("job done")
+    with cluster.client.result(job) as result:
+        if "result.json" not in result.files:
+            raise StateError(Reason.STATE, "the job failed", actual=result.log.decode(errors="replace")[-1000:])
+        step(f"the result is verified and decrypted:\n{result.log.decode().rstrip()}")
+
+
+def _changed(cluster: Trial, step: Callable[[str], None]) -> None:
+    step("changing one byte of the image, and booting it on the same machine")
+    change_one_byte(cluster.image)
+    with cluster.boot() as machine:
+        cluster.submit(example(), KEY)
+        machine.expect("job done")
+    refusals = cluster.refusals()
+    for name, _ in cluster.layout.custodians:
+        if refusals.get(name, {}).get("reason") != Reason.MEASUREMENT:
+            raise StateError(Reason.STATE, f"{name} did not refuse the measurement of the changed image")
+        step(f"  {name} refused: {refusals[name]['message']}")

@@ -1,0 +1,114 @@
+"""A local cluster whose custodians accept only the guest image, on the evidence of an enrolled TPM."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import keyquorum
+from deploy.guest import emulator
+from deploy.guest.binding import bind, make_volume
+from deploy.guest.toolbox import run
+from keyquorum_core.attestation.tpm2.endorsement import root_fingerprint
+from keyquorum_core.attestation.tpm2.enrolment import challenge
+from keyquorum_core.attestation.tpm2.messages import credential_bytes, parse_answer, parse_candidate
+from keyquorum_core.crypto.keywrap import load_keys
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_gpu_worker.config import CONFIG_NAME, load_config
+from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
+from keyquorum_local.cluster import Cluster
+from keyquorum_local.layout import CLUSTER, REGION, WORKER, Layout, create, program
+from keyquorum_protos.wire.atomic import replace_file
+
+__all__ = ["Trial", "change_one_byte", "trial"]
+
+_TPM = f'[tpm2]\nak_handle = "0x81010100"\npcrs = [0, 2, 4, 9]\nevent_log = "{Tpm2.EVENT_LOG}"\n'
+
+
+class Trial:
+    """The steps of the operator and of the host. ``image`` is bound to this cluster; ``tpm`` is its machine's TPM."""
+
+    def __init__(self, layout: Layout, client: keyquorum.Client, built: Path) -> None:
+        self.layout, self.client = layout, client
+        self.image, self.tpm = layout.root / "image", layout.root / "tpm"
+        config = layout.worker / CONFIG_NAME
+        config.write_text(config.read_text().partition("[development]")[0] + _TPM)
+        bind(built, layout.worker, self.image)
+        self._maker = emulator.manufacture_tpm(self.tpm, layout.root / "maker")
+        self.operator = load_keys(
+            (layout.root / "ops.key.json").read_bytes(), layout.owner_passphrase.read_text()
+        ).identity
+        self._version = 1
+
+    def volume(self, **members: str | bool) -> bytes:
+        return make_volume(self.layout.worker, address=emulator.ADDRESS, coordinator=emulator.COORDINATOR, **members)
+
+    def boot(
+        self, volume: bytes = b"", *, image: Path | None = None, tpm: Path | None = None, options: Sequence[str] = ()
+    ) -> contextlib.AbstractContextManager[emulator.Machine]:
+        coordinator = load_config(self.layout.worker).coordinator
+        return emulator.boot(image or self.image, volume or self.volume(), tpm or self.tpm, coordinator, options)
+
+    def enrol(self, machine: emulator.Machine) -> dict[str, str]:
+        """Enrol the TPM of a machine whose volume asks for it, and sign the inventory. Returns its firmware."""
+        firmware = machine.expect("tpm_firmware")
+        candidate = parse_candidate(json.dumps(machine.expect("tpm2-candidate")).encode())
+        roots = {root_fingerprint(self._maker[1])}
+        credential, pending = challenge(candidate, pinned_roots=roots, known=self._maker, now=int(time.time()))
+        machine.type(credential_bytes(credential))
+        key = pending.confirm(parse_answer(json.dumps(machine.expect("tpm2-answer")).encode()), now=int(time.time()))
+        entry = {"name": WORKER, "region": REGION, "provider": "this-machine", "model": "qemu", "owner": "you"}
+        self._sign("inventory", {"machines": [{**entry, "hardware": {"tpm2": [key.ak_fingerprint]}}]})
+        return firmware
+
+    def accept_image(self, tpm_firmware: str, pcr0: str) -> dict[str, str]:
+        """Compute the reference values from the image's files, and sign them. Returns the PCRs."""
+        values = self.layout.root / "reference-values.json"
+        pcrs = run(
+            *(*program("keyquorum"), "attest", "measure", "tpm", "--json", f"--ovmf={self.image}/OVMF.fd"),
+            *(f"--image={self.image}", f"--tpm-firmware={tpm_firmware}", f"--pcr0={pcr0}", f"--into={values}"),
+        )
+        self._sign("reference-values", json.loads(values.read_text()))
+        return dict(json.loads(pcrs))
+
+    def submit(self, folder: Path, key: str) -> str:
+        return self.client.submit(folder, key=key, regions=[REGION], evidence=["tpm2"]).id
+
+    def refusals(self) -> dict[str, dict[str, Any]]:
+        """The last refused release in each custodian's own log."""
+        return {
+            name: json.loads(line)
+            for name, _ in self.layout.custodians
+            for line in (self.layout.logs / f"{name}.log").read_text().splitlines()
+            if "release refused" in line
+        }
+
+    def _sign(self, kind: str, body: dict[str, Any]) -> None:
+        self._version += 1
+        now = int(time.time())
+        signed = sign_bulletin(Bulletin(CLUSTER, kind, self._version, now, now + 86400, body), [self.operator])
+        for name, _ in self.layout.custodians:
+            replace_file(self.layout.custodian(name) / "bulletins" / f"{kind}.json", signed)
+
+
+@contextlib.contextmanager
+def trial(root: Path, built: Path) -> Iterator[Trial]:
+    """Run custodians and a coordinator in the empty folder ``root``. ``built`` is the output of ``make guest``."""
+    layout = create(root)
+    cluster = Cluster(layout)
+    cluster.start([*cluster.custodians.values(), cluster.coordinator])
+    try:
+        with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
+            yield Trial(layout, client, built)
+    finally:
+        cluster.stop()
+
+
+def change_one_byte(image: Path) -> None:
+    """Let the guest load kernel modules after its start."""
+    initrd = image / "initrd"
+    initrd.write_bytes(initrd.read_bytes().replace(b"kernel.modules_disabled=1", b"kernel.modules_disabled=0", 1))
