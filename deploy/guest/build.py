@@ -33,7 +33,6 @@ _SOURCES = ("core", "protos", "gpu_worker", "deploy/guest", "deploy/images")
 _ETC = {
     "passwd": "root:*:0:0::/:/bin/false\nnobody:*:65534:65534::/:/bin/false\n",
     "group": "root:*:0:\nnogroup:*:65534:\n",
-    "hosts": "127.0.0.1 localhost\n::1 localhost\n",
     "nsswitch.conf": "passwd: files\ngroup: files\nhosts: files dns\n",
 }
 
@@ -118,7 +117,8 @@ def _configure(root: Path) -> None:
         (root / name).mkdir(parents=True, exist_ok=True)
     for name, text in _ETC.items():
         (root / "etc" / name).write_text(text)
-    (root / "etc/resolv.conf").symlink_to("../run/resolv.conf")
+    for name in ("hosts", "resolv.conf"):
+        (root / "etc" / name).symlink_to(f"../run/{name}")
     if not (root / "var/run").is_symlink():
         shutil.rmtree(root / "var/run", ignore_errors=True)
         (root / "var/run").symlink_to("../run")

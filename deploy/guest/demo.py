@@ -24,9 +24,9 @@ def demonstrate(built: Path, step: Callable[[str], None]) -> None:
 
 def _genuine(cluster: Trial, step: Callable[[str], None]) -> None:
     step("booting the image under QEMU, with the operator's public key in its measured part")
+    cluster.client.key_create(KEY)
     started = time.monotonic()
     with cluster.boot(cluster.volume(enrol=True)) as machine:
-        cluster.client.key_create(KEY)
         firmware = cluster.enrol(machine)
         step("the operator enrolled the machine's TPM, and signs these values, computed from the image's files:")
         for name, value in cluster.accept_image(**firmware).items():

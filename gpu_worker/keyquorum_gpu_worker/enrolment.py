@@ -169,9 +169,10 @@ def _authorised(tss: Tss, tpm: Any, ek: EndorsementKey) -> Iterator[Any]:
         yield library.ESYS_TR.PASSWORD
         return
     none = library.ESYS_TR.NONE
-    session = tpm.start_auth_session(none, none, library.TPM2_SE.POLICY, None, library.TPM2_ALG.SHA256)
+    plain = library.TPMT_SYM_DEF(algorithm=library.TPM2_ALG.NULL)  # the guest image's library has no defaults
+    session = tpm.start_auth_session(none, none, library.TPM2_SE.POLICY, plain, library.TPM2_ALG.SHA256)
     try:
-        tpm.policy_secret(library.ESYS_TR.ENDORSEMENT, session)
+        tpm.policy_secret(library.ESYS_TR.ENDORSEMENT, session, b"", b"", b"", 0)
         yield session
     finally:
         tpm.flush_context(session)

@@ -22,6 +22,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Operator, sign_roster
 from keyquorum_gpu_worker.config import load_config, load_roster
 from keyquorum_gpu_worker.worker import Worker
+from tests.support.agents import describe
 from tests.support.guest import ADDITIONS, changed_volume
 
 pytestmark = pytest.mark.timeout(3600)
@@ -120,11 +121,25 @@ def test_a_job_runs_confined_and_its_quote_helps_no_other_machine(cluster, submi
     assert_all_refused(cluster, "BINDING", "not bound")
 
 
-@pytest.mark.parametrize("what", ADDITIONS)
-def test_a_volume_that_adds_something_stops_the_machine(cluster, what):
-    error = refusal_at_start(cluster, changed_volume(cluster.volume(), ADDITIONS[what]))
-    assert error["reason"] == "MALFORMED"
-    assert next(iter(ADDITIONS[what])) in json.dumps(error)
+def test_the_agent_runs_a_service_until_it_is_revoked(cluster, tmp_path):
+    code = (
+        "import glob, json, time, keyquorum_gpu_worker as w\n"
+        "print(json.dumps({'got': w.secret('TOKEN').decode(), 'tpms': glob.glob('/dev/tpm*')}), flush=True)\n"
+        "time.sleep(3000)"
+    )
+    settings = 'entrypoint = "python main.py"\nlogs = true\nlease_seconds = 60'
+    folder = describe(tmp_path / "svc", "svc", settings, f'tpm2.pcr9 = "{cluster.pcrs["pcr9"]}"', {"main.py": code})
+    cluster.client.service_create(folder, key="demo", until="1h")
+    with cluster.boot(cluster.volume(service="alice/svc")) as machine:
+        assert machine.expect('"tpms"') == {"got": "token of svc", "tpms": []}
+        cluster.client.service_revoke("svc")
+        assert machine.process.wait(300) == 0
+    assert "revoked" in machine.console.read_text().lower()
+
+
+def test_a_volume_that_adds_operator_root_argument_and_login_stops_the_machine(cluster):
+    error = refusal_at_start(cluster, changed_volume(cluster.volume(), ADDITIONS))
+    assert (error["reason"], error["actual"]) == ("MALFORMED", ", ".join(sorted(ADDITIONS)))
 
 
 def test_a_roster_of_the_hosts_operator_stops_the_machine(cluster):

@@ -5,10 +5,10 @@ import lzma
 import uuid
 
 ADDITIONS = {
-    "operator": {"operators": "e30="},
-    "vendor root": {"development_roots": ["00" * 32]},
-    "kernel argument": {"cmdline": "rdinit=/bin/sh"},
-    "login": {"endorsements": {"../../../etc/passwd": "cm9vdDo6MDowOjovOi9iaW4vc2g="}},
+    "operators": "e30=",
+    "development_roots": ["00" * 32],
+    "cmdline": "rdinit=/bin/sh",
+    "authorized_keys": "ssh-ed25519 AAAA",
 }
 """What a host would like to add to a configuration volume."""
 

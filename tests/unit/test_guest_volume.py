@@ -83,7 +83,8 @@ def test_machines_share_a_measurement_if_they_trust_the_same(worker, old, new, s
 @pytest.mark.parametrize(
     "members",
     [
-        *ADDITIONS.values(),
+        *({name: value} for name, value in ADDITIONS.items()),
+        {"endorsements": {"../../../etc/passwd": "e30="}},
         {"scratch": "/dev/vdb"},
         {"tpm2": {"tcti": "cmd:sh"}},
         {"name": 'a"\nscratch = "/'},

@@ -14,6 +14,7 @@ __all__ = ["MEASURED_SETTINGS", "OPERATORS", "make_folder"]
 
 MEASURED_SETTINGS = "settings.json"
 OPERATORS = "operators.json"
+_CACHE_MIB = 256  # the cache is in memory
 
 
 def make_folder(folder: Path, measured: Path, volume: Volume, now: int) -> None:
@@ -38,7 +39,8 @@ def make_folder(folder: Path, measured: Path, volume: Volume, now: int) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.touch(mode=0o600)
         path.write_bytes(data)
-    members = {**volume.settings, **settings, **FILES, "operators": str(measured / OPERATORS)}
+    members = {"cache_mib": _CACHE_MIB, **volume.settings, **settings}
+    members |= {**FILES, "operators": str(measured / OPERATORS)}
     (folder / CONFIG_NAME).write_text("".join(f"{name} = {_toml(value)}\n" for name, value in members.items()))
 
 

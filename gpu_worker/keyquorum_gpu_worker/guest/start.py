@@ -57,7 +57,9 @@ def _read_volume() -> Volume:
 
 
 def _connect(volume: Volume) -> None:
-    socket.sethostname("localhost")
+    name = volume.settings["name"][:64]
+    socket.sethostname(name)
+    Path("/run/hosts").write_text(f"127.0.0.1 localhost {name}\n::1 localhost\n")
     _ip("link", "set", "lo", "up")
     _ip("link", "set", "eth0", "up")
     _ip("address", "add", volume.address, "dev", "eth0")
