@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import tempfile
 import time
 from collections.abc import Callable
@@ -31,7 +33,7 @@ def _genuine(cluster: Trial, step: Callable[[str], None]) -> None:
         step("the operator enrolled the machine's TPM, and signs these values, computed from the image's files:")
         for name, value in cluster.accept_image(**firmware).items():
             step(f"  {name} {value}")
-        job = cluster.submit(example(), KEY)
+        job = cluster.submit(_short_example(cluster.layout.root), KEY)
         custodians = ", ".join(machine.expect("key combined")["custodians"])
         step(f"{custodians} accepted the quote: the guest has the key, {time.monotonic() - started:.0f} s after boot")
         machine.expect("job done")
@@ -39,6 +41,14 @@ def _genuine(cluster: Trial, step: Callable[[str], None]) -> None:
         if "result.json" not in result.files:
             raise StateError(Reason.STATE, "the job failed", actual=result.log.decode(errors="replace")[-1000:])
         step(f"the result is verified and decrypted:\n{result.log.decode().rstrip()}")
+
+
+def _short_example(parent: Path) -> Path:
+    """A copy of h2_vqe with a single descent. All of them would take minutes under emulation."""
+    shutil.copytree(example(), parent / "h2_vqe")
+    params = parent / "h2_vqe" / "params.json"
+    params.write_text(json.dumps(json.loads(params.read_text()) | {"descents": 1, "seconds": 0}))
+    return params.parent
 
 
 def _changed(cluster: Trial, step: Callable[[str], None]) -> None:

@@ -40,6 +40,14 @@ def _describe(root: Path, paths: list[str]) -> None:
     (root / "etc/cdi/nvidia.json").write_text(json.dumps({**header, "containerEdits": {"mounts": mounts}}))
 
 
+def _adapt(tools: Path) -> None:
+    """Updates of Linux 6.12 gave a function one more argument, which driver 550 does not pass."""
+    (header,) = tools.glob("usr/src/linux-headers-*-common/include/linux/pci.h")
+    (caller,) = tools.glob("usr/src/nvidia-*/nvidia/nv-pci.c")
+    if b"exclude_bars" in header.read_bytes():
+        caller.write_bytes(caller.read_bytes().replace(b"BAR1, requested_size);", b"BAR1, requested_size, 0);"))
+
+
 def _compiled(archive: Archive, tools: Path, release: str) -> Path:
     """A folder of the cache with the driver's modules."""
     packages = pinned("nvidia-tools")
@@ -48,6 +56,7 @@ def _compiled(archive: Archive, tools: Path, release: str) -> Path:
     if not kept.exists():
         archive.unpack(packages, tools)
         (source,) = (f"/{each.relative_to(tools)}" for each in tools.glob("usr/src/nvidia-*"))
+        _adapt(tools)
         settings = (f"KERNEL_UNAME={release}", f"NV_KERNEL_MODULES={' '.join(_DRIVER)}")
         without_debugging = ("KCFLAGS=-g0", "CONFIG_DEBUG_INFO_BTF_MODULES=")
         run_inside(tools, "make", "-C", source, f"-j{os.cpu_count()}", "modules", *settings, *without_debugging)
