@@ -61,7 +61,7 @@ rehearse-install: dist
 lint: $(STAMP)
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/mypy $(MEMBERS) deploy/images distribution examples benchmarks scripts
+	$(BIN)/mypy $(MEMBERS) deploy/guest deploy/images distribution examples benchmarks scripts
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/gen_protos.py --check
 	$(BIN)/python scripts/gen_sync_client.py --check
@@ -95,3 +95,19 @@ test-images: images
 
 clean:
 	rm -rf $(VENV) build dist bench-results
+
+# The measured machine for workers (docs/guest.md).
+.PHONY: guest guest-nvidia guest-demo guest-test
+guest: $(STAMP)
+	$(BIN)/python -m deploy.guest build
+
+guest-nvidia: $(STAMP)
+	$(BIN)/python -m deploy.guest build --nvidia
+
+guest-demo: $(STAMP)
+	scripts/system_packages.sh qemu-system-x86_64:qemu-system-x86 socat:socat
+	$(BIN)/python -m deploy.guest demo
+
+guest-test: $(STAMP)
+	scripts/system_packages.sh qemu-system-x86_64:qemu-system-x86 socat:socat
+	KEYQUORUM_GUEST=1 $(BIN)/python -m pytest tests/guest

@@ -3,7 +3,8 @@
 set -u
 cd "$(dirname "$0")/.."
 missing=()
-for pair in swtpm:swtpm swtpm_setup:swtpm-tools tpm2_quote:tpm2-tools softhsm2-util:softhsm2; do
+# Arguments are more pairs of PROGRAM:PACKAGE.
+for pair in "$@" swtpm:swtpm swtpm_setup:swtpm-tools tpm2_quote:tpm2-tools softhsm2-util:softhsm2; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || missing+=("${pair##*:}")
 done
 command -v chromium >/dev/null 2>&1 || missing+=(chromium)

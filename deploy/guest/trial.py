@@ -109,6 +109,6 @@ def trial(root: Path, built: Path) -> Iterator[Trial]:
 
 
 def change_one_byte(image: Path) -> None:
-    """Let the guest load kernel modules after its start."""
+    """Let the guest show the addresses of its kernel."""
     initrd = image / "initrd"
-    initrd.write_bytes(initrd.read_bytes().replace(b"kernel.modules_disabled=1", b"kernel.modules_disabled=0", 1))
+    initrd.write_bytes(initrd.read_bytes().replace(b"kernel.kptr_restrict=2", b"kernel.kptr_restrict=0", 1))

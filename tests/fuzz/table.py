@@ -8,6 +8,7 @@ from tests.fuzz.collateral import COLLATERAL
 from tests.fuzz.data_sets import DATA_SETS
 from tests.fuzz.documents import DOCUMENTS
 from tests.fuzz.evidence import EVIDENCE
+from tests.fuzz.guest import GUEST
 from tests.fuzz.inputs import INPUTS
 from tests.fuzz.job_environment import JOB_ENVIRONMENT
 from tests.fuzz.joining import JOINING
@@ -24,6 +25,7 @@ TARGETS: Mapping[str, Target] = {
         *COLLATERAL,
         *DOCUMENTS,
         *DATA_SETS,
+        *GUEST,
         *INPUTS,
         *JOB_ENVIRONMENT,
         *JOINING,
