@@ -67,6 +67,13 @@ groups:
         annotations:
           summary: The last drill of the kind {{ $labels.kind }} failed.
           manual: docs/drills.md
+      - alert: KeyquorumCollateral
+        expr: keyquorum_coordinator_collateral_warnings > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The vendors' collateral needs attention. Run keyquorum cluster status.
+          manual: docs/collateral.md
       - alert: KeyquorumCoordinatorCertificateExpires
         expr: keyquorum_coordinator_certificate_expires - time() < 21 * 86400
         labels: {severity: warning}

@@ -23,6 +23,7 @@ CASES = [  # series, when healthy, with the fault, alert
     (CO + "ledger_checkpoint_time", NOW, ZERO, "LedgerStandsStill"),
     (CO + "workers_quarantined_total", ZERO, RISES, "WorkerQuarantined"),
     (CO + "jobs_waiting_seconds", ONE, SOON, "JobsWait"),
+    (CO + "collateral_warnings", ZERO, ONE, "Collateral"),
     (CO + "drill_passed", ONE, ZERO, "DrillFailed"),
     (CO + "certificate_expires", FAR, SOON, "CoordinatorCertificateExpires"),
     (CU + "ledger_alarms", ZERO, ONE, "LedgerAlarm"),
