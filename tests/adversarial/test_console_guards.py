@@ -98,6 +98,8 @@ async def test_only_the_token_with_the_right_host_and_origin_is_served(console):
         assert {await status(*call, origin=each) for each in ("null", "http://127.0.0.1")} == {403}
         assert await status(*call) == 200
     assert await status("POST", "/view/audit", origin=None) == 403
+    assert await status("POST", "/view/inbox/00?decision=sign", authorization=used) == 401
+    assert "no inbox yet" in await console.text("inbox")
     assert await status("GET", "/reports/guess/report.html", authorization=None) == 404
     assert [await status("POST", "/session", authorization=unused) for _ in range(2)] == [200, 401]
 

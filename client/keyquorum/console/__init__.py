@@ -5,6 +5,7 @@ The client library does all verification. The browser gets finished HTML, and ne
 - ``app``: the routes, and the running server
 - ``guard``: keeps other users and other web pages out
 - ``views``: the pages about the cluster and its jobs
+- ``signing``: the pages of the inbox, and an operator's decisions
 - ``reports``: audit and drill reports
 - ``following``: collects a job's events and log in the background
 - ``caller``: the caller's keys and connections

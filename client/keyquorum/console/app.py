@@ -18,6 +18,7 @@ from keyquorum.console.following import Following
 from keyquorum.console.guard import Guard
 from keyquorum.console.rendering import render
 from keyquorum.console.reports import Reports
+from keyquorum.console.signing import Signing
 from keyquorum.console.views import Views
 from keyquorum.files.keyfiles import PassphraseSource
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
@@ -43,7 +44,7 @@ async def serving(
     async with AsyncExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keyquorum-console-")))
         caller, following = Caller(profile, passphrase), Following()
-        views, reports = Views(caller, following), Reports(caller, folder, log, ca)
+        views, signing, reports = Views(caller, following), Signing(caller, say), Reports(caller, folder, log, ca)
         for part in (caller, following, reports):
             stack.push_async_callback(part.close)
         await (await caller.client()).unlock()
@@ -57,6 +58,9 @@ async def serving(
         private = [
             _view("menu", views.menu),
             _view("cluster", views.cluster),
+            _view("inbox", signing.inbox),
+            _view("inbox/{digest}", signing.document),
+            _view("inbox/{digest}", signing.decide, "POST"),
             _view("keys", views.keys),
             _view("ceremonies", views.ceremonies),
             _view("drills", views.drills),

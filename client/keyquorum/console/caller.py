@@ -4,15 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import time
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from keyquorum.aio import AsyncClient
 from keyquorum.files.keyfiles import PassphraseSource, passphrase_for
+from keyquorum.inbox.joining import catch_up
 from keyquorum.jobs.results import JobFailedError, Result
 from keyquorum.profile import load_profile
 from keyquorum.progress import silent
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_protos.wire.joining.memory import Memory
 
 __all__ = ["Caller", "ConsoleClient"]
+
+_ROSTER_SECONDS: Final = 60
 
 
 class ConsoleClient(AsyncClient):
@@ -40,9 +48,19 @@ class Caller:
         self.path = path
         self.passphrase = functools.cache(lambda key_file: passphrase_for(key_file, passphrase))
         self._clients: list[ConsoleClient] = []  # earlier ones may still follow a job
+        self._looked = time.monotonic()
+
+    @property
+    def joined(self) -> bool:
+        """Whether ``keyquorum join`` has connected the profile to a board."""
+        return Memory(self.path.parent).begun
 
     async def client(self) -> ConsoleClient:
         """Verifies the profile again, as each command does. Raises the errors of :func:`load_profile`."""
+        if time.monotonic() - self._looked > _ROSTER_SECONDS and self.joined:
+            self._looked = time.monotonic()
+            with suppress(KeyquorumError):  # the pinned roster stays in use
+                await asyncio.to_thread(catch_up, self.path)
         profile = await asyncio.to_thread(load_profile, self.path)
         if not self._clients or self._clients[-1].profile.roster.digest != profile.roster.digest:
             self._clients.append(ConsoleClient(profile, passphrase=self.passphrase))

@@ -1,0 +1,57 @@
+"""The pages of the inbox, and an operator's decisions. :mod:`keyquorum.inbox` verifies and signs.
+
+A decision names the digest of the document that the page showed. The coordinator cannot put another one in its place.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from functools import cached_property
+
+from starlette.requests import Request
+from starlette.responses import Response
+
+from keyquorum.arguments import wrong
+from keyquorum.console.caller import Caller
+from keyquorum.console.rendering import render
+from keyquorum.inbox import Inbox, Item
+
+__all__ = ["Signing"]
+
+
+class Signing:
+    """``say`` gets a line before each use of the operator's key, because a signature can leave despite an error."""
+
+    def __init__(self, caller: Caller, say: Callable[[str], None]) -> None:
+        self._caller, self._say = caller, say
+
+    @cached_property
+    def _inbox(self) -> Inbox:
+        return Inbox(self._caller.path, self._caller.passphrase)
+
+    async def inbox(self, request: Request) -> Response:
+        items = await asyncio.to_thread(self._inbox.items, everything=True) if self._caller.joined else None
+        return render("inbox", items=items)
+
+    async def document(self, request: Request) -> Response:
+        return render("document", item=await asyncio.to_thread(self._inbox.item, request.path_params["digest"]))
+
+    async def decide(self, request: Request) -> Response:
+        item = await asyncio.to_thread(self._decide, request.path_params["digest"], request.query_params)
+        return render("document", item=item)
+
+    def _decide(self, digest: str, form: Mapping[str, str]) -> Item:
+        title = self._inbox.item(digest).title
+        match form.get("decision"):
+            case "sign":
+                self._say(f"The browser asks to sign: {title}, {digest}")
+                return self._inbox.sign(digest, form.get("words", ""))
+            case "refuse":
+                self._say(f"The browser asks to refuse: {title}, {digest}")
+                self._inbox.refuse(digest, form.get("reason", ""))
+            case "postpone":
+                self._inbox.postpone(digest)
+            case other:
+                raise wrong("the decision", "sign, refuse or postpone", other)
+        return self._inbox.item(digest)
