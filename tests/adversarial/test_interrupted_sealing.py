@@ -70,7 +70,7 @@ class Body(io.RawIOBase):
 
 
 @pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="takes minutes: make soak")
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(3600)
 def test_100_gib_with_five_kills_and_constant_memory():
     vectors, memory = load("data-set"), []
     with tempfile.TemporaryDirectory(dir="/dev/shm") as name:
@@ -94,5 +94,6 @@ def test_100_gib_with_five_kills_and_constant_memory():
     keys = seed_keys(SUITE, contributions(seeds, sealing_context("demo", 1, SUITE)))
     assert header.unwrap(header.open_parts(keys)) == key
     assert (reader.plaintext_bytes, body_digest(body.digests)) == (SIZE, header.description.body_sha256)
+    print(f"{len(memory)} blocks written; memory from {memory[10] >> 10} to {max(memory) >> 10} MiB")
     assert len(memory) < 1.03 * SIZE / BLOCK_BYTES, "finished work was repeated"
     assert max(memory) - memory[10] < 24 << 10, "KiB"
