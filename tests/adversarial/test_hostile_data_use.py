@@ -1,26 +1,26 @@
 """Real custodians open data sets, while the coordinator, the job's owner or a custodian is hostile."""
 
 import asyncio
-import hashlib
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum.data.key_requests import make_request
+from keyquorum.data.sealed.grants import with_digests
+from keyquorum.jobs.settings import read_settings
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.datasets.grant import Grant, GrantRevocation, code_digest
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import assemble, endorse
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import Subject
-from keyquorum_core.release.key_request import peek_asked, sign_key_request
 from keyquorum_custodian.release.data_sets import DataSets
 from keyquorum_gpu_worker.attempt.data import JobData
 from tests.support import gate, policies
 from tests.support.ceremonies import Destroy, Make, refused
-from tests.support.data_sets import FIVE, SECRET, Scene, offers_of, sealing_key_of
+from tests.support.data_sets import FIVE, SECRET, Scene, key_request, offers_of, sealing_key_of
 
 
 @pytest.fixture(scope="module")
@@ -79,6 +79,25 @@ def test_a_worker_checks_what_the_coordinator_supplies(scene):
     refused(Reason.GRANT, supply, (scene.header, b""))
     supply((scene.header, scene.grant()))
     refused(Reason.GRANT, supply, (scene.header, scene.grant(outputs={"mean": 8})))
+
+
+def test_data_that_does_not_fit_into_the_scratch_space_is_not_downloaded(scene):
+    header = scene.sealed(body_size=1 << 40)
+    supplied = SimpleNamespace(data=[DataInput(header.encoded, scene.grant(header))])
+    data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=supplied))))
+    documents = SimpleNamespace(job_id="j", manifest=scene.job(header))
+    asyncio.run(data.parts(documents))
+    folder = SimpleNamespace(free_bytes=lambda: 1 << 39)
+    refused(Reason.STORAGE, asyncio.run, data.decrypt(documents, folder, None, None))
+
+
+@pytest.mark.parametrize(
+    "table",
+    ["A = 1", 'A = "data"', 'A = "/"', 'A = "/a/../b"', 'v1.2 = "/a"', 'A = "/a"\nB = "/a/b"', 'offline = "/a"'],
+)
+def test_a_data_table_that_cannot_be_used(tmp_path, table):
+    (tmp_path / "job.toml").write_text(f"[data]\n{table}")
+    refused(Reason.MALFORMED, lambda: with_digests(read_settings(tmp_path), {"A": "a" * 64, "B": "b" * 64}))
 
 
 @pytest.mark.parametrize(
@@ -145,10 +164,8 @@ def test_the_grantee_never_gets_parts_itself(scene):
     def own(owner, **changes):
         asked = {"key_id": "key-1", "epoch": 1, "purpose": "data", "name": scene.header.digest}
         asked |= {"classification": "personal", "export_control": "", **changes}
-        envelope = sign_key_request(make_request(owner, owner.recipient, now=gate.START, **asked), owner.identity)
-        job, recipient = peek_asked(envelope).binding(), hashlib.sha256(owner.recipient.public).hexdigest()
-        named = {"job_id": job.job_id, "manifest_sha256": job.subject.hex(), "recipient_sha256": recipient}
-        return replace(scene.committee.owner_request(request.manifest, **named), manifest=envelope, data=request.data)
+        asked = make_request(owner, owner.recipient, now=gate.START, **asked)
+        return replace(key_request(scene.committee, asked, owner), data=request.data)
 
     assert scene.node.gate.release(own(scene.hospital))
     scene.refuses(own(scene.committee.owner), "UNKNOWN_OWNER")
@@ -173,7 +190,10 @@ def test_a_retired_epoch_opens_data_until_it_is_destroyed_but_takes_none(scene):
     refused(Reason.KEY_STATE, sealing_key_of, committee, "old")
     request = scene.request(header, job=scene.job(header, key_id="old", epoch=2))
     assert scene.answers(request, committee.ids[:3]).parts.key(0) == SECRET
+    held = scene.node.epochs.active("old", 1)
+    assert list(held.opened_parts) == [header.encoded]
     Destroy(committee, "old", 1).approve().erase()
+    assert (held.opened_parts, held.sealing_keys) == ({}, {})
     scene.refuses(request, "KEY_STATE")
 
 

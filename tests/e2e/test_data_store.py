@@ -1,6 +1,7 @@
 """Data sets go to the store and back, whatever is interrupted, lost or changed on the way."""
 
 import json
+import resource
 
 import pytest
 
@@ -88,6 +89,13 @@ def test_lost_changed_and_damaged_blocks_are_found_and_replaced(running, client,
     assert reason(client.data_push, file) == "DIGEST"
     assert blocks(running, header) == stored, "a damaged copy replaces nothing"
     flip(file)
+
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (BLOCK_BYTES, limits[1]))  # like a full disk
+    try:
+        assert reason(client.data_pull, "faults", copy) == "STORAGE"
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
 
     first, second, third, _ = stored
     second.unlink()

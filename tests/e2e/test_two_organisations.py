@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import shutil
 import time
 
 import pytest
@@ -100,6 +101,8 @@ def test_a_laboratory_analyses_a_hospitals_cohort_and_gets_only_the_granted_outp
         refused(Reason.UNKNOWN_OWNER, lab.decrypt, "c.kqs", "stolen")
         refused(Reason.NOT_FOUND, lab.grant_revoke, granted)
         hospital(f"job result {first}", error="NOT_FOUND")
+        # From here on, only the worker's cache has the cohort.
+        shutil.rmtree(running.layout.coordinator / "artifacts" / "data" / sealed["digest"])
 
         (job / "main.py").write_text(ANALYSIS + '(out / "mean").write_text(records); raise SystemExit(ages[0])')
         refused(Reason.GRANT, submit)

@@ -2,16 +2,22 @@
 
 import asyncio
 import hashlib
+import json
 import os
 import threading
+from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
+from urllib.parse import urlsplit
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric import rsa
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from obstore.store import AzureStore, GCSStore
 
 from keyquorum.data.store import Store
 from keyquorum_coordinator.storage.database import KeyRow
-from keyquorum_coordinator.storage.objects import open_objects
+from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.body import BLOCK_BYTES, body_digest
@@ -157,6 +163,23 @@ async def test_an_owner_accepts_no_other_data_set_from_the_coordinator(lie, expe
     lying = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer))
     keys = AsyncMock(return_value=SimpleNamespace(name="alice", identity=ALICE))
     assert await reason(Store(SimpleNamespace(_connection=lambda role: lying, _keys=keys)).get("cohort")) == expected
+
+
+@pytest.mark.parametrize("signature", ["sig=", "X-Goog-Signature="])
+def test_urls_of_azure_and_google_are_signed_and_accepted(bucket, signature):
+    """Both sign with a local key. The request then goes to the bucket on loopback, which checks no signature."""
+    endpoint, path = os.environ["AWS_ENDPOINT"], "data/x/0/y"
+    if signature == "sig=":
+        store = AzureStore("bucket", account_name="a", account_key="a2V5", endpoint=endpoint)
+    else:
+        key = rsa.generate_private_key(65537, 2048).private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+        account = {"private_key": key.decode(), "private_key_id": "1", "client_email": "a", "gcs_base_url": endpoint}
+        store = GCSStore("bucket", service_account_key=json.dumps(account))
+    with closing(StoreConnection()) as connection:
+        for data, answer in ((b"x", b""), (None, b"x")):
+            url = urlsplit(Objects(store).signed_url(path, write=bool(data)))
+            assert signature in url.query
+            assert connection.exchange(f"{endpoint}{url.path}?{url.query}", path, 1, data) == answer
 
 
 def test_a_url_of_another_object_is_not_used(bucket):

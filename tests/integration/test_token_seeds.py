@@ -17,7 +17,6 @@ from keyquorum.data.sealed.sealing import describe
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.release.key_request import sign_key_request
 from keyquorum_core.release.protocol import Leaf, open_share
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.rekey import reseal
@@ -30,7 +29,7 @@ from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.server.release_stream import Answering
 from tests.support.ceremonies import Destroy, Make, Rebuild, derived, leave_behind
 from tests.support.custodian import PASSPHRASE, THREE, Committee, build_committee
-from tests.support.data_sets import sealing_key_of
+from tests.support.data_sets import key_request, sealing_key_of
 from tests.support.softhsm import MODULE, PIN, SoftToken, a_token, needs_softhsm
 
 pytestmark = needs_softhsm
@@ -263,7 +262,7 @@ def test_seeds_in_a_token_give_the_same_sealing_key_and_open_a_data_set(committe
     header = make_header(describe(to, owner, "cohort", "research"), bytes(32), to, owner.identity)
     about = {"purpose": "data", "name": header.digest, "classification": "research", "export_control": ""}
     asked = make_request(owner, owner.recipient, key_id="key-1", epoch=1, now=clock.now, **about)
-    message = committee.message(ME, committee.owner_request(sign_key_request(asked, owner.identity)))
+    message = committee.message(ME, key_request(committee, asked, owner))
     message.data.add(header=header.encoded)
     answer = asyncio.run(Answering(committee.nodes[ME], Metrics(ME, "CH")).answer_with_token(message))
     assert answer.HasField("share"), answer.refusal

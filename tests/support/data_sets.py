@@ -3,6 +3,7 @@
 # mypy: ignore-errors
 
 import asyncio
+import hashlib
 import secrets
 from dataclasses import replace
 
@@ -17,7 +18,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.release.answers import Answers
-from keyquorum_core.release.key_request import peek_asked
+from keyquorum_core.release.key_request import peek_asked, sign_key_request
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.server.data_sets import DataSetCalls
@@ -40,6 +41,15 @@ def offers_of(committee, key_id="key-1", epoch=1):
 def sealing_key_of(committee, key_id="key-1", epoch=1):
     offers = offers_of(committee, key_id, epoch)
     return assemble(committee.roster_envelope, key_id, epoch, offers, int(committee.clock()))
+
+
+def key_request(committee, asked, owner):
+    """A release request for an owner's key request."""
+    envelope = sign_key_request(asked, owner.identity)
+    job, recipient = peek_asked(envelope).binding(), hashlib.sha256(asked.owner_hpke).hexdigest()
+    leaf = {"job_id": job.job_id, "manifest_sha256": job.subject.hex(), "recipient_sha256": recipient}
+    other = sign_manifest(committee.manifest(key_id=asked.key_id, epoch=asked.epoch), committee.owner.identity)
+    return replace(committee.owner_request(other, **leaf), manifest=envelope)
 
 
 SECRET = bytes(range(32))

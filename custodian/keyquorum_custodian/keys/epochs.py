@@ -60,6 +60,7 @@ class HeldEpoch:
         "facts",
         "indices",
         "key_id",
+        "opened_parts",
         "policy",
         "retired_at",
         "sealing_keys",
@@ -84,6 +85,8 @@ class HeldEpoch:
         self.indices = facts.indices
         self.sealing_keys: Mapping[int, RecipientKey] = {}
         """The key pairs for data sets, once one was opened."""
+        self.opened_parts: dict[bytes, Mapping[int, bytes]] = {}
+        """What these key pairs opened recently, by the header's exact bytes."""
         self._keyed: dict[int, HMAC] = {}
         self._kept: dict[int, TokenSeed] = {}
         self._load: Callable[[], Mapping[int, Seed]] | None = None
@@ -163,6 +166,7 @@ class HeldEpoch:
         them for certain, because it replaces the process (:mod:`keyquorum_custodian.server.launch`)."""
         self._load = None
         self.sealing_keys = {}
+        self.opened_parts = {}
         self._keyed.clear()
         self._kept.clear()
 

@@ -6,13 +6,15 @@ from collections.abc import Mapping
 from typing import Final
 
 from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.datasets.header import Header
 from keyquorum_core.datasets.sealing_key import sealing_context, seed_keys
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.keys.from_token import Computed, contributions
 
-__all__ = ["end_date", "sealing_keys"]
+__all__ = ["end_date", "open_parts", "sealing_keys"]
 
+_KEPT_HEADERS: Final = 32
 _SHORTEST: Final = 3600
 _LONGEST: Final = 366 * 86400
 
@@ -28,6 +30,20 @@ def sealing_keys(epoch: HeldEpoch, computed: Computed | None, *, keep: bool) -> 
         if keep and not epoch._kept:
             epoch.sealing_keys = keys
         return keys
+
+
+def open_parts(epoch: HeldEpoch, header: Header, computed: Computed | None) -> Mapping[int, bytes]:
+    """This custodian's parts of a header. SECRET. Raises as :func:`sealing_keys`, and ``UNSEAL``.
+
+    Further jobs and lease renewals need the same parts. They are kept only while the keys that open them are kept.
+    """
+    keys, kept = sealing_keys(epoch, computed, keep=True), epoch.opened_parts
+    parts = kept.pop(header.encoded, None) or header.open_parts(keys)
+    if epoch.sealing_keys:
+        kept[header.encoded] = parts
+        if len(kept) > _KEPT_HEADERS:
+            del kept[next(iter(kept))]
+    return parts
 
 
 def end_date(epoch: HeldEpoch, now: int) -> int:

@@ -21,7 +21,7 @@ from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keys.from_token import Computed
-from keyquorum_custodian.keys.sealing_keys import sealing_keys
+from keyquorum_custodian.keys.sealing_keys import open_parts
 from keyquorum_custodian.keystore.restore_state import Standing
 from keyquorum_custodian.release.revoked_grants import RevokedGrants
 from keyquorum_custodian.trust.owners import Owners
@@ -123,7 +123,6 @@ class DataSets:
         if not data.sets:
             return b""
         parts = [
-            header.open_parts(sealing_keys(self._epochs.active(header.key_id, header.epoch), computed, keep=True))
-            for header, _ in data.sets
+            open_parts(self._epochs.active(header.key_id, header.epoch), header, computed) for header, _ in data.sets
         ]
         return encode_parts(data.digest, parts)
