@@ -1,10 +1,14 @@
 """Data sets go to the store and back, whatever is interrupted, lost or changed on the way."""
 
+import asyncio
+import io
 import json
 import resource
+from types import SimpleNamespace
 
 import pytest
 
+from keyquorum import aio
 from keyquorum.cli import run
 from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.errors import KeyquorumError
@@ -111,3 +115,32 @@ def test_lost_changed_and_damaged_blocks_are_found_and_replaced(running, client,
     assert copy.read_bytes() == file.read_bytes()
     assert sorted(tmp_path.iterdir()) == [copy, file]
     client.data_remove("faults")
+
+
+def test_a_data_key_still_opens_and_rewraps_what_the_client_encrypts(running, client, tmp_path):
+    file, about = tmp_path / "file", {"classification": "research", "name": "home"}
+    client.key_create("home")
+    made = client.encrypt("home", io.BytesIO(b"patients"), file, **about)
+    assert made.sealed
+
+    def read(key, source=file):
+        key.decrypt(source, out := io.BytesIO())
+        return out.getvalue()
+
+    with client.data_key("home", key_check=bytes.fromhex(made.header.key_check), **about) as old:
+        stream = SimpleNamespace(read=io.BytesIO(file.read_bytes()).read)
+        assert read(old) == read(old, stream) == b"patients"
+        client.key_rotate("home")
+        with client.data_key("home", **about) as new, client.data_key("home", classification="research") as other:
+            assert reason(old.rewrap, file, other) == "UNKNOWN_KEY"
+            assert old.rewrap(file, new).header.epoch == 2
+            assert (reason(read, old), reason(read, other)) == ("EPOCH", "UNKNOWN_KEY")
+
+    async def in_the_event_loop():
+        async with aio.connect(client.profile, passphrase=running.layout.owner_passphrase.read_text()) as second:
+            key = await second.data_key("home", **about)
+            assert read(key) == b"patients"
+        return key
+
+    with asyncio.run(in_the_event_loop()) as without_its_client:
+        assert read(without_its_client) == b"patients"

@@ -19,14 +19,17 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from keyquorum.data.sealed.file import is_sealed, read_sealed
+from keyquorum.data.sealed.blocking import BlockingCalls
+from keyquorum.data.sealed.file import decrypt_sealed, is_sealed, read_sealed, replace_header, rewound
+from keyquorum.data.sealed.opening import open_header, rewrap_header
 from keyquorum.files.atomic import sync_file
 from keyquorum.files.known_keys import KnownKeys
 from keyquorum.files.streams import DataSink, DataSource, open_file, reading, writing
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum_core.datasets.body import MAGIC
 from keyquorum_core.datasets.header import Header
 from keyquorum_core.derivation import Combination, DerivedKey
-from keyquorum_core.encoding.streams import Source, write_all
+from keyquorum_core.encoding.streams import Source, fill, write_all
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES, decrypt_stream, encrypt_stream, plaintext_size
 from keyquorum_core.job.data_file import (
@@ -106,6 +109,8 @@ class DataKey:
     An unconfirmed key can encrypt, too. Its files are marked as unconfirmed, and are encrypted under every key that may
     be the right one, so that each of these keys opens them. ``opened`` says how the key was derived; None means that it
     is confirmed. ``known`` stores the list of unconfirmed files.
+
+    It also decrypts and rewraps sealed files with its name and epoch. Each needs a release, through ``custodians``.
     """
 
     def __init__(
@@ -122,6 +127,7 @@ class DataKey:
         rewrap_before: int = 0,
         opened: Combination | None = None,
         known: KnownKeys | None = None,
+        custodians: BlockingCalls | None = None,
     ) -> None:
         self.confirmed = opened is None or opened.confirmed
         """Whether it is certain that the key is right, even if some custodians lied."""
@@ -134,6 +140,7 @@ class DataKey:
             KeyName(epoch, each.key_check.hex()): bytearray(each.purpose_key(PURPOSE)) for each in (derived, *others)
         }
         self._known = known
+        self._custodians = custodians
         self._header = DataHeader(
             cluster=cluster,
             owner=owner,
@@ -164,7 +171,7 @@ class DataKey:
 
     def close(self) -> None:
         """Wipe the key from memory. Calling it again is harmless."""
-        self._closed = True
+        self._closed, self._custodians = True, None
         for key in self._keys.values():
             key[:] = bytes(len(key))
 
@@ -204,9 +211,14 @@ class DataKey:
         """
         self._check_open()
         with reading(source) as opened:
-            _refuse_sealed(opened)
-            total = max(0, _size(opened) - PREAMBLE_BYTES)
-            preamble = read_preamble(opened)
+            buffer = memoryview(bytearray(PREAMBLE_BYTES))
+            front = bytes(buffer[: fill(opened, buffer)])
+            if front.startswith(MAGIC):
+                with rewound(opened, front) as (file, sealed):
+                    key = self._asking(sealed).run(lambda client: open_header(client, sealed, progress))
+                    decrypt_sealed(key, file, sink, progress)
+                return DataFile.of(sealed, self.rewrap_before)
+            total, preamble = max(0, _size(opened)), Preamble.parse(front)
             file_key, _ = self._unwrap(preamble)
             with writing(sink) as out:
                 report = _counting(progress, Stage.DECRYPT, total)
@@ -227,7 +239,12 @@ class DataKey:
         new._check_open()
         place = Path(path)
         with open_file(place) as opened:
-            _refuse_sealed(opened)
+            if is_sealed(opened):
+                sealed = read_sealed(opened)
+                new._check_names(replace(DataFile.of(sealed).header, epoch=new.epoch))
+                moved = self._asking(sealed).run(lambda client: rewrap_header(client, sealed, new.epoch, progress))
+                replace_header(place, moved)
+                return DataFile.of(moved, new.rewrap_before)
             preamble = read_preamble(opened)
             file_key, used = self._unwrap(preamble)
             keys = new._keys if new.confirmed else new._keys | {used: self._keys[used]}
@@ -241,6 +258,16 @@ class DataKey:
             _replace(place, made, opened, payload, progress)
         new._note(place)
         return DataFile(header, size, new.rewrap_before, new.doubt, new.missing)
+
+    def _asking(self, sealed: Header) -> BlockingCalls:
+        self._check_names(DataFile.of(sealed).header)
+        if self._custodians is None:
+            raise RefusedError(
+                Reason.UNKNOWN_KEY,
+                "the file is sealed, and this data key cannot ask the custodians",
+                next_step="Use the client's own decrypt or rewrap.",
+            )
+        return self._custodians
 
     def _check_open(self) -> None:
         if self._closed:
@@ -288,15 +315,6 @@ class DataKey:
                     actual=getattr(header, what),
                     next_step="Open the key that the file's header names. `keyquorum data show FILE` prints it.",
                 )
-
-
-def _refuse_sealed(source: Source) -> None:
-    if is_sealed(source):
-        raise RefusedError(
-            Reason.UNKNOWN_KEY,
-            "the file is sealed to the quorum, so no data key opens it",
-            next_step="Use the client's own decrypt or rewrap.",
-        )
 
 
 def read_header(source: DataSource) -> DataFile:

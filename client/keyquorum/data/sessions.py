@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeVar, cast
 from keyquorum._operator_methods import ClusterClient
 from keyquorum.data.key_requests import derive, with_epoch
 from keyquorum.data.keys import DataFile, DataKey, DataSink, DataSource, read_header
+from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum.data.sealed.file import decrypt_sealed, replace_header
 from keyquorum.data.sealed.opening import fetch_sealing_key, open_header, rewrap_header
 from keyquorum.data.sealed.sealing import Sealer, describe
@@ -70,7 +71,7 @@ async def open_key(
         key=key,
         classification=classification,
         export_control=export_control,
-        key_check=key_check,
+        key_check=None if key_check == bytes(16) else key_check,  # zeros come from the header of a sealed file
         other_checks=tuple(other_checks),
         progress=progress,
     )
@@ -87,6 +88,7 @@ async def open_key(
         rewrap_before=_rewrap_before(found),
         opened=opened,
         known=KnownKeys(client.profile.state_dir),
+        custodians=BlockingCalls(client, await client._keys("owner")),
     )
 
 

@@ -4,6 +4,7 @@
 - ``sources``: reads a file or folder as one stream, from any position
 - ``sealing``: seals data without a network, and resumes
 - ``file``: reads a ``.kqs`` file, and replaces its header
+- ``blocking``: asks the custodians for a data key's blocking methods
 - ``grants``: finds the data sets that a job names, and describes grants
 - ``packed``: jobs that are packed without a network, and their results
 - ``sections``: the container of both

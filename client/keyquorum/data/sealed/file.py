@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import os
+import shutil
 import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from io import FileIO, RawIOBase
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, cast
@@ -21,7 +24,7 @@ from keyquorum_protos.wire.data_sets import decrypt_body
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = ["decrypt_sealed", "is_sealed", "read_sealed", "replace_header"]
+__all__ = ["decrypt_sealed", "is_sealed", "read_sealed", "replace_header", "rewound"]
 
 
 def is_sealed(source: Source) -> bool:
@@ -58,6 +61,31 @@ def read_sealed(source: DataSource) -> Header:
             raise RefusedError(Reason.ARTIFACT, "the body is shorter than its header says")
         file.seek(start + len(MAGIC))
         return header
+
+
+@contextmanager
+def rewound(source: Source, front: bytes) -> Iterator[tuple[BinaryIO, Header]]:
+    """A sealed file at its start, and its header, after ``front`` was read from ``source``.
+
+    The header comes last, so a source that cannot seek is first copied to a temporary file.
+    """
+    file = cast(BinaryIO, source)
+    with ExitStack() as stack:
+        try:
+            start = file.seek(-len(front), os.SEEK_CUR)
+        except (AttributeError, OSError):
+            try:
+                file = cast(BinaryIO, stack.enter_context(tempfile.TemporaryFile()))
+                file.write(front)
+                shutil.copyfileobj(cast(BinaryIO, source), file)
+                start = file.seek(0)
+            except OSError as error:
+                raise UnavailableError(
+                    Reason.STORAGE, "the stream can't be copied to a temporary file", actual=error.strerror
+                ) from None
+        header = read_sealed(file)
+        file.seek(start)
+        yield file, header
 
 
 class _Body(RawIOBase):
