@@ -55,15 +55,17 @@ class Answering:
         asked = list(request.group) or [request]
         computed: dict[bytes, dict[int, bytes]] = {}
         outcomes = self._outcomes(asked, computed)
-        for position, outcome in enumerate(outcomes):
-            if isinstance(outcome, TokenNeeded):
+        # There is one round for the job's key, and one for each epoch of its data sets.
+        while needed := {at: each for at, each in enumerate(outcomes) if isinstance(each, TokenNeeded)}:
+            for position, need in needed.items():
                 try:
-                    computed[outcome.context] = await outcome.compute()
+                    if need.context not in computed:
+                        computed[need.context] = await need.compute()
                 except Exception as error:
                     outcomes[position] = error
-        again = [position for position, outcome in enumerate(outcomes) if isinstance(outcome, TokenNeeded)]
-        for position, outcome in zip(again, self._outcomes([asked[each] for each in again], computed), strict=True):
-            outcomes[position] = outcome
+            again = [position for position in needed if isinstance(outcomes[position], TokenNeeded)]
+            for position, outcome in zip(again, self._outcomes([asked[each] for each in again], computed), strict=True):
+                outcomes[position] = outcome
         answers = [self._released(*each) for each in zip(asked, outcomes, strict=True)]
         self._measure(asked, answers, started)
         return pb.ReleaseAnswer(group=answers) if request.group else answers[0]
