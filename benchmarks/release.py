@@ -35,7 +35,7 @@ from benchmarks.logged import Logged, open_logged
 from keyquorum_coordinator.custodians.fanout import Fanout, Release
 from keyquorum_coordinator.ledger.sequencer import Entry
 from keyquorum_core.attestation.binding import report_data
-from keyquorum_core.attestation.development import DevelopmentChip
+from keyquorum_core.attestation.development import MEASUREMENT, DevelopmentChip
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem, WindowNonce
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys, load_keys
@@ -46,7 +46,7 @@ from keyquorum_core.job import manifest as manifests
 from keyquorum_core.operators.roster import Roster, open_roster
 from keyquorum_core.release.protocol import Answer, Leaf, Window, challenge, open_share, open_window, verify_answer
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import MEASUREMENT, REGION, Layout, create
+from keyquorum_local.layout import REGION, Layout, create
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.wire.tls import TlsIdentity
 

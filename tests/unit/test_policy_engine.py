@@ -143,6 +143,7 @@ def every_request() -> list[Request]:
         here.release(p.job(), None, logged=False),
         here.enrol(enrolled, cluster_entity("demo"), ["olga"]),
         here.open(DataFacts("cohort", "bob", "research"), p.job(), p.worker()),
+        here.egress(p.job(), "qpu.localhost:443"),
         here.enrol(who, cluster_entity("demo"), []),
         here.ceremony("rotate", who, key_entity("demo", 3, 500), ["olga", "per"]),
         here.ceremony("destroy", who, key_entity("demo", 3, 500), []),

@@ -11,5 +11,6 @@
 - ``policies``: reads policies, and signs them
 - ``revocations``: revokes, and lifts revocations
 - ``drills``: runs drills, and verifies their reports
+- ``certificates``: new TLS certificates for the next roster
 - ``drill_page``: shows a drill's report as an HTML page
 """

@@ -46,7 +46,7 @@ class AgentsService(rpc.ServicesServicer):
     def __init__(self, desk: Desk, clock: Callable[[], float]) -> None:
         self._desk = desk
         self._database = desk.jobs.database
-        self._now = lambda: int(clock())
+        self._now: Callable[[], int] = lambda: int(clock())
 
     async def Create(self, request: pb.CreateServiceRequest, context: _Context) -> pb.StoredService:
         desk, peer = self._desk, peer_of(context)
@@ -95,7 +95,7 @@ class AgentsService(rpc.ServicesServicer):
         await self._database.write(partial(services.take_place, job.job_id, agent, self._now()))
         quorum = await desk.releases.rule(job.key_id, job.epoch)
         until = self._now() + facts_of(job).manifest.service.lease_seconds
-        verdicts, shares, refusals = Verdicts(job, asked.evidence), set[str](), {}
+        verdicts, shares, refusals = Verdicts(job, asked.evidence), set[str](), dict[str, str]()
         try:
             async with aclosing(desk.releases.to_worker(job, asked.evidence, asked.presentation)) as answers:
                 async for shown, arrival in answers:

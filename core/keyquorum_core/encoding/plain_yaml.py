@@ -110,7 +110,7 @@ def load_all(
     try:
         loader = _Loader(text, what, switches, octal)
         while loader.check_data():  # type: ignore[no-untyped-call]
-            if (document := loader.get_data()) is not None:  # type: ignore[no-untyped-call]
+            if (document := loader.get_data()) is not None:
                 yield document
     except (yaml.YAMLError, ValueError, OverflowError) as error:
         mark = getattr(error, "problem_mark", None)

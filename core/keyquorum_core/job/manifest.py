@@ -292,31 +292,32 @@ def _check_times(not_before: int, not_after: int, issued_at: int, longest: int) 
 
 def payload(manifest: Manifest) -> bytes:
     """The in-toto statement as RFC 8785 JSON. These bytes are signed, and the job id is derived from them."""
+    predicate: dict[str, object] = {
+        "classification": manifest.classification,
+        "entrypoint": list(manifest.entrypoint),
+        "epoch": manifest.epoch,
+        "evidence_types": list(manifest.evidence_types),
+        "export_control": manifest.export_control,
+        "issued_at": manifest.issued_at,
+        "key_id": manifest.key_id,
+        "nonce": manifest.nonce,
+        "not_after": manifest.not_after,
+        "not_before": manifest.not_before,
+        "owner": manifest.owner,
+        "owner_hpke": base64.b64encode(manifest.owner_hpke).decode(),
+        "owner_identity": base64.b64encode(manifest.owner_identity.to_bytes()).decode(),
+        "provenance": [entry.as_json() for entry in manifest.provenance],
+        "purposes": list(manifest.purposes),
+        "regions": list(manifest.regions),
+        "resources": write_members(manifest.resources),
+        **write_given(manifest.options),
+    }
     out = jcs.dumps(
         {
             "_type": STATEMENT_TYPE,
             "predicateType": PREDICATE_TYPE,
             "subject": [{"name": s.name, "digest": {"sha256": s.sha256}} for s in manifest.subjects],
-            "predicate": {
-                "classification": manifest.classification,
-                "entrypoint": list(manifest.entrypoint),
-                "epoch": manifest.epoch,
-                "evidence_types": list(manifest.evidence_types),
-                "export_control": manifest.export_control,
-                "issued_at": manifest.issued_at,
-                "key_id": manifest.key_id,
-                "nonce": manifest.nonce,
-                "not_after": manifest.not_after,
-                "not_before": manifest.not_before,
-                "owner": manifest.owner,
-                "owner_hpke": base64.b64encode(manifest.owner_hpke).decode(),
-                "owner_identity": base64.b64encode(manifest.owner_identity.to_bytes()).decode(),
-                "provenance": [entry.as_json() for entry in manifest.provenance],
-                "purposes": list(manifest.purposes),
-                "regions": list(manifest.regions),
-                "resources": write_members(manifest.resources),
-                **write_given(manifest.options),
-            },
+            "predicate": predicate,
         }
     )
     if len(out) > _MAX_PAYLOAD:

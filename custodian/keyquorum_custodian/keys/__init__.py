@@ -3,5 +3,6 @@
 - ``epochs``: opened epochs in memory, from which shares are computed
 - ``sealing_keys``: the key pairs that data sets are sealed to
 - ``verified``: which epochs were verified before the last start
+- ``from_token``: contributions of seeds in a hardware module
 - ``certificates``: a cache of verified epoch certificates
 """

@@ -13,5 +13,9 @@
 - ``restore``: backups, and checks after a restore
 - ``renewal``: makes new keys for a running custodian
 - ``operator_recovery``: replaces operators who lost their keys
+- ``data_notices``: stores owners' notices about their files
+- ``certificate_watch``: renews certificates, and warns before they end
+- ``late_answers``: answers that later requests have overtaken
+- ``description``: describes the custodian to coordinators and to its operator
 - ``drills``: injects faults for drills
 """

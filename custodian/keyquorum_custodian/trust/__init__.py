@@ -6,5 +6,6 @@
 - ``bulletins``: the documents that the cluster's operators signed
 - ``approvals``: requests that wait for the operator, and the decisions
 - ``operator_recovery``: new operators after the old ones lost their keys
+- ``data_notices``: the files that owners registered under each epoch
 - ``roster_files``: installs a roster with new operators
 """

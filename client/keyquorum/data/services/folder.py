@@ -58,7 +58,7 @@ def read_service(path: Path) -> JobFolder:
     ):
         if wrong:
             raise MalformedError(Reason.MALFORMED, f"{_FILE} must have {what}")
-    apart = [_FILE, *(each for each in settings.secrets.values() if isinstance(each, Path))]
+    apart = [Path(_FILE), *(each for each in settings.secrets.values() if isinstance(each, Path))]
     files = [secrets_file(settings.secrets, path)]
     if not service.shared:
         files += walk(os.path.realpath(path), "", {os.path.realpath(path / each) for each in apart})
