@@ -23,7 +23,8 @@ from keyquorum_gpu_worker.tss import Tss, read_nv
 __all__ = ["AKS", "EKS", "GOOGLE_AKS", "EndorsementKey", "activate", "candidate", "create_ak", "google_ak"]
 
 _MAX_CERTIFICATE = 8 << 10
-_ATTRIBUTES = "fixedtpm|fixedparent|sensitivedataorigin|userwithauth|restricted|sign"
+# Without noda, each loss of power counts as a wrong password, and a few of them lock the key. It has no password.
+_ATTRIBUTES = "fixedtpm|fixedparent|sensitivedataorigin|userwithauth|restricted|sign|noda"
 
 
 @dataclass(frozen=True, slots=True)

@@ -173,7 +173,8 @@ def test_a_clock_set_back_revives_an_expired_roster_but_gets_no_key(cluster, sub
     volume = with_roster(cluster, cluster.operator, issued_at=then - 3600, expires_at=then + 3600)
     with cluster.boot(volume, options=["-rtc", time.strftime("base=%Y-%m-%dT%H:%M:%S", time.gmtime(then))]) as machine:
         submit()
-        assert "NOT_YET_VALID" in json.dumps(machine.expect("job done"))
+        machine.expect('"ready"')
+        machine.expect("waiting for the coordinator")  # whose certificate is not yet valid then
     assert "key combined" not in machine.console.read_text()
 
 
@@ -203,7 +204,6 @@ def test_a_resumed_snapshot_loses_its_key_and_gets_no_other(cluster, submit):
         fresh = submit()
         assert copy.expect("job claimed")["job"] == fresh, "so it has given up the first job"
         end = copy.expect("job done")
-    print(copy.console.read_text())
     assert "key combined" not in copy.console.read_text()
     # The copy's clock is late. If only by little, it asks, and the custodians see that its TPM went back.
     assert any(words in json.dumps(end) for words in ("reset counter went back", "clock", "NOT_YET_VALID")), end
