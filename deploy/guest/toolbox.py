@@ -35,6 +35,6 @@ def run_inside(tools: Path, *command: str) -> str:
     (tools / "tmp").mkdir(exist_ok=True)
     return run(
         *("unshare", "--map-root-user", "--mount", "--net", "env", "-i", *_ENVIRONMENT),
-        *("sh", "-c", _ENTER, tools, *command),
+        *("sh", "-c", _ENTER, str(tools), *command),
         next_step="The build needs x86-64, free disk space, and root or user namespaces.",
     )
