@@ -75,11 +75,11 @@ def read_windows(statements: Iterable[bytes], roster: Roster, now: int) -> Chall
     return Challenge(windows, doubts)
 
 
-def make_evidence(challenge: Challenge, keys: JobKeys, sources: Collection, *, unique: bool = False) -> bytes:
+def make_evidence(challenge: Challenge, keys: JobKeys, sources: Collection) -> bytes:
     """Make the evidence document with the nonces of all valid windows. This blocks. Raises :class:`UnavailableError`.
 
     Custodians without a valid window will refuse the evidence. The answers show whether the others form a quorum.
-    ``unique`` adds a random nonce: old answers then never fit again, even with an old clock and old windows.
+    One more nonce is random: old answers then never fit again, even with an old clock and old windows.
     """
     if not challenge.windows:
         clocks = about_clocks(challenge.doubts, challenge.doubts)
@@ -91,7 +91,7 @@ def make_evidence(challenge: Challenge, keys: JobKeys, sources: Collection, *, u
             next_step="Check that the coordinator reaches the custodians, and compare the machines' clocks.",
         )
     given = [WindowNonce(name, window.window, window.nonce_bytes) for name, window in challenge.windows.items()]
-    given += [WindowNonce(secrets.token_hex(16), 0, secrets.token_bytes(32))] * unique
+    given.append(WindowNonce(secrets.token_hex(16), 0, secrets.token_bytes(32)))
     nonces = tuple(sorted(given, key=lambda each: each.custodian))
     return sources.document(nonces, keys.recipient.public, keys.identity.public.to_bytes()).to_bytes()
 
@@ -155,7 +155,7 @@ async def gather(
     while True:
         response = await link.unary(link.workers.GetChallenge, pb.GetChallengeRequest(job_id="" if send else job_id))
         challenge = await asyncio.to_thread(read_windows, response.window_statements, roster, int(clock()))
-        evidence = await asyncio.to_thread(make_evidence, challenge, keys, sources, unique=send is not None)
+        evidence = await asyncio.to_thread(make_evidence, challenge, keys, sources)
         digest = hashlib.sha256(evidence).hexdigest()
         presentation = await asyncio.to_thread(sign_presentation, keys.identity, job_id, digest)
         answers.ask(evidence=evidence, windows=challenge.windows.values())

@@ -209,7 +209,8 @@ async def test_custodians_missing_from_the_challenge_refuse_and_the_rest_suffice
     _, job, end = await attack(HidesTwoWindows, tmp_path)
     assert end.outcome == "completed"
     assert end.custodians == ("de-1", "is-1", "jp-1")
-    assert [each.custodian for each in EvidenceDocument.parse(job.evidence[0]).nonces] == ["de-1", "is-1", "jp-1"]
+    nonces = EvidenceDocument.parse(job.evidence[0]).nonces
+    assert [each.custodian for each in nonces if each.window] == ["de-1", "is-1", "jp-1"]
 
 
 class AsksForAnotherRecipient(FakeCluster):

@@ -75,7 +75,7 @@ def release() -> Release:
 
 
 def test_evidence_holds_every_valid_window_and_passes_every_custodian(release: Release) -> None:
-    assert [each.custodian for each in release.document.nonces] == sorted(release.cluster.custodians)
+    assert [each.custodian for each in release.document.nonces if each.window] == sorted(release.cluster.custodians)
     for custodian in release.cluster.custodians.values():
         appraisal = release.cluster.judge(custodian, release.evidence)
         assert appraisal.hpke_key == release.keys.recipient.public
@@ -248,3 +248,10 @@ def test_chunks_pass_between_threads_and_errors_with_them() -> None:
     assert source.read(1) == b""
     source.close()
     assert not source.feed(b"more")
+
+
+def test_old_windows_do_not_give_the_old_report_data(release):
+    """Otherwise a host could set the clock back, and renew a lease with the old report and the old answers."""
+    sources = Collection([DevelopmentPlatform(development_chip(), MEASUREMENT)])
+    again = EvidenceDocument.parse(make_evidence(release.challenge, release.keys, sources))
+    assert again.report_data() != release.document.report_data()
