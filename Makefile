@@ -19,9 +19,10 @@ setup: $(STAMP)
 demo: $(STAMP)
 	$(BIN)/keyquorum demo
 
+# Files run in the order of their names, so that the short unit tests fill both processes at the end.
 test: $(STAMP)
 	scripts/system_packages.sh
-	$(BIN)/python -m pytest -n 2 --dist loadfile
+	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
 
 bench: $(STAMP)
 	$(BIN)/python -m benchmarks
@@ -36,13 +37,10 @@ fuzz: $(STAMP)
 flips: $(STAMP)
 	KEYQUORUM_EVERY_BIT=1 $(BIN)/python -m pytest -n 2 tests/adversarial/test_bit_flips.py
 
-# A death before and after every write of every ceremony, on every side, in 2 of 3 and 3 of 5; `make test` kills one custodian
-# in each part of each kind. And a coordinator's death before and after every write and every fault of every drill. And
-# clusters whose processes run the first release or today's, upgraded in several orders.
+# The files with tests that take minutes: a kill at every write, mixed releases, real frameworks, 100 GiB of data.
 soak: $(STAMP)
-	KEYQUORUM_SOAK=1 $(BIN)/python -m pytest -n 2 tests/adversarial/test_ceremony_deaths.py \
-		tests/adversarial/test_coordinator_ceremony_deaths.py tests/adversarial/test_drill_deaths.py \
-		tests/unit/test_portability.py tests/e2e/test_mixed_releases.py
+	scripts/system_packages.sh
+	KEYQUORUM_SOAK=1 $(BIN)/python -m pytest -n 2 $$(grep -rl --include='test_*.py' KEYQUORUM_SOAK tests)
 
 # 1,000 days of a cluster: restarts, renewals, and the loss of a custodian, the coordinator and an HSM.
 years: $(STAMP)
@@ -66,7 +64,7 @@ lint: $(STAMP)
 	$(BIN)/python scripts/gen_protos.py --check
 	$(BIN)/python scripts/gen_sync_client.py --check
 	$(BIN)/python scripts/gen_api.py --check
-	$(BIN)/mypy --disable-error-code top-level-await --disable-error-code await-not-async \
+	$(BIN)/mypy --cache-dir .mypy_cache/docs --disable-error-code top-level-await --disable-error-code await-not-async \
 		-c "$$(awk '/^```/ { inside = /python/; next } inside' docs/client.md)"
 
 fmt: $(STAMP)
