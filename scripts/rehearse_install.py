@@ -94,7 +94,7 @@ class Rehearsal:
         steps = read_steps()
         with ThreadPoolExecutor(len(steps)) as pool:
             try:
-                for done in as_completed([pool.submit(act, name) for name in steps], MAX_SECONDS):
+                for done in as_completed([pool.submit(act, name) for name in steps], 3 * MAX_SECONDS):
                     done.result()
             except BaseException:
                 self.close()
@@ -209,9 +209,10 @@ def _in_namespaces(folder: Path) -> int:
         count = rehearsal.play(lambda text: print(f"{time.monotonic() - began:4.0f} s {text}\n", end="", flush=True))
     finally:
         rehearsal.close()
-    print(f"The first job's result came after {time.monotonic() - began:.0f} s. Each written file counts as a command.")
+    seconds, used = time.monotonic() - began, os.times().children_user + os.times().children_system
+    print(f"The first job's result came after {seconds:.0f} s and {used:.0f} CPU seconds. A file counts as a command.")
     print(f"{count} commands")
-    return int(count > MAX_COMMANDS)
+    return int(count > MAX_COMMANDS or seconds > MAX_SECONDS)
 
 
 def main() -> int:
