@@ -20,7 +20,6 @@ from rehearse_install import MAX_COMMANDS, Party, Rehearsal, read_steps
 
 pytestmark = pytest.mark.timeout(900)
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
-JOB = "keyquorum job submit hello --key demo --region eu --wait --out "
 
 
 @pytest.fixture(scope="module")
@@ -51,6 +50,12 @@ def change(cluster, old, new):
     file = cluster.parties["olga"].home / "cluster.yaml"
     file.write_text(re.sub(old, cluster.filled(new), file.read_text(), count=1))
     cluster.run("olga", "keyquorum cluster apply")
+
+
+def run_job(cluster, key):
+    """With a new key, because those of an earlier committee take no jobs."""
+    cluster.run("olga", f"keyquorum key create {key}")
+    cluster.run("alice", f"keyquorum job submit hello --key {key} --region eu --wait --out {key}")
 
 
 def folder(cluster, name):
@@ -97,7 +102,7 @@ def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(clus
     waiting = json.loads(cluster.run("jp-1", "keyquorum-custodian review --dir ~/jp-1 --json"))["documents"]
     cluster.run("jp-1", "keyquorum-custodian review --dir ~/jp-1 " + " ".join(each["digest"] for each in waiting))
     assert "documents match" in cluster.run("olga", "keyquorum cluster apply --wait")
-    cluster.run("alice", JOB + "second")
+    run_job(cluster, "second")
     assert peek_roster((folder(cluster, "gpu-1") / "roster.json").read_bytes()).version == 2
 
 
@@ -116,7 +121,7 @@ def test_an_operator_is_replaced(cluster):
         last = max(inbox.tray().register.accepted.values(), key=lambda each: each.slot)
     files = [folder(cluster, name) / f"bulletins/{last.kind}.json" for name in ("ch-1", "de-1", "is-1")]
     until(lambda: all(each.read_bytes() == last.envelope for each in files))
-    cluster.run("alice", JOB + "third")
+    run_job(cluster, "third")
     with pytest.raises(KeyquorumError) as refused, opened(cluster, "per") as client:
         client.keys()
     assert refused.value.reason is Reason.REVOKED
@@ -132,4 +137,4 @@ def test_the_servers_stop_cleanly_and_start_again_with_their_first_commands(clus
         cluster.start(name, read_steps()[name][0])
     cluster.hear("main", r"(?s)board\.serving.*board\.serving")
     cluster.run("olga", "keyquorum cluster apply --wait")
-    cluster.run("alice", JOB + "fourth")
+    run_job(cluster, "fourth")

@@ -74,7 +74,7 @@ def _plan(inbox: Inbox, file: Path, as_json: bool) -> list[tuple[Document, tuple
         if not as_json:
             show_changes(document.title, "(proposed already)" if document.signers else "", planned[-1][1])
         if last and document.kind == "roster" and last.roster.quorum_of() != document.roster.quorum_of():
-            output.note("Existing keys keep their custodians and rule until `keyquorum key rotate KEY --renew`.")
+            output.note("WARNING: existing keys will take no new jobs until `keyquorum key rotate KEY --renew`.")
     names = [str(each) for each in tray.register.requests.values()]
     for name in sorted({each for each in names if names.count(each) > 1}):
         output.note(f"WARNING: several requests have the name {name}. Only one whose words you wrote down is used.")
