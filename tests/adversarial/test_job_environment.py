@@ -120,6 +120,7 @@ async def test_multiprocessing_works_with_every_start_method(bench, folder):
                 process.join()
             server = socket.create_server(("localhost", 0))
             socket.create_connection((socket.gethostname(), server.getsockname()[1]))
+            socket.getaddrinfo("localhost", 1, socket.AF_INET, flags=socket.AI_ADDRCONFIG)
             os.openpty()
             print(getpass.getuser(), shutil.disk_usage("/dev/shm").total >> 20)
             os.system("python3 -c 'import numpy' && echo same > /dev/stdout")

@@ -27,7 +27,7 @@ from keyquorum_gpu_worker.jail.own_root import PRIVATE
 __all__ = ["HOST_NAME", "Namespaces", "allowed", "closed_ancestors", "enter", "private_bytes_used", "start_loopback"]
 
 HOST_NAME = "job"
-_SIOCSIFFLAGS, _IFF_UP = 0x8914, 1
+_SIOCSIFFLAGS, _SIOCSIFADDR, _IFF_UP = 0x8914, 0x8916, 1
 _INODE_BYTES = 1024
 FLAGS = kernel.CLONE_NEWNS | kernel.CLONE_NEWNET | kernel.CLONE_NEWPID | kernel.CLONE_NEWIPC | kernel.CLONE_NEWUTS
 
@@ -71,6 +71,9 @@ def start_loopback() -> bool:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:
         try:
             fcntl.ioctl(control, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
+            # With AI_ADDRCONFIG, glibc resolves nothing to IPv4 while 127.0.0.1 is the only address.
+            second = struct.pack("16sH2x4s16x", b"lo:1", socket.AF_INET, socket.inet_aton("127.0.0.2"))
+            fcntl.ioctl(control, _SIOCSIFADDR, second)
         except PermissionError:
             return False
     return True
