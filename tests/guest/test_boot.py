@@ -174,7 +174,7 @@ def test_a_clock_set_back_revives_an_expired_roster_but_gets_no_key(cluster, sub
     with cluster.boot(volume, options=["-rtc", time.strftime("base=%Y-%m-%dT%H:%M:%S", time.gmtime(then))]) as machine:
         submit()
         machine.expect('"ready"')
-        machine.expect("waiting for the coordinator")  # whose certificate is not yet valid then
+        assert machine.expect("cannot run jobs")["reason"] == "NOT_YET_VALID"
     assert "key combined" not in machine.console.read_text()
 
 
