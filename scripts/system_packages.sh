@@ -43,10 +43,12 @@ fi
 # Only promtool is taken from Debian's Prometheus: installing the package would start a server. Debian has no Helm.
 tools=$(mktemp -d)
 if ! PATH=.venv/bin:$PATH command -v promtool >/dev/null; then
+    echo "installing promtool into .venv, for the tests of the alerts"
     (cd "$tools" && { apt-get download promtool || apt-get download prometheus; } && dpkg-deb -x ./*.deb .) >/dev/null 2>&1 &&
         cp "$tools/usr/bin/promtool" .venv/bin/ || echo "promtool is missing, so the alerts will not be evaluated" >&2
 fi
 if ! PATH=.venv/bin:$PATH command -v helm >/dev/null; then
+    echo "installing helm into .venv with micromamba, for the tests of the chart"
     micromamba create -y -p "$tools/helm" -c conda-forge kubernetes-helm >/dev/null 2>&1 &&
         cp "$tools/helm/bin/helm" .venv/bin/ || echo "helm is missing, so the chart will not be rendered" >&2
 fi

@@ -18,6 +18,7 @@ from keyquorum_core.attestation.tpm2.verify import qualifying_data, verify
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
 from keyquorum_gpu_worker.tss import Tss
+from keyquorum_protos.wire.certificates import self_signed
 from tests.support.bindings import BINDING
 from tests.support.swtpm import Manufacturer, require_pytss
 from tests.support.tpm_worker import HANDLE, Machine, Registrar, activate, machine, show
@@ -115,7 +116,9 @@ def test_a_late_answer_is_refused(other: Machine, registrar: Registrar) -> None:
 
 def test_a_maker_that_is_not_trusted_gets_no_credential(other: Machine, registrar: Registrar) -> None:
     show(other, registrar)
-    status, said = registrar.challenge(root="issuer.pem")
+    stranger = self_signed("other", "custodian", "maker", now=int(time.time()))
+    (registrar.folder / "stranger.pem").write_bytes(stranger.certificate)
+    status, said = registrar.challenge(root="stranger.pem")
     assert (status, said["error"]["reason"]) == (1, "CHAIN")
     assert not (registrar.folder / "credential.json").exists()
 
