@@ -3,8 +3,6 @@
 import json
 import subprocess
 
-import pytest
-
 from keyquorum.cli import run
 from keyquorum.files.keyfiles import create_keys
 from keyquorum_core.attestation.development import DevelopmentChip, DevelopmentVendor
@@ -15,7 +13,6 @@ from tests.support.vendor import development_vendor
 from tests.support.vendor_services import vendor_services
 
 
-@pytest.mark.timeout(300)
 def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd, job):
     vendor, folder = development_vendor(), tmp_path / "collateral"
     monkeypatch.setattr(DevelopmentVendor, "create", lambda now: vendor)

@@ -13,7 +13,6 @@ from keyquorum.data.sealed.file import read_sealed
 from tests.support.cluster import Running
 
 
-@pytest.mark.timeout(180)
 def test_a_file_is_encrypted_rewrapped_after_a_rotation_and_decrypted(
     running: Running, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

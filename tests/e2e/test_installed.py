@@ -27,7 +27,19 @@ ROLES = {
     "deploy/kubernetes": ("keyquorum_admission", "keyquorum-admission", 30),
 }
 """The package of each role, its command, and how many distributions it may need at most."""
-OPTIONAL = {"cupy", "numpy", "opendp", "oqs", "pkcs11", "psycopg", "pyarrow", "pynvml", "starlette", "tpm2_pytss"}
+OPTIONAL = {
+    "cupy",
+    "jinja2",
+    "numpy",
+    "opendp",
+    "oqs",
+    "pkcs11",
+    "psycopg",
+    "pyarrow",
+    "pynvml",
+    "starlette",
+    "tpm2_pytss",
+}
 IMPORT_ALL = """
 import importlib, pkgutil, sys
 for module in pkgutil.walk_packages([sys.argv[1]], sys.argv[2] + "."):

@@ -42,7 +42,8 @@ def test_egress_needs_a_policy_and_is_reported(running, tmp_path):
         write(tmp_path, {"main.py": code, "job.toml": f'entrypoint = "python main.py"\negress.allow = "{destination}"'})
         with pytest.raises(KeyquorumError) as caught:
             submit(client, running, tmp_path)
-        assert "permits the action egress" in caught.value.details["ch-1"]
+        assert caught.value.reason == "POLICY"
+        assert f"got context.destination = {destination}" in caught.value.details["ch-1"]
         permit = '@id("qpu") permit (principal, action == Action::"egress", resource)'
         with deciding(
             running, operator_of(running), f'{permit} when {{ context.destination == "{destination}" }};', *CUSTODIANS

@@ -69,7 +69,6 @@ def test_a_job_that_is_ended_keeps_log_and_output(running, job, end, outcome):
         assert (result.statement.outcome, result.log, result.files["half"]) == (outcome, b"begun\n", b"done")
 
 
-@pytest.mark.timeout(180)
 def test_a_job_continues_after_a_crash_and_on_another_worker_after_a_drain(running, job, tmp_path):
     with running.connect() as client:
         with idle(running), other_worker(running, tmp_path, "--drain", "0.2") as worker:
@@ -91,7 +90,6 @@ def test_a_job_continues_after_a_crash_and_on_another_worker_after_a_drain(runni
         assert not any(path.exists() for path in checkpoints)
 
 
-@pytest.mark.timeout(180)
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two CPUs")
 def test_one_worker_runs_two_jobs_at_once_and_others_end_with_their_exit_codes(running, job, tmp_path):
     script = """

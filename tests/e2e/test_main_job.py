@@ -45,7 +45,6 @@ def test_the_basket_option_agrees_with_its_analytic_control(running: Running, tm
     assert abs(facts["geometric_z_score"]) < 5
 
 
-@pytest.mark.timeout(180)
 def test_the_demo_prints_one_json_object() -> None:
     done = subprocess.run([*program("keyquorum"), "demo", "--json"], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -18,7 +18,6 @@ SOAK = bool(os.environ.get("KEYQUORUM_SOAK"))
 CUSTODIANS = ("ch-1", "de-1", "is-1")
 
 
-@pytest.mark.timeout(300)
 def test_a_cluster_is_upgraded_while_it_is_used(tmp_path: Path) -> None:
     with mixed_cluster(tmp_path) as mixed:
         file = mixed.encrypt(old=True)

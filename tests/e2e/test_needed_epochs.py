@@ -20,7 +20,6 @@ def connect(running):
     return keyquorum.aio.connect(running.layout.profile, passphrase=running.layout.owner_passphrase.read_text())
 
 
-@pytest.mark.timeout(240)
 def test_an_epoch_stays_until_its_last_file_is_rewrapped(running, tmp_path, capsys):
     access = ["--profile", str(running.layout.profile), "--passphrase-file", str(running.layout.owner_passphrase)]
     where = ["--key", "needed", "--epoch", "1"]

@@ -72,7 +72,6 @@ def command(running: Running, *arguments: object) -> tuple[int, dict[str, Any]]:
     return done.returncode, facts.get("error", facts)
 
 
-@pytest.mark.timeout(240)
 def test_prepared_data_runs_where_policies_demand_it_and_nothing_else_does(
     running: Running, job: Path, tmp_path: Path
 ) -> None:

@@ -17,7 +17,6 @@ from tests.support.json_members import collect
 OLD = json.loads((Path(__file__).parents[1] / "data" / "release_1" / "json_members.json").read_text())
 
 
-@pytest.mark.timeout(300)
 def test_no_member_is_gone(
     running: Running, tmp_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

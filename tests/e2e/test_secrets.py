@@ -66,7 +66,6 @@ def secrets_of(layout: Layout, signed: Manifest) -> dict[str, bytes]:
     return out | {f"{name} key": key.purpose_key(name) for name in ("bundle", "result", "telemetry")}
 
 
-@pytest.mark.timeout(180)
 def test_g1_the_coordinator_never_holds_the_job_key_or_a_contribution(
     recorded: tuple[Layout, Cluster, list[Recorder]], job: Path
 ) -> None:

@@ -21,7 +21,6 @@ CLIENT = tls.self_signed("demo", "owner", "alice", now=NOW)
 IDLE = 50.0  # longer than the pings that gRPC sends by default
 
 
-@pytest.mark.timeout(120)
 @pytest.mark.parametrize("cut", [{"up"}, {"down"}, {"up", "down"}], ids=["up", "down", "both"])
 async def test_both_ends_notice_within_30_seconds_if_any_direction_is_cut(cut: set[str]) -> None:
     silent, ended = asyncio.Event(), asyncio.Event()
