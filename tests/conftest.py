@@ -38,6 +38,19 @@ def _ports_in_turn() -> Callable[[int], int]:
 ports._draw = _ports_in_turn()
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items):
+    """Each file runs in one process. So do all files that share the end-to-end cluster, always in the same order."""
+    sharing = {
+        item.path
+        for item in items
+        if item.path.parent.name == "e2e" and "running" in item.fixturenames and not hasattr(item.module, "running")
+    }
+    for item in items:
+        group = "cluster" if item.path in sharing else f"{item.path.parent.name}.{item.path.stem}"
+        item.add_marker(pytest.mark.xdist_group(group))
+
+
 def pytest_collection_finish() -> None:
     """What was collected stays to the end: the garbage collector need not go through it again and again."""
     gc.collect()

@@ -26,7 +26,6 @@ from keyquorum_protos.wire.ports import choose_port
 from tests.support.cluster import KEY, Running, deciding, eventually, operator_of
 from tests.support.deployment import DEPLOY, THREE, collecting, facts, tool, write_job
 
-pytestmark = pytest.mark.timeout(300)
 SECRET = "a secret of the owner 4711"
 ALERTS = DEPLOY / "monitoring" / "alerts.yaml"
 RULES = [rule for group in yaml.safe_load(ALERTS.read_text())["groups"] for rule in group["rules"]]

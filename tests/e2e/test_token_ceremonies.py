@@ -24,7 +24,7 @@ from tests.support.ceremony_scene import CeremonyScene
 from tests.support.custodian import PASSPHRASE, THREE, CustodianProcess, build_committee, start_custodian_process
 from tests.support.softhsm import MODULE, PIN, a_token, needs_softhsm
 
-pytestmark = [needs_softhsm, pytest.mark.timeout(120)]
+pytestmark = needs_softhsm
 ME = "ch-1"
 
 

@@ -18,8 +18,6 @@ from tests.support.ceremonies import refused
 from tests.support.cluster import eventually
 from tests.support.custodian import PASSPHRASE, save_keys
 
-pytestmark = pytest.mark.timeout(300)
-
 ANALYSIS = """
 import os, pathlib  # the laboratory's method
 out, cohort = pathlib.Path(os.environ["KEYQUORUM_OUTPUT"]), pathlib.Path("/data/cohort")

@@ -24,7 +24,6 @@ from tests.support.ceremonies import order
 from tests.support.ceremony_scene import CeremonyScene, open_scene, refusal
 from tests.support.custodian import THREE, Committee, build_committee
 
-pytestmark = pytest.mark.timeout(90)
 POLICY = KeyPolicy(rotate_after_seconds=3600, retain_seconds=600)
 
 

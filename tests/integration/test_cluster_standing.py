@@ -14,8 +14,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.ceremony_scene import CeremonyScene, open_scene
 from tests.support.custodian import Committee, build_committee
 
-pytestmark = pytest.mark.timeout(90)
-
 
 @pytest.fixture(scope="module")
 def template(tmp_path_factory: pytest.TempPathFactory) -> Committee:

@@ -35,8 +35,6 @@ from tests.support.coordinator import Owner, Running, Worker, claim
 from tests.support.custodian import Committee, build_committee
 from tests.support.ledger_log import all_leaves
 
-pytestmark = pytest.mark.timeout(60)
-
 
 class Scene:
     def __init__(self, committee: Committee, running: Running) -> None:

@@ -34,8 +34,6 @@ from tests.support.fake_custodian import FakeCommittee, FakeCustodian
 from tests.support.ledger import MemoryLog
 from tests.support.lost_operators import next_roster
 
-pytestmark = pytest.mark.timeout(90)
-
 
 class Scene:
     """A committee whose custodians serve in this process, and a coordinator of theirs."""

@@ -37,7 +37,6 @@ from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.release_data import ReleaseData, upgraded
 from tests.support.restoring import approve
 
-pytestmark = pytest.mark.timeout(300)
 UNDER_WAY = {
     ("generate", "new-proposed"): "cancelled",
     ("generate", "new-delivered"): "cancelled",

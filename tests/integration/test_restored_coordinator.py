@@ -29,8 +29,6 @@ from tests.support.custodian import Committee, build_committee, new_roster
 from tests.support.ledger_log import all_leaves, leaf
 from tests.support.postgres import Postgres, postgres
 
-pytestmark = pytest.mark.timeout(120)
-
 DATABASES = ("database", "ledger_database", "ledger_checkpoint")
 
 

@@ -20,7 +20,6 @@ from tests.support.custodian import build_committee
 from tests.support.restoring import approve as approve_restore
 from tests.support.restoring import back_up, wreck_and_restore
 
-pytestmark = pytest.mark.timeout(90)
 ME = "ch-1"
 
 

@@ -14,7 +14,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import CLUSTER, CONTROLS, REGION, Layout
+from keyquorum_local.layout import CLUSTER, CONTROLS, REGION, SERVICES, Layout
 
 KEY = "e2e"
 
@@ -54,7 +54,8 @@ def deciding(running: Running, operator: Identity, text: str, *names: str) -> It
         for name in names:
             file = running.layout.custodian(name) / "bulletins" / "policy.json"
             version = peek_bulletin(file.read_bytes()).version + 1
-            body = PolicyBundle.make("custodian", (name,), {**compile_set(CONTROLS), **extra}).body()
+            files = {**compile_set(CONTROLS), "services.cedar": SERVICES, **extra}
+            body = PolicyBundle.make("custodian", (name,), files).body()
             now = int(time.time())
             bulletin = Bulletin(CLUSTER, POLICY_KIND, version, now - 5, now + 86400, body)
             partial = file.with_suffix(".partial")
