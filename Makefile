@@ -22,7 +22,7 @@ demo: $(STAMP)
 # Files run in the order of their names, so that the short unit tests fill both processes at the end.
 test: $(STAMP)
 	scripts/system_packages.sh
-	$(BIN)/python -m pytest -n 2 --dist loadgroup --no-loadscope-reorder
+	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
 
 bench: $(STAMP)
 	$(BIN)/python -m benchmarks

@@ -16,6 +16,7 @@ import structlog
 from hypothesis import HealthCheck, settings
 
 from keyquorum_protos.wire import ports
+from tests.support.distribution import ByCluster
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
 # The same examples and the same outcome in every run, however busy the machine is.
@@ -38,17 +39,8 @@ def _ports_in_turn() -> Callable[[int], int]:
 ports._draw = _ports_in_turn()
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection_modifyitems(items):
-    """Each file runs in one process. So do all files that share the end-to-end cluster, always in the same order."""
-    sharing = {
-        item.path
-        for item in items
-        if item.path.parent.name == "e2e" and "running" in item.fixturenames and not hasattr(item.module, "running")
-    }
-    for item in items:
-        group = "cluster" if item.path in sharing else f"{item.path.parent.name}.{item.path.stem}"
-        item.add_marker(pytest.mark.xdist_group(group))
+def pytest_xdist_make_scheduler(config, log):
+    return ByCluster(config, log) if config.getvalue("dist") == "loadfile" else None
 
 
 def pytest_collection_finish() -> None:
