@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -291,3 +292,17 @@ def test_errors_say_which_and_what_to_do(custodian: Custodian) -> None:
     error = refused(custodian.value, Reason.EXPIRED)
     assert isinstance(error, RefusedError)
     assert "version 1" in error.message
+
+
+async def test_a_replaced_file_counts_even_while_the_background_check_is_busy(custodian):
+    async def slow(function, *arguments):
+        await asyncio.sleep(0)
+        return function(*arguments)
+
+    custodian.put(signed(7))
+    assert custodian.value() == 7
+    custodian.put(signed(8, version=2))
+    checking = asyncio.create_task(custodian.bulletins.refresh(slow))
+    await asyncio.sleep(0)
+    assert custodian.value() == 8
+    await checking

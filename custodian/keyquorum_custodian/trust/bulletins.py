@@ -207,12 +207,15 @@ class Bulletins:
         return slot.kind
 
     async def refresh(self, work: Work = on_the_spot) -> None:
-        """Check all files for changes now. ``work`` reads and verifies them."""
+        """Check all files for changes now. ``work`` reads and verifies the large ones.
+
+        Small ones are read without a pause, because :meth:`find` would use the old document during that pause.
+        """
         for slot in self._slots.values():
             now = int(self._clock())
             stamp = self._changed(slot, now)
             if stamp is not None:
-                await self._look(slot, stamp, now, work)
+                await self._look(slot, stamp, now, on_the_spot if stamp[3] < _LARGE else work)
 
     def refresh_now(self) -> None:
         """:meth:`refresh` as a normal function, without a separate thread."""
