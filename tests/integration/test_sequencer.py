@@ -13,6 +13,7 @@ import pytest
 
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.ledger.checkpoint_store import CheckpointStore
+from keyquorum_coordinator.ledger.checks import busy
 from keyquorum_coordinator.ledger.log import Entry, Log
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.setup import check_log_key, create_ledger, open_log
@@ -445,14 +446,24 @@ def test_two_sequencers_at_once_write_one_log(tmp_path: Path) -> None:
     lock = threading.Lock()
     failures: list[BaseException] = []
 
+    def asking_again(call, *arguments):
+        """A sequencer that loses several races in a row tells its caller to ask again."""
+        for _ in range(100):
+            try:
+                return call(*arguments)
+            except UnavailableError as error:
+                if error.message != busy().message:
+                    raise
+        raise busy()
+
     def work(log: Log, numbers: range) -> None:
         try:
             for start in range(0, len(numbers), 7):
                 some = numbers[start : start + 7]
-                for number, entry in zip(some, add(log, *some), strict=True):
+                for number, entry in zip(some, asking_again(add, log, *some), strict=True):
                     with lock:
                         handed_out.take(number, entry, log.keys)
-                log.seal()
+                asking_again(log.seal)
         except BaseException as error:
             failures.append(error)
 
