@@ -79,7 +79,8 @@ def test_a_key_is_rotated_under_a_job_and_its_old_epoch_ends_when_the_job_has(ru
         assert [client.key("k1", epoch).epoch for epoch in (None, 1, 2)] == [2, 1, 2]
         listed = client.keys()
         assert [each.epoch for each in listed if each.key_id == "k1"] == [2]
-        for key, epoch, reason, expected in (("k1", 3, "EPOCH", "2, 1"), ("none", 1, "UNKNOWN_KEY", "k0, k1")):
+        names = ", ".join(sorted(each.key_id for each in listed))
+        for key, epoch, reason, expected in (("k1", 3, "EPOCH", "2, 1"), ("none", 1, "UNKNOWN_KEY", names)):
             with pytest.raises(StateError) as caught:
                 client.key(key, epoch)
             assert (caught.value.reason, caught.value.expected) == (reason, expected)

@@ -16,7 +16,7 @@ scenarios:
     data: {name: cohort, owner: bob, classification: research}
     expect: permit
     by: [research.data-sets]
-  - {name: but no internal one, action: open, data: {name: pay, owner: bob, classification: internal}, expect: deny}
+  - {name: but no internal one, action: open, data: {name: pay, owner: bob, classification: internal}, expect: deny, by: []}
   - name: research for a month is too long
     job: {lifetime_seconds: 2592000}
     expect: deny
