@@ -89,7 +89,7 @@ def test_two_that_begin_at_the_same_moment_are_told_apart_by_the_database(databa
         database.run_write,
         lambda session: store.begin(Blind(session), order, THERE, AT),  # type: ignore[arg-type]
     )
-    assert [each.drill_id for each in database.run_read(store.latest)] == [ONE]
+    assert [each.drill_id for each in database.run_read(lambda session: store.latest(session, 9, ""))] == [ONE]
 
 
 def test_a_drill_is_taken_only_when_nobody_has_spoken_for_it(database: Database) -> None:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from itertools import combinations
+from itertools import combinations, pairwise
 from pathlib import Path
 
 import pytest
@@ -194,7 +194,8 @@ def test_shares_are_refused_for_what_is_wrong_with_them_and_nothing_is_forgotten
             waiting.add(text)
         assert caught.value.reason is reason
         assert said in str(caught.value)
-        assert not set(words[7:20]) & set(str(caught.value).split())
+        # Pairs, because a single word of a share can also be an ordinary word of the message.
+        assert not set(pairwise(words[7:20])) & set(pairwise(str(caught.value).split()))
         assert len(waiting) == 2
     waiting.add("  " + WORDS[2].upper().replace(" ", "  ") + "\n")
     assert waiting.take() == SECRET
