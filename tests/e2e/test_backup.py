@@ -62,6 +62,8 @@ def test_a_wrecked_custodian_comes_back_from_its_backup_and_its_twin_does_not(
         LOST, "restore", str(backup), "--recipient-key", str(key), "--operators", str(operators), *vault,
         "--passphrase-file", str(unlocks),
     )  # fmt: skip
+    for name in ("policy.json", "inventory.json", "reference-values.json"):
+        assert (layout.custodian(LOST) / "bulletins" / name).read_bytes() == (twin / "bulletins" / name).read_bytes()
     shutil.copy(unlocks, layout.passphrase(LOST))
     signed = running.change_roster("--card", restored["card"])
     running.install_roster(signed)

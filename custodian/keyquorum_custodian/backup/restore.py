@@ -34,6 +34,7 @@ from keyquorum_custodian import enrolment
 from keyquorum_custodian.backup.create import CONFIGURATION, OPERATORS, OWNER, POLICY_SIGNERS
 from keyquorum_custodian.backup.records import keep_sequence
 from keyquorum_custodian.config import CustodianConfig, parse_config
+from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.records import DESTROYED, Accusation
 from keyquorum_custodian.keystore.restore_state import RESTORE, Mark, write_mark
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
@@ -103,6 +104,7 @@ def restore(
                 _insert(store, record, now)
             checked = check.finish(reader, operators.identities, operators.threshold)
             _finish(store, checked, now)
+        _write_bulletins(folder / config.bulletins, store)
         done.append(checked)
 
     card = enrolment.initialise(
@@ -184,6 +186,15 @@ def _write_files(
     for record in head:
         if record.kind == "roster-file":
             enrolment.write_file(folder / config.rosters / f"{record.number('version')}.json", record.data)
+
+
+def _write_bulletins(folder: Path, store: Keystore) -> None:
+    """Write the restored documents as files too, because operators renew them from these files."""
+    for kind, envelope in store.select("SELECT kind, envelope FROM bulletins"):
+        name = f"{kind}.json"
+        if Path(name).name != name or not name.isprintable():
+            raise MalformedError(Reason.MALFORMED, "invalid kind of document in the backup", actual=ascii(name[:80]))
+        enrolment.write_file(folder / name, blob(envelope))
 
 
 def _insert(store: Keystore, record: Record, now: int) -> None:
