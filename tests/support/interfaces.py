@@ -63,6 +63,8 @@ def _parameters(old: dict[str, Any], new: object) -> Iterator[str]:
     for name, what in old.items():
         if name not in new:
             yield f"{name} is gone"
+        elif what[:2] == ["argument", "once"] and new[name] == ["argument", "repeated", *what[2:]]:
+            continue  # one value is still accepted
         elif new[name] != what and (new[name][:-1], new[name][-1]) != (what[:-1], _OPTIONAL):
             yield f"{name} was {what}, and is {new[name]}"
     yield from (f"{name} is new and required" for name in new.keys() - old.keys() if new[name][-1] == _REQUIRED)

@@ -228,4 +228,4 @@ def test_restore_killed_at_any_write_is_made_whole_by_running_it_again(
         assert len(store.seeds(store.epochs()[0])) == 2
         assert Standing(store).restored
         store.close()
-    assert killed == 2 + 6 + 3  # two commits of the keystore, six files of any custodian, and three from the backup
+    assert killed == 2 + 6 + 6  # two commits of the keystore, six files of any custodian, and six from the backup

@@ -11,16 +11,20 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keyquorum_coordinator.ledger.cosigning import Witnesses
+from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import MAX_COSIGNERS
 from keyquorum_core.quorum import Custodian, Quorum
 
 MANY = [Custodian(f"c-{number:02}", ("CH", "DE", "IS")[number % 3]) for number in range(12)]
+SEQUENCER = SimpleNamespace(keys=LogSigner.generate("demo/ledger").keys)
 IDS = [custodian.id for custodian in MANY]
 
 
 def chosen(quorum: Quorum, cosigned: Iterable[str]) -> list[str]:
-    fanout = SimpleNamespace(quorum=quorum, roster=SimpleNamespace(witnesses=dict, log_trust=lambda: None), running=0)
-    return Witnesses(cast(Any, None), cast(Any, fanout))._chosen(cosigned)
+    fanout = SimpleNamespace(
+        quorum=quorum, roster=SimpleNamespace(witnesses=dict, log_trust=lambda: None), running=0, links={}
+    )
+    return Witnesses(SEQUENCER, cast(Any, fanout))._chosen(cosigned)
 
 
 @pytest.mark.parametrize(
