@@ -136,7 +136,7 @@ class _Documents:
             bulletin = self._verify(slot, row.envelope)
             slot.bulletin, slot.value = bulletin, slot.kind.read(bulletin)
         except KeyquorumError as error:  # for example if its signers were replaced: then no document is in force
-            _log.error("bulletin.not_restored", kind=slot.kind.name, **error.as_dict())
+            _log.error("bulletin.not_restored", document=slot.kind.name, **error.as_dict())
 
     def _verify(self, slot: _Slot, envelope: bytes) -> Bulletin:
         signers, threshold = self._signers
