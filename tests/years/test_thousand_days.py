@@ -131,6 +131,8 @@ def lose_a_custodian(site):
     restart_services(site)
     site.approve(RESTORED)
     site.settle()
+    for key in (ARCHIVE, ROLLING):
+        site.client("key", "rotate", key)
 
 
 def lose_the_coordinator(site):
