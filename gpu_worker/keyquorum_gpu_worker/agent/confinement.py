@@ -59,7 +59,9 @@ class Command:
             os.setresuid(uid, uid, uid)
         kernel.drop_capabilities()
         kernel.no_new_privileges()
-        landlock.confine([*readable, INSIDE], own_root.PRIVATE, [*devices, own_root.TERMINALS], tcp=True)
+        # Python lists a package's parent folder to find it. In the new root, that folder holds nothing else.
+        parents = map(os.path.dirname, _FOR_SECRET)
+        landlock.confine([*readable, *parents, INSIDE], own_root.PRIVATE, [*devices, own_root.TERMINALS], tcp=True)
         seccomp.install(gpu=True, metadata=True, sockets=True)
         os.chdir(f"{INSIDE}/code")
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGINT, signal.SIGTERM):
