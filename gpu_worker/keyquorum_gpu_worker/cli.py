@@ -18,6 +18,7 @@ from keyquorum_gpu_worker import tpm_commands
 from keyquorum_gpu_worker.agent import commands as agent_commands
 from keyquorum_gpu_worker.join_command import join
 from keyquorum_protos.wire.help_texts import join_lines
+from keyquorum_protos.wire.lifetime import loading, run_service
 from keyquorum_protos.wire.refusals import refuse, show_refusal
 
 if TYPE_CHECKING:
@@ -84,13 +85,12 @@ def run(
         raise typer.BadParameter("cannot be used together with --once or a job ID", param_hint="--jobs")
     if job_id and queue:
         raise typer.BadParameter("cannot be used together with a job ID", param_hint="--queue")
-    import asyncio
-
-    from keyquorum_gpu_worker.config import load_config
-    from keyquorum_gpu_worker.pool.parent import Pool
-    from keyquorum_gpu_worker.worker import Worker
-    from keyquorum_protos.wire import logs
-    from keyquorum_protos.wire.process import harden
+    with loading():
+        from keyquorum_gpu_worker.config import load_config
+        from keyquorum_gpu_worker.pool.parent import Pool
+        from keyquorum_gpu_worker.worker import Worker
+        from keyquorum_protos.wire import logs
+        from keyquorum_protos.wire.process import harden
 
     logs.configure()
     try:
@@ -98,7 +98,7 @@ def run(
         worker = Worker(load_config(directory))
         _print_json(worker.prepare())
         server = worker if jobs == 1 else Pool(worker, directory, jobs)
-        end = asyncio.run(_run(worker, server, job_id if once else None, drain, as_json, health_listen))
+        end = run_service(_run(worker, server, job_id if once else None, drain, as_json, health_listen))
     except KeyquorumError as error:
         show_refusal(error, as_json)
         raise typer.Exit(_WORKER_FAILED if job else 1) from None

@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 
 from keyquorum_coordinator.cli.options import Directory, Json
+from keyquorum_protos.wire.lifetime import loading, run_service
 from keyquorum_protos.wire.refusals import refusals
 
 __all__ = ["app", "run_server"]
@@ -19,15 +20,14 @@ app = typer.Typer()
 
 
 def run_server(directory: Path, log_level: str, invite: Callable[[], None] = lambda: None) -> None:
-    import asyncio
-
-    from keyquorum_coordinator.board.hosting import host
-    from keyquorum_protos.wire.logs import configure
+    with loading():
+        from keyquorum_coordinator.board.hosting import host
+        from keyquorum_protos.wire.logs import configure
 
     # Unlike a custodian, the coordinator doesn't protect its memory against debuggers: it holds no secret keys.
     with refusals():
         configure(log_level)
-        asyncio.run(host(directory, invite))
+        run_service(host(directory, invite))
 
 
 @app.command()

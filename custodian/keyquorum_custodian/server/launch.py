@@ -10,7 +10,6 @@ process executes a new program, the kernel frees and clears all of its old memor
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sys
 import time
@@ -20,6 +19,7 @@ from pathlib import Path
 from typing import NoReturn
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_protos.wire.lifetime import loading, run_service
 from keyquorum_protos.wire.refusals import show_refusal
 
 __all__ = ["become"]
@@ -50,17 +50,18 @@ def _execute(directory: Path, log_level: str, descriptor: int, state: str) -> No
 
 
 def _serve(directory: Path, log_level: str, descriptor: int, state: str) -> None:
-    from keyquorum_custodian.node import open_node
-    from keyquorum_custodian.server.sealed_node import open_sealed
-    from keyquorum_custodian.server.serve import serve
-    from keyquorum_protos.wire import logs
-    from keyquorum_protos.wire.process import harden
+    with loading():
+        from keyquorum_custodian.node import open_node
+        from keyquorum_custodian.server.sealed_node import open_sealed
+        from keyquorum_custodian.server.serve import serve
+        from keyquorum_protos.wire import logs
+        from keyquorum_protos.wire.process import harden
 
     harden()  # needed again, because executing a program undoes it
     logs.configure(log_level)
     _mend_roster(directory)
     node = open_node(directory, _read_secret(descriptor)) if state == "open" else open_sealed(directory)
-    if asyncio.run(serve(node, _announce if state != _AGAIN else lambda line: None)):
+    if run_service(serve(node, _announce if state != _AGAIN else lambda line: None)):
         _execute(directory.absolute(), log_level, -1, _AGAIN)
 
 

@@ -10,6 +10,7 @@ from typing import Annotated, NoReturn
 import typer
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_protos.wire.lifetime import loading, run_service
 from keyquorum_protos.wire.refusals import refusals, show_refusal
 
 __all__ = ["app"]
@@ -84,15 +85,14 @@ def _main(directory: Path, service: str, command: tuple[str, ...] | None, read: 
         harden()
         footprint.prepare()
         keeper = start_keeper(folder, for_command=command is not None)
-        import asyncio
-
-        from keyquorum_gpu_worker.agent.session import Exec, Session
-        from keyquorum_gpu_worker.config import load_config
-        from keyquorum_protos.wire import logs
+        with loading():
+            from keyquorum_gpu_worker.agent.session import Exec, Session
+            from keyquorum_gpu_worker.config import load_config
+            from keyquorum_protos.wire import logs
 
         logs.configure()
         session = Session(settings, folder, None if command is None else Exec(command, read))
-        raise typer.Exit(asyncio.run(session.run(load_config(directory), keeper)))
+        raise typer.Exit(run_service(session.run(load_config(directory), keeper)))
     except OSError as error:
         step = f"Check the free memory, and the folder, owners and port in {FILE}."
         failure: KeyquorumError = UnavailableError(

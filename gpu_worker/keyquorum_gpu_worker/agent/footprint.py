@@ -4,21 +4,15 @@ from __future__ import annotations
 
 import ctypes
 import gc
-import sys
 from contextlib import suppress
-from typing import Final
 
 __all__ = ["prepare", "return_memory"]
 
-_NOT_NEEDED: Final = ("rich", "grpc_tools", "grpc_health", "grpc_reflection")
-"""structlog and grpc import these if they can."""
 _M_MMAP_THRESHOLD, _M_ARENA_MAX = -3, -8  # mallopt(3)
 
 
 def prepare() -> None:
     """Call this before the keeper starts, and before the large libraries are imported."""
-    for name in _NOT_NEEDED:
-        sys.modules.setdefault(name, None)  # type: ignore[arg-type]
     with suppress(AttributeError):  # otherwise glibc keeps the blocks of a download, once for each thread
         ctypes.CDLL(None).mallopt(_M_MMAP_THRESHOLD, 256 << 10)
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)

@@ -20,6 +20,7 @@ from keyquorum_gpu_worker.stopping import run_until_stopped
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire import logs
+from keyquorum_protos.wire.lifetime import run_service
 from keyquorum_protos.wire.process import harden
 
 
@@ -48,7 +49,7 @@ def main() -> None:
         if cpus:
             os.sched_setaffinity(0, map(int, cpus))
         job = pb.Job.FromString(bytes.fromhex(sys.stdin.readline()))
-        asyncio.run(_run(Worker(load_config(Path(directory))), job))
+        run_service(_run(Worker(load_config(Path(directory))), job))
     except KeyquorumError as error:
         logs.logger().warning("job lost", **error.as_dict())
         sys.exit(1)

@@ -23,6 +23,7 @@
 - ``timestamps``: times as text
 - ``logs``: structured logs of the services
 - ``tracing``: OpenTelemetry traces of jobs
+- ``lifetime``: makes a service start quickly and end quietly
 - ``process``: protects the memory of a process with secrets
 - ``refusals``: shows errors of commands
 - ``help_texts``: formats the help of commands
