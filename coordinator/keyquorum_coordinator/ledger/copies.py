@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
@@ -59,6 +60,7 @@ class Copies:
         self._progress: dict[str, _Progress] = {}
         self._waking = {name: asyncio.Event() for name in fanout.links}
         self._latest: tuple[tuple[int, int, int], Segment] | None = None
+        self._cutting = asyncio.Lock()
 
     def wake(self, link: Link) -> None:
         """Continue soon, because this custodian got a new checkpoint."""
@@ -81,7 +83,7 @@ class Copies:
             self._waking[link.id].clear()
             await self._sequencer.writable()
             await self._attempt(link)
-            await asyncio.sleep(_PAUSE)
+            await asyncio.sleep(_PAUSE - time.monotonic() % _PAUSE)  # all custodians then need the same segment
 
     async def _attempt(self, link: Link) -> None:
         try:
@@ -119,9 +121,10 @@ class Copies:
 
     async def _cut(self, first: int, end: int, size: int) -> Segment:
         """The segment; custodians usually need the same one."""
-        if self._latest is None or self._latest[0] != (first, end, size):
-            self._latest = (first, end, size), await self._sequencer.segment(first, end, size)
-        return self._latest[1]
+        async with self._cutting:
+            if self._latest is None or self._latest[0] != (first, end, size):
+                self._latest = (first, end, size), await self._sequencer.segment(first, end, size)
+            return self._latest[1]
 
 
 def _message(log: str, segment: Segment) -> pb.KeepRequest:

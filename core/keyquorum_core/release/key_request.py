@@ -13,6 +13,7 @@ So two owners, or two purposes, never have the same key, and a job never has one
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
@@ -119,13 +120,18 @@ def sign_key_request(request: KeyRequest, identity: Identity) -> bytes:
     return sign(identity, KEY_REQUEST_TYPE, request.payload())
 
 
+@lru_cache(maxsize=1)  # a request is read to find its owner, and again after its signature was verified
+def _parsed(payload: bytes) -> KeyRequest:
+    return KeyRequest.parse(payload)
+
+
 def open_key_request(envelope: bytes, owner: PublicIdentity) -> KeyRequest:
     """Verifies that ``owner`` signed the request and is named in it. Does not check the time;
     :func:`~keyquorum_core.job.manifest.check_window` does.
 
     Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``UNKNOWN_OWNER``.
     """
-    request = KeyRequest.parse(open_envelope(envelope, KEY_REQUEST_TYPE, owner, "key request"))
+    request = _parsed(open_envelope(envelope, KEY_REQUEST_TYPE, owner, "key request"))
     _check_owner(request, owner)
     return request
 
@@ -152,7 +158,7 @@ def peek_asked(envelope: bytes) -> Asked:
     :class:`MalformedError`."""
     if peek_type(envelope, "manifest") == KEY_REQUEST_TYPE:
         payload = peek_payload(envelope, KEY_REQUEST_TYPE, "key request")
-        return Asked(KeyRequest.parse(payload), payload)
+        return Asked(_parsed(payload), payload)
     payload = peek_payload(envelope, manifests.MANIFEST_TYPE, "manifest")
     return Asked(manifests.parse(payload), payload)
 

@@ -14,6 +14,7 @@ import re
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
 from cryptography.exceptions import InvalidSignature
@@ -266,6 +267,11 @@ def sign_window(window: Window, identity: Identity) -> bytes:
     return sign(identity, WINDOW_TYPE, window.payload())
 
 
+@lru_cache(maxsize=256)  # all answers of 30 seconds come with the same statement
+def _signed_window(envelope: bytes, identity: PublicIdentity, what: str) -> Window:
+    return Window.parse(open_envelope(envelope, WINDOW_TYPE, identity, what, max_bytes=16384))
+
+
 def open_window(
     envelope: bytes, identity: PublicIdentity, *, custodian: str, cluster: str, now: int, skew: int = 30
 ) -> Window:
@@ -275,7 +281,7 @@ def open_window(
     another custodian or cluster); ``STALE`` (``now`` outside ``not_before`` - skew … ``not_after`` + skew).
     """
     what = f"the window of {custodian}"
-    window = Window.parse(open_envelope(envelope, WINDOW_TYPE, identity, what, max_bytes=16384))
+    window = _signed_window(envelope, identity, what)
     if (window.custodian, window.cluster) != (custodian, cluster):
         raise RefusedError(
             Reason.UNKNOWN_CUSTODIAN,
