@@ -29,6 +29,7 @@ KEY = "grown-000000"
 TARGETS = {
     "custodian_start_s": "ratio at most 2",
     "coordinator_start_s": "ratio at most 2",
+    "first_status_ms": "none: a client verifies each new certificate once, and stores the result",
     "revocation_s": "under 1 s at each custodian for 10,000; this adds the client and the coordinator",
     "slowest_release_meanwhile_ms": "releases continue",
 }

@@ -196,6 +196,11 @@ async def test_what_custodians_would_refuse_is_refused_and_changes_nothing(runni
     assert len(await leaves(running)) == 2
 
 
+async def test_each_custodian_gets_a_version_once(running: Running) -> None:
+    await accept(running.caller("operator", "ops"), signed(running, 1, entry("job", JOB)))
+    assert [each.versions_received for each in running.committee.custodians.values()] == [[1]] * 5
+
+
 async def test_a_custodian_that_was_away_is_given_the_present_version(running: Running) -> None:
     assert isinstance(running.committee, FakeCommittee)
     first = next(iter(running.committee.custodians.values()))

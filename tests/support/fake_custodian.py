@@ -71,6 +71,7 @@ class FakeCustodian(rpc.CustodianServicer):
         self.tls = self_signed(CLUSTER, "custodian", custodian_id, now=int(time.time()))
         self.behaviour = Behaviour()
         self.ledger_size = 0
+        self.versions_received = []
         self.revocations = 0, ""
         self.requests: list[pb.ReleaseRequest] = []
         self.updates: list[pb.CheckpointUpdate] = []  # that came without a request
@@ -203,6 +204,7 @@ class FakeCustodian(rpc.CustodianServicer):
         if self.behaviour.revoke_error is not None:
             raise self.behaviour.revoke_error
         bulletin = peek_bulletin(request.document)
+        self.versions_received.append(bulletin.version)
         self.revocations = bulletin.version, bulletin.digest
         return pb.RevokeResponse(version=bulletin.version, digest=bulletin.digest)
 

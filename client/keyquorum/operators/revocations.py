@@ -7,6 +7,7 @@ newest version; only custodians can.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -116,7 +117,7 @@ def successor(
 async def fetch(connection: Connection, profile: Profile) -> Held:
     """Fetch the coordinator's current document. Raises the errors of :func:`open_revocations`."""
     found = await connection.unary(connection.revocations.Get, pb.GetRevocationsRequest())
-    return _held(found, profile)
+    return _held(found, await _document(found, profile))
 
 
 async def hand_over(connection: Connection, profile: Profile, envelope: bytes) -> Held:
@@ -125,9 +126,10 @@ async def hand_over(connection: Connection, profile: Profile, envelope: bytes) -
     Raises the coordinator's error if it refuses the document, and :class:`MalformedError` (``BULLETIN``) if it answers
     with another one.
     """
-    sent = open_revocations(envelope, profile)
+    sent = await asyncio.to_thread(open_revocations, envelope, profile)
     request = pb.AcceptRevocationsRequest(document=envelope)
-    held = _held(await connection.unary(connection.revocations.Accept, request), profile)
+    found = await connection.unary(connection.revocations.Accept, request)
+    held = _held(found, sent if found.document == envelope else await _document(found, profile))
     if held.document is None or held.document.digest != sent.digest:
         raise MalformedError(
             Reason.BULLETIN,
@@ -139,9 +141,13 @@ async def hand_over(connection: Connection, profile: Profile, envelope: bytes) -
     return held
 
 
-def _held(found: pb.RevocationsState, profile: Profile) -> Held:
+async def _document(found: pb.RevocationsState, profile: Profile) -> Bulletin | None:
+    return await asyncio.to_thread(open_revocations, found.document, profile) if found.document else None
+
+
+def _held(found: pb.RevocationsState, document: Bulletin | None) -> Held:
     return Held(
-        open_revocations(found.document, profile) if found.document else None,
+        document,
         tuple(
             CustodianHas(each.custodian[:32], each.version, each.digest[:64], each.problem[:400])
             for each in found.custodians[:256]

@@ -72,7 +72,8 @@ class Withdrawals:
         self._roster = roster
         self._clock = clock
         self._on_leaf = on_leaf
-        self._kept = _Search(NOTHING)
+        self._kept = self._offered = _Search(NOTHING)
+        self._turns = {name: asyncio.Lock() for name in fanout.links}
         self._waking = asyncio.Event()
         self.problems: dict[str, str] = {}
         """For each custodian that did not take the current document: the reason."""
@@ -85,10 +86,12 @@ class Withdrawals:
 
     def _present(self, session: Session) -> _Search:
         _, digest = _version(session) or (0, "")
-        kept = self._kept
+        offered = self._offered
+        kept = offered if offered.revocations.digest == digest else self._kept
         if kept.revocations.digest != digest:
             envelope = _envelope(session)
-            kept = self._kept = _Search(Revocations.read(peek_bulletin(envelope)) if envelope else NOTHING)
+            kept = _Search(Revocations.read(peek_bulletin(envelope)) if envelope else NOTHING)
+        self._kept = kept
         return kept
 
     async def document(self) -> bytes:
@@ -111,6 +114,7 @@ class Withdrawals:
                 next_step="Give the file to each custodian's operator, who runs `keyquorum-custodian revoke FILE`",
             )
         bulletin, revocations = await asyncio.to_thread(self.verified, envelope)
+        self._offered = _Search(revocations)  # otherwise the next release would wait while it is parsed again
         now = int(self._clock())
         while True:
             before, evidence = await self._database.read(lambda session: (self.current(session), _evidence(session)))
@@ -216,10 +220,16 @@ class Withdrawals:
         links = [link for link in self._fanout.links.values() if link.revocations != (version, digest)]
         if links:
             envelope = await self._database.read(_envelope)
-            await asyncio.gather(*(self._give(link, version, envelope) for link in links))
+            await asyncio.gather(*(self._give_once(link, version, digest, envelope) for link in links))
         for link in self._fanout.links.values():
             if link.revocations == (version, digest):
                 self.problems.pop(link.id, None)
+
+    async def _give_once(self, link: Link, version: int, digest: str, envelope: bytes) -> None:
+        """An operator's call and the background task take turns, so that the custodian verifies only one copy."""
+        async with self._turns[link.id]:
+            if link.revocations != (version, digest):
+                await self._give(link, version, envelope)
 
     async def _give(self, link: Link, version: int, envelope: bytes) -> None:
         has = link.revocations[0]

@@ -14,6 +14,7 @@ restart or after the file was removed. If a file is refused, the last accepted d
 from __future__ import annotations
 
 import contextlib
+import hashlib
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -69,6 +70,7 @@ class _Slot:
     path: Path
     version: int = 0
     digest: str = ""
+    envelope_sha256: bytes = b""
     accepted: Accepted[object] | None = None
     last: object = None
     """The parsed body of the last accepted document, even if it is no longer in force."""
@@ -279,6 +281,9 @@ class Bulletins:
         )
 
     async def _judge(self, slot: _Slot, envelope: bytes, now: int, work: Work) -> Accepted[object]:
+        sha256 = hashlib.sha256(envelope).digest()
+        if slot.accepted is not None and sha256 == slot.envelope_sha256:  # for example, the file that take() wrote
+            return slot.accepted
         bulletin, accepted = await work(self._read, slot, envelope)
         # From here on, nothing waits, so no other document can be accepted between these checks and the change.
         check_successor(bulletin, slot.version, slot.digest)
@@ -289,7 +294,7 @@ class Bulletins:
             slot.kind.follows(slot.last, accepted.value)
         self._keystore.save_bulletin(slot.kind.name, accepted.version, accepted.digest, envelope, now)
         slot.version, slot.digest, slot.accepted, slot.fallen = accepted.version, accepted.digest, accepted, None
-        slot.last = accepted.value
+        slot.last, slot.envelope_sha256 = accepted.value, sha256
         self._events.append(
             (
                 "bulletin accepted",
