@@ -88,6 +88,13 @@ def texts(status: ClusterStatus) -> dict[str, str]:
     return {f"{each.about}{' !' if each.critical else ''}": each.text for each in status.findings}
 
 
+@pytest.mark.parametrize(("after", "late"), [(0, False), (3000, False), (60, True)])
+async def test_a_rotation_that_is_an_hour_late_is_a_finding(world, tmp_path, after, late):
+    async with cluster(world, tmp_path, made=4000, rotate_after_seconds=after) as (_, client):
+        found = texts(await client.status())
+    assert found.get("rotation of demo", "").endswith("keyquorum key rotate demo") is late
+
+
 async def test_a_whole_cluster_is_healthy_and_certificates_are_fetched_once(world: World, tmp_path: Path) -> None:
     async with cluster(world, tmp_path, rotate_after_seconds=86400) as (coordinator, client):
         status = await client.status()

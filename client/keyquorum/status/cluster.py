@@ -180,6 +180,7 @@ async def cluster_status(
             roster_pinned=pinned,
             coordinator_skew_ms=skew,
             custodians=custodians,
+            keys=keys,
             of_keys=last.findings,
             storage_problems=dict(islice(message.storage_problems.items(), 8)),
             ceremonies=ceremonies,

@@ -14,6 +14,7 @@ from keyquorum_protos.wire.timestamps import utc
 __all__ = ["Finding", "find", "key_findings"]
 
 _LEDGER_WARNING = 300  # by default, custodians stop releasing keys when a quorum's cosignatures are 600 s old
+_ROTATION_WARNING = 3600
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +43,7 @@ def find(
     roster_pinned: bool,
     coordinator_skew_ms: int,
     custodians: Sequence[CustodianHealth],
+    keys: Sequence[KeyHealth],
     of_keys: Sequence[Finding],
     storage_problems: Mapping[str, str],
     ceremonies: Sequence[CeremonyRecord],
@@ -57,6 +59,15 @@ def find(
     is in seconds.
     """
     found = [*of_keys, *(Finding(False, store[:32], why[:512]) for store, why in storage_problems.items())]
+    found += [
+        Finding(
+            False,
+            f"rotation of {each.key_id}",
+            f"it was due at {utc(each.rotates_at)} UTC. An operator can run: keyquorum key rotate {each.key_id}",
+        )
+        for each in keys
+        if 0 < each.rotates_at < now - _ROTATION_WARNING
+    ]
     found += [finding for each in custodians for finding in _of_custodian(each, version, roster, max_skew)]
     if len({each.revocations_version for each in custodians if each.described_at}) > 1:
         newest = max(each.revocations_version for each in custodians)
