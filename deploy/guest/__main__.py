@@ -72,8 +72,7 @@ def volume(
 def demo(mirror: Mirror = "") -> None:
     """Build the image, and let it run a job under QEMU. Then change one byte."""
     require_programs()
-    build(mirror=mirror)
-    demonstrate(_PLAIN, _step)
+    demonstrate(lambda: build(mirror=mirror), _PLAIN, _step)
 
 
 @app.command()

@@ -7,6 +7,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from deploy.guest.trial import Trial, change_one_byte, trial
@@ -16,10 +17,14 @@ from keyquorum_local.demo import KEY, example
 __all__ = ["demonstrate"]
 
 
-def demonstrate(built: Path, step: Callable[[str], None]) -> None:
-    """Raises :class:`KeyquorumError` if any step ends otherwise than it should."""
+def demonstrate(build: Callable[[], None], built: Path, step: Callable[[str], None]) -> None:
+    """``build`` writes the image to ``built``. Raises :class:`KeyquorumError` if a step does not end as it should."""
     step("starting five custodians and a coordinator")
-    with tempfile.TemporaryDirectory(prefix="keyquorum-") as folder, trial(Path(folder), built) as cluster:
+    with (
+        ThreadPoolExecutor(1) as builder,
+        tempfile.TemporaryDirectory(prefix="keyquorum-") as folder,
+        trial(Path(folder), built, builder.submit(build).result) as cluster,
+    ):
         _genuine(cluster, step)
         _changed(cluster, step)
 

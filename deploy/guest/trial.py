@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -96,13 +96,16 @@ class Trial:
 
 
 @contextlib.contextmanager
-def trial(root: Path, built: Path) -> Iterator[Trial]:
-    """Run custodians and a coordinator in the empty folder ``root``. ``built`` is the output of ``make guest``."""
+def trial(root: Path, built: Path, wait: Callable[[], None] = lambda: None) -> Iterator[Trial]:
+    """Run custodians and a coordinator in the empty folder ``root``.
+
+    ``built`` has the output of ``make guest`` when ``wait`` returns."""
     layout = create(root)
     cluster = Cluster(layout)
     cluster.start([*cluster.custodians.values(), cluster.coordinator])
     try:
         with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
+            wait()
             yield Trial(layout, client, built)
     finally:
         cluster.stop()

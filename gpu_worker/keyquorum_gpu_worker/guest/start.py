@@ -91,7 +91,3 @@ def _enrol() -> None:
     print("Give the line above to `keyquorum attest enrol challenge`, and paste its credential:", flush=True)
     credential = parse_credential(sys.stdin.buffer.readline(_MAX_LINE).strip())
     print(answer_bytes(enrolment.activate(tpm.tss, tpm.handle, ek, credential)).decode(), flush=True)
-
-
-if __name__ == "__main__":
-    main()

@@ -1,0 +1,8 @@
+"""The entry point of the image's only program."""
+
+from keyquorum_protos.wire.lifetime import loading
+
+if __name__ == "__main__":
+    with loading():
+        from keyquorum_gpu_worker.guest.start import main
+    main()
