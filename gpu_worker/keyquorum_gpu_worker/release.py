@@ -16,10 +16,10 @@ from dataclasses import dataclass
 
 import grpc.aio
 
-from keyquorum_core.attestation.evidence import WindowNonce
+from keyquorum_core.attestation.evidence import EvidenceDocument, WindowNonce
 from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import Combination
-from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.clocks import about_clocks
@@ -93,7 +93,16 @@ def make_evidence(challenge: Challenge, keys: JobKeys, sources: Collection) -> b
     given = [WindowNonce(name, window.window, window.nonce_bytes) for name, window in challenge.windows.items()]
     given.append(WindowNonce(secrets.token_hex(16), 0, secrets.token_bytes(32)))
     nonces = tuple(sorted(given, key=lambda each: each.custodian))
-    return sources.document(nonces, keys.recipient.public, keys.identity.public.to_bytes()).to_bytes()
+    try:
+        evidence = sources.document(nonces, keys.recipient.public, keys.identity.public.to_bytes()).to_bytes()
+        EvidenceDocument.parse(evidence)
+    except MalformedError as error:  # with this reason, the coordinator would blame the job
+        raise UnavailableError(
+            Reason.EVIDENCE_TYPE,
+            f"this worker's evidence is invalid: {error}",
+            next_step="Run `keyquorum-worker attest` on its machine, and check the endorsements in worker.toml.",
+        ) from None
+    return evidence
 
 
 async def obtain_key(

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum_coordinator.jobs.causes import Cause, cause_of
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import binding, encrypt_stream
@@ -183,6 +184,15 @@ def test_no_window_means_no_evidence(release: Release) -> None:
     empty = read_windows([], release.cluster.roster, release.cluster.now())
     with pytest.raises(UnavailableError, match="cannot make evidence"):
         make_evidence(empty, release.keys, Collection([DevelopmentPlatform(development_chip(), MEASUREMENT)]))
+
+
+@pytest.mark.parametrize(("count", "size", "said"), [(65, 1, "got 65"), (16, 300_000, "TOO_LARGE")])
+def test_invalid_evidence_is_the_fault_of_the_worker_and_not_of_the_job(release, count, size, said):
+    sources = Collection([DevelopmentPlatform(development_chip(), MEASUREMENT)])
+    sources.endorse = lambda item: replace(item, endorsements=(bytes(size),) * count)
+    with pytest.raises(UnavailableError, match=said) as caught:
+        make_evidence(release.challenge, release.keys, sources)
+    assert cause_of(caught.value, {}, release.cluster.quorum, valid=True, reachable=True)[0] is Cause.WORKER
 
 
 def test_keys_show_nothing(release: Release) -> None:

@@ -188,7 +188,7 @@ class Fields:
     def list(self, name: str, *, max_items: int, min_items: int = 0) -> list[object]:
         value = self._take(name, "list")
         if not isinstance(value, list) or not min_items <= len(value) <= max_items:
-            self._fail(name, f"list of {min_items}…{max_items} items", value)
+            self._fail(name, f"list of {min_items}…{max_items} items", len(value) if isinstance(value, list) else value)
         return list(value)
 
     def texts(self, name: str, *, max_items: int, min_items: int = 0, max_length: int = 256) -> tuple[str, ...]:
