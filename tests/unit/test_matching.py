@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from keyquorum_coordinator.jobs.causes import Cause, cause_of
+from keyquorum_coordinator.jobs.causes import Cause, cause_of, naming_clock
 from keyquorum_coordinator.jobs.matching import Machine, Needs, why_not
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources, open_manifest
@@ -76,3 +76,17 @@ def test_custodians_without_whom_there_is_no_quorum_decide(refusals: list[Keyquo
 )
 def test_a_worker_s_own_error_says_the_rest(reason: Reason, valid: bool, reachable: bool, cause: Cause) -> None:
     assert cause_of(refused(reason), {}, QUORUM, valid=valid, reachable=reachable)[0] is cause
+
+
+@pytest.mark.parametrize(
+    ("reason", "actual", "added"),
+    [
+        (Reason.NOT_YET_VALID, 400, ": the worker's clock is about 600 s behind the coordinator's"),
+        (Reason.EXPIRED, 1090, ": the worker's clock is about 90 s ahead of the coordinator's"),
+        (Reason.EXPIRED, 998, ""),
+        (Reason.EXPIRED, "yesterday", ""),
+        (Reason.TOO_LARGE, 400, ""),
+    ],
+)
+def test_a_report_about_dates_names_a_wrong_clock(reason, actual, added):
+    assert naming_clock(RefusedError(reason, "no", actual=actual), 1000).message == f"no{added}"

@@ -6,6 +6,7 @@ asks the custodians only reports its own error.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from copy import copy
 from enum import StrEnum
@@ -15,8 +16,11 @@ from typing import Final
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import by_custodian, in_words
+from keyquorum_core.release.clocks import compared
 
-__all__ = ["Cause", "cause_of"]
+__all__ = ["Cause", "cause_of", "naming_clock"]
+
+_WRONG_CLOCK: Final = 30  # seconds
 
 
 class Cause(StrEnum):
@@ -92,6 +96,16 @@ def cause_of(
         if cause in causes:
             return cause, _naming_all(causes[cause], refusals)
     return Cause.CLUSTER if refusals else _of_report(error, valid, reachable), error
+
+
+def naming_clock(error: KeyquorumError, now: int) -> KeyquorumError:
+    """A worker's report. If it is about a document's dates, it says how wrong the worker's clock is."""
+    dated = error.reason in (Reason.EXPIRED, Reason.NOT_YET_VALID) and re.fullmatch("[0-9]{1,12}", error.actual)
+    if not dated or abs(ahead := int(error.actual) - now) < _WRONG_CLOCK:
+        return error
+    shown = copy(error)
+    shown.message += f": the worker's clock is about {compared(ahead)} the coordinator's"
+    return shown
 
 
 def _naming_all(deciding: Mapping[str, KeyquorumError], refusals: Mapping[str, KeyquorumError]) -> KeyquorumError:

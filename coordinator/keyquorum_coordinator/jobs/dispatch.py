@@ -20,7 +20,7 @@ from typing import Any
 import structlog
 
 from keyquorum_coordinator.jobs.admission import facts_of
-from keyquorum_coordinator.jobs.causes import Cause, cause_of
+from keyquorum_coordinator.jobs.causes import Cause, cause_of, naming_clock
 from keyquorum_coordinator.jobs.matching import Machine, Needs, Room, Wait, why_not
 from keyquorum_coordinator.jobs.queue import Queue, Queued
 from keyquorum_coordinator.jobs.records import Job
@@ -196,7 +196,7 @@ class Dispatcher:
         manifest = facts_of(job).manifest
         record = self.workers.hear(job.worker)
         cause, shown = cause_of(
-            error,
+            naming_clock(error, int(now)),
             record.refusals(job.job_id, self._quorum),
             self._quorum,
             valid=manifest.not_before <= now < manifest.not_after,
