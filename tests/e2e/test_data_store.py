@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum import aio
 from keyquorum.cli import run
-from keyquorum_core.datasets.body import BLOCK_BYTES
+from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC
 from keyquorum_core.errors import KeyquorumError
 from tests.support.data_store import sealed_file
 
@@ -109,8 +109,12 @@ def test_lost_changed_and_damaged_blocks_are_found_and_replaced(running, client,
     assert reason(client.data_pull, "faults", copy, connections=1) == "DIGEST"
     assert not copy.exists()
     client.data_push(file, verify=True)
-    first.unlink()  # the earlier attempts have downloaded it
-    flip(tmp_path / ".copy.kqs.download", BLOCK_BYTES + 100)
+    # The third block starts when the first or the second has arrived. That one is not downloaded again.
+    partial, whole = tmp_path / ".copy.kqs.download", file.read_bytes()
+    kept, block = partial.read_bytes(), slice(len(MAGIC), len(MAGIC) + BLOCK_BYTES)
+    (first if kept[block] == whole[block] else second).unlink()
+    partial.write_bytes(kept + whole[len(kept) :])
+    flip(partial, 2 * BLOCK_BYTES + 100)
     client.data_pull("faults", copy)
     assert copy.read_bytes() == file.read_bytes()
     assert sorted(tmp_path.iterdir()) == [copy, file]

@@ -30,7 +30,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 CONNECTIONS: Final = 8
-"""The default number of blocks that are on their way, and in memory, at the same time."""
+"""The default number of blocks that are on their way at the same time. One more is in memory."""
 _BLOCK_SECONDS: Final = 900.0
 _DETOUR_SECONDS: Final = 60.0  # after a failure, until the direct way is tried again
 
@@ -69,8 +69,9 @@ class Transfer:
         self._patience = patience
         self._waits = waits
         self._job_id = job_id
-        self._connections = connections
-        self._threads = ThreadPoolExecutor(connections, thread_name_prefix="blocks")
+        self._connections = asyncio.Semaphore(connections)
+        self._lanes = connections + 1  # so that no connection is idle while a block is hashed, or on its way to disk
+        self._threads = ThreadPoolExecutor(self._lanes, thread_name_prefix="blocks")
         self._idle: list[StoreConnection] = []
         self._direct_from = 0.0
 
@@ -93,7 +94,7 @@ class Transfer:
             for index in indices:
                 await work(index)
 
-        lanes = [asyncio.create_task(lane()) for _ in range(self._connections)]
+        lanes = [asyncio.create_task(lane()) for _ in range(self._lanes)]
         try:
             await asyncio.gather(*lanes)
         finally:
@@ -111,8 +112,9 @@ class Transfer:
                 yield pb.BlockPiece(data=data[at : at + PIECE_BYTES])
 
         async def attempt() -> None:
-            if await self._direct(block, data) is None:
-                await self._stub.Write(pieces(), timeout=_BLOCK_SECONDS)
+            async with self._connections:
+                if await self._direct(block, data) is None:
+                    await self._stub.Write(pieces(), timeout=_BLOCK_SECONDS)
 
         await self._insist(attempt)
 
@@ -123,7 +125,8 @@ class Transfer:
 
         async def attempt() -> bytes:
             for way in (self._direct, self._relayed):
-                data = await way(block)
+                async with self._connections:
+                    data = await way(block)
                 if data is not None and await self.in_thread(self.layout.digest, index, data) == digest:
                     return data
             raise RefusedError(
