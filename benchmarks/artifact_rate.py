@@ -30,6 +30,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
+from benchmarks.peak import peak_kib
 from keyquorum_core.job.artifact import HEADER_BYTES, SEGMENT_BYTES, decrypt_stream, encrypt_stream
 
 KEY = bytes(range(32))
@@ -174,25 +175,17 @@ def _rates(total: int) -> dict[str, float]:
     return {name: statistics.median(values) for name, values in rounds.items()}
 
 
-def _peak_kib() -> int:
-    """Returns the peak resident memory of this process in KiB (Linux's VmHWM, which starts again in a new program)."""
-    for line in Path("/proc/self/status").read_text("ascii", "replace").splitlines():
-        if line.startswith("VmHWM:"):
-            return int(line.split()[1])
-    raise RuntimeError("no VmHWM in /proc/self/status")
-
-
 def _memory_in_here(size: int) -> dict[str, int]:
     """Returns how much an encryption increases the peak, and how much an encryption and a decryption do.
 
     The source of the decryption has a buffer of 1 MiB itself.
     """
     CiphertextSource(1)  # loads OpenSSL
-    before = _peak_kib()
+    before = peak_kib()
     encrypt_stream(KEY, NullSource(size), NullSink(), ASSOCIATED_DATA)
-    after_encrypt = _peak_kib()
+    after_encrypt = peak_kib()
     decrypt_stream(KEY, CiphertextSource(size), NullSink(), ASSOCIATED_DATA)
-    return {"encrypt_kib": after_encrypt - before, "decrypt_kib": _peak_kib() - before}
+    return {"encrypt_kib": after_encrypt - before, "decrypt_kib": peak_kib() - before}
 
 
 def _memory(size: int) -> dict[str, int] | None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
-import os
 import subprocess
 import sys
 import time
@@ -22,6 +21,7 @@ from pathlib import Path
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PrivateKey
 
+from benchmarks.peak import peak_kib
 from keyquorum.ledger.http import HttpSource
 from keyquorum.ledger.source import DirectorySource, LogSource
 from keyquorum.ledger.verification import verify_log
@@ -150,19 +150,13 @@ def _verify(where: str) -> None:
         return done.size, time.perf_counter() - started
 
     size, seconds = asyncio.run(run())
-    print(json.dumps({"size": size, "seconds": seconds}))
+    print(json.dumps({"size": size, "seconds": seconds, "peak_kib": peak_kib()}))
 
 
 def verified(where: str) -> tuple[float, float]:
     """Verifies a log in a new process. Returns the seconds, and the process's peak resident memory in MiB."""
-    process = subprocess.Popen(
-        [sys.executable, "-m", "benchmarks.audit", "verify", where], stdout=subprocess.PIPE, text=True
-    )
-    assert process.stdout is not None
-    answer = json.loads(process.stdout.read())
-    _, status, usage = os.wait4(process.pid, 0)
-    process.returncode = os.waitstatus_to_exitcode(status)
-    return float(answer["seconds"]), usage.ru_maxrss / 1024
+    answer = json.loads(subprocess.check_output([sys.executable, "-m", "benchmarks.audit", "verify", where]))
+    return float(answer["seconds"]), answer["peak_kib"] / 1024
 
 
 def measure(scratch: Path) -> dict[str, object]:

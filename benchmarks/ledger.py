@@ -185,10 +185,11 @@ def _proofs(folder: Path, size: int) -> dict[str, object]:
 # -- memory ------------------------------------------------------------------------------------------------------------
 
 _PROCESS = """
-import asyncio, json, random, resource, sys
+import asyncio, json, random, sys
 from pathlib import Path
 from benchmarks.ledger import leaf
 from benchmarks.ledger_offline import open_built
+from benchmarks.peak import peak_kib
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 
 async def main():
@@ -203,7 +204,7 @@ async def main():
     await sequencer.close()
 
 asyncio.run(main())
-print(json.dumps(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss))
+print(json.dumps(peak_kib()))
 """
 
 

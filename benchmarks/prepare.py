@@ -9,7 +9,6 @@ Memory is measured with one and with ten million rows.
 from __future__ import annotations
 
 import json
-import resource
 import statistics
 import subprocess
 import sys
@@ -20,6 +19,8 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
+
+from benchmarks.peak import peak_kib
 
 __all__ = ["measure"]
 
@@ -188,7 +189,7 @@ def main() -> None:
     started = time.perf_counter()
     work(source, out)
     seconds = time.perf_counter() - started
-    peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
+    peak = peak_kib() / 1024
     sys.stdout.write(json.dumps({"seconds": seconds, "peak_mib": peak}))
 
 
