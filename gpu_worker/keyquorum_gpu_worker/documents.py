@@ -20,15 +20,13 @@ from keyquorum_core.job.manifest import (
     subject,
 )
 from keyquorum_core.operators.roster import Roster
-from keyquorum_core.operators.succession import earlier_rosters
+from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import JobBinding
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 __all__ = ["JobDocuments", "open_documents", "rules_of"]
-
-_MAX_ROSTERS = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +87,7 @@ def _certified(job: pb.Job, manifest: Manifest, roster: Roster) -> CeremonyPlan 
     of earlier rosters. Returns None if the epoch belongs to a newer roster with the same quorum rule. The worker then
     continues without the certificate, as if the coordinator had sent none.
     """
-    known = earlier_rosters(roster, list(job.rosters)[:_MAX_ROSTERS])
+    known = earlier_rosters(roster, list(job.rosters)[:MAX_EARLIER])
     try:
         plan = open_certificate(job.certificate, [roster, *known.values()]).plan
     except RefusedError as error:

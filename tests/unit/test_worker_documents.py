@@ -8,7 +8,11 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.keys.certificates import keep_roster, older_rosters
+from keyquorum_coordinator.storage.database import RosterRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -75,6 +79,23 @@ def test_a_certificate_under_a_later_roster_than_the_pinned_one_is_done_without(
     job.certificate = world.certify(plan(world, roster_digest=later.digest))
     documents = open_documents(job, world.roster, int(time.time()))
     assert (documents.quorum, documents.terms) == (world.quorum, None)
+
+
+def test_a_certificate_comes_with_only_the_rosters_that_it_needs_also_after_many(world, job):
+    chain = [world.roster]
+    for version in range(2, 71):
+        chain.append(replace(successor(world), version=version, previous=chain[-1].digest))
+    envelopes = [sign_roster(each, [world.operator]) for each in chain]
+    engine = create_engine("sqlite://")
+    RosterRow.__table__.create(engine)
+    with Session(engine) as session:
+        for roster, envelope in zip(chain, envelopes, strict=True):
+            keep_roster(session, roster, envelope)
+        assert older_rosters(session, chain[-1], chain[-1].digest) == []
+        assert older_rosters(session, chain[-1], chain[-3].digest) == [envelopes[-2], envelopes[-3]]
+        job.rosters[:] = older_rosters(session, chain[-1], chain[0].digest)
+    engine.dispose()
+    assert open_documents(job, chain[-1], int(time.time())).quorum == world.quorum
 
 
 def _other_epoch(world: World, job: pb.Job) -> None:

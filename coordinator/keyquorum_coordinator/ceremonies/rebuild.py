@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.ceremonies.driver import Driver, Progress, attempts, blaming, parse, stopped
 from keyquorum_coordinator.keys.certificates import fetch_certificate, older_rosters
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.parts import co_holders
 from keyquorum_core.ceremony.rebuild import (
     GIFT_TYPE,
@@ -38,7 +39,8 @@ class Rebuilding(Driver):
     async def run(self) -> None:
         plan = self.plan
         certificate = await self._certificate()
-        rosters = await self.database.read(lambda session: older_rosters(session, self.roster))
+        named = peek_certificate(certificate).plan.roster_digest
+        rosters = await self.database.read(lambda session: older_rosters(session, self.roster, named))
         propose = pb.ProposeRequest(plan=self.envelope, certificate=certificate, rosters=rosters, ceremony_keys=True)
         names = [plan.target, *co_holders(plan.quorum, plan.target)]
         asked = await self.ask(

@@ -31,9 +31,13 @@ def keep_roster(session: Session, roster: Roster, envelope: bytes) -> None:
         session.add(RosterRow(digest=roster.digest, version=roster.version, envelope=envelope))
 
 
-def older_rosters(session: Session, current: Roster) -> list[bytes]:
-    """Envelopes of the stored rosters before ``current``, newest first, up to the first missing one."""
+def older_rosters(session: Session, current: Roster, back_to: str = "") -> list[bytes]:
+    """Envelopes of the stored rosters before ``current``, newest first, up to the first missing one.
+
+    With the digest ``back_to``, the list ends with that roster."""
     query = select(RosterRow).where(RosterRow.version < current.version).order_by(RosterRow.version.desc())
+    if (oldest := session.get(RosterRow, back_to)) is not None:
+        query = query.where(RosterRow.version >= oldest.version)
     found = {row.digest: row.envelope for row in session.scalars(query)}
     known = earlier_rosters(current, list(found.values()))
     return [found[digest] for digest in known]

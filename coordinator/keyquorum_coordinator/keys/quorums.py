@@ -1,7 +1,7 @@
 """The committee and quorum rule of each epoch, read from its certificate. They can differ from the current roster's.
 
 Certificates were verified before they were stored, and never change. They can be large, so only the quorum rule and the
-digest are kept in memory.
+digests are kept in memory.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ from keyquorum_coordinator.storage.database import Database, KeyRow
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.succession import MAX_EARLIER
 from keyquorum_core.quorum import Quorum
 
 __all__ = ["Certified", "CertifiedEpochs", "Handed"]
 
 _KEPT = 100_000  # the metrics ask for the active epoch of every key, in turn
-_MAX_ROSTERS = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +33,7 @@ class Certified:
 
     quorum: Quorum
     digest: str
+    roster_digest: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,9 +80,8 @@ class CertifiedEpochs:
 
         def load(session: Session) -> Handed | None:
             row = session.get(KeyRow, (key_id, epoch))
-            return (
-                None if row is None else Handed(row.certificate, tuple(older_rosters(session, roster)[:_MAX_ROSTERS]))
-            )
+            rosters = older_rosters(session, roster, certified.roster_digest)
+            return None if row is None else Handed(row.certificate, tuple(rosters[:MAX_EARLIER]))
 
         return await self._database.read(load)
 
@@ -94,4 +94,5 @@ def _shared(quorum: Quorum) -> Quorum:
 
 def _read(envelope: bytes) -> Certified:
     payload = peek_payload(envelope, CERTIFICATE_TYPE, "epoch certificate", MAX_CERTIFICATE)
-    return Certified(_shared(EpochCertificate.parse(payload).plan.quorum), hashlib.sha256(payload).hexdigest())
+    plan = EpochCertificate.parse(payload).plan
+    return Certified(_shared(plan.quorum), hashlib.sha256(payload).hexdigest(), plan.roster_digest)

@@ -21,6 +21,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_signed_roster, peek_roster, peek_roster_payload
 
 __all__ = [
+    "MAX_EARLIER",
     "approved_by",
     "check_only_operators_change",
     "earlier_rosters",
@@ -31,6 +32,8 @@ __all__ = [
     "signed_by",
 ]
 
+MAX_EARLIER = 512
+"""The most earlier rosters that are sent with an epoch's certificate."""
 _MAX_ENVELOPE = 2 * MAX_ROSTER
 
 

@@ -11,14 +11,13 @@ import contextlib
 import hashlib
 from collections.abc import AsyncIterator, Collection, Sequence
 from dataclasses import dataclass, replace
-from typing import Final
 from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, OrderedPlan, check_date, open_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, Kind, State, Step
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.operators.succession import earlier_rosters
+from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
 from keyquorum_custodian.ceremonies.context import CeremonySeat, another_request, check_move, wrong_state
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.make import Making, Shared
@@ -32,8 +31,6 @@ from keyquorum_custodian.offload import Work, at_once, on_the_spot
 from keyquorum_custodian.trust.approvals import Approvals, category
 
 __all__ = ["Ceremonies", "Proposed", "SealedPart", "Shared", "Steps"]
-
-_MAX_ROSTERS: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,12 +185,12 @@ class Steps:
     def _learn_rosters(self, envelopes: Sequence[bytes]) -> None:
         """Store rosters from before the one in force. Each must have the digest that its successor names. Raises
         ``ROSTER``."""
-        known = earlier_rosters(self._seat.roster, list(envelopes)[:_MAX_ROSTERS])
+        known = earlier_rosters(self._seat.roster, list(envelopes)[:MAX_EARLIER])
         if len(known) != len(envelopes):
             raise RefusedError(
                 Reason.ROSTER,
                 "some earlier rosters do not have the digest that the next roster names",
-                expected=f"at most {_MAX_ROSTERS} rosters, without a gap before version {self._seat.roster.version}",
+                expected=f"at most {MAX_EARLIER} rosters, without a gap before version {self._seat.roster.version}",
                 actual=f"{len(known)} of {len(envelopes)}",
             )
         for digest, roster in known.items():
