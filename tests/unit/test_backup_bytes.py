@@ -7,9 +7,10 @@ from collections.abc import Callable
 
 import pytest
 
-from keyquorum_core.backup import testimony
+from keyquorum_core.backup import file, testimony
 from keyquorum_core.backup.file import BackedEpoch, Opening, Statement
 from keyquorum_core.errors import KeyquorumError, MalformedError
+from keyquorum_custodian.keystore.restore_state import Mark
 from tests.support.backup_samples import OPENING, STATEMENT, TESTIMONY
 
 PINNED: dict[str, tuple[bytes, Callable[[bytes], object]]] = {
@@ -89,3 +90,24 @@ def test_what_a_backup_can_t_be_is_not_made() -> None:
         dataclasses.replace(OPENING, recipients=OPENING.recipients[::-1])
     with pytest.raises(MalformedError):
         BackedEpoch("demo", 1, "asleep", "0a" * 32, 1)
+
+
+def test_the_epochs_of_many_years_can_be_backed_up_and_restored():
+    """Release 0.1 wrote these lists at any length, but read only 4,096 or 8,192 entries, and 1 to 8 MiB."""
+    names = [("k" * 64, number) for number in range(1, 40_001)]
+    epochs = tuple(BackedEpoch(*name, "destroyed", "0a" * 32, 0) for name in names)
+    statement = dataclasses.replace(STATEMENT, epochs=epochs)
+    assert Statement.parse(statement.payload()) == statement
+
+    destroyed = dict.fromkeys(names, testimony.KnownEpoch("destroyed", "0a" * 32))
+    said = dataclasses.replace(TESTIMONY_2, known=dataclasses.replace(TESTIMONY_2.known, epochs=destroyed))
+    assert testimony.Testimony.parse(said.payload(), said.payload_type) == said
+
+    mark = Mark("backup", "statement", "request", 1, 2, dict.fromkeys(names, ("ch-1", "de-1")))
+    assert Mark.parse(mark.payload()) == mark
+
+
+def test_no_statement_is_made_that_is_too_long_to_read(monkeypatch):
+    monkeypatch.setattr(file, "MAX_EPOCHS", 1)
+    with pytest.raises(MalformedError, match="epochs"):
+        dataclasses.replace(STATEMENT)

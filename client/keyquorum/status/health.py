@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 
 from keyquorum.operators.keys import KeyRecord
+from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.survival import Survival
@@ -13,7 +14,6 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2
 
 __all__ = [
-    "MAX_EPOCHS",
     "CustodianHealth",
     "Drill",
     "KeyHealth",
@@ -23,7 +23,6 @@ __all__ = [
     "custodian_health",
 ]
 
-MAX_EPOCHS = 100_000
 _FRESH_SECONDS = 25  # the coordinator asks each custodian for its state every 10 s
 
 

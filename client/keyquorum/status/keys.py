@@ -10,7 +10,8 @@ from keyquorum.connection import Connection
 from keyquorum.operators.keys import KeyRecord, list_epochs
 from keyquorum.profile import Profile
 from keyquorum.status.findings import Finding, key_findings
-from keyquorum.status.health import MAX_EPOCHS, CustodianHealth, KeyHealth, custodian_health
+from keyquorum.status.health import CustodianHealth, KeyHealth, custodian_health
+from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb

@@ -22,6 +22,7 @@ import structlog
 from keyquorum_coordinator.custodians.circuit_breaker import Circuit, CircuitState
 from keyquorum_coordinator.custodians.latency import Latency
 from keyquorum_coordinator.custodians.release_stream import Lane
+from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, failure
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.release.protocol import WINDOW_SECONDS, Window, open_window
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
 __all__ = ["Link", "Waiting"]
 
 _MAX_PENDING = 1024
-_MAX_EPOCHS = 100_000
 _HEDGE_FACTOR = 3
 _PROBE_TIMEOUT = 5.0
 _POLL = 10.0
@@ -445,7 +445,7 @@ class Link:
     def _take_keys(self, described: pb.DescribeResponse) -> None:
         unchanged = described.keys_digest and described.keys_digest == self.listed.keys_digest
         if not (unchanged or described.sealed):
-            self.listed = pb.DescribeResponse(keys=described.keys[:_MAX_EPOCHS], keys_digest=described.keys_digest[:64])
+            self.listed = pb.DescribeResponse(keys=described.keys[:MAX_EPOCHS], keys_digest=described.keys_digest[:64])
             self.keys = {(key.key_id, key.epoch): key.state for key in self.listed.keys}
         described.ClearField("keys")
 

@@ -42,7 +42,7 @@ from keyquorum_core.encoding.members import (
     text,
     write_members,
 )
-from keyquorum_core.encoding.names import CLUSTER, CUSTODIAN_ID, SHA256_HEX, check
+from keyquorum_core.encoding.names import CLUSTER, CUSTODIAN_ID, MAX_EPOCHS, SHA256_HEX, check
 from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import transcript
@@ -74,9 +74,8 @@ TOKEN: Final = "token"  # noqa: S105 - a place
 
 _FRAME: Final = 1 << 20
 _MAX_OPENING: Final = 8 << 20
-_MAX_STATEMENT: Final = 8 << 20
+_MAX_STATEMENT: Final = 32 << 20
 _MAX_SEALED: Final = 256 << 10
-_MAX_EPOCHS: Final = 4096
 _ID: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 
@@ -206,16 +205,19 @@ def _are_epochs(value: object) -> bool:
     if not isinstance(value, tuple) or not all(isinstance(each, BackedEpoch) for each in value):
         return False
     where = [(each.key_id, each.epoch) for each in value]
-    return where == sorted(set(where))
+    return len(where) <= MAX_EPOCHS and where == sorted(set(where))
 
 
 def _read_epochs(members: Fields, name: str) -> tuple[BackedEpoch, ...]:
-    epochs = members.list(name, max_items=_MAX_EPOCHS)
+    epochs = members.list(name, max_items=MAX_EPOCHS)
     return tuple(read_members(BackedEpoch, Fields(each, "backed-up epoch")) for each in epochs)
 
 
 _EPOCHS: Final = Kind(
-    "epochs, sorted, each once", _are_epochs, _read_epochs, lambda value: [each.as_json() for each in value]
+    f"at most {MAX_EPOCHS} epochs, sorted, each once",
+    _are_epochs,
+    _read_epochs,
+    lambda value: [each.as_json() for each in value],
 )
 
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.names import CUSTODIAN_ID, KEY_ID, SHA256_HEX, check, within
+from keyquorum_core.encoding.names import CUSTODIAN_ID, KEY_ID, MAX_EPOCHS, SHA256_HEX, check, within
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -40,8 +40,7 @@ NONCE_BYTES: Final = 32
 NONCE_LIFETIME: Final = 120
 """How long a restored custodian accepts testimonies for a nonce, in seconds."""
 TESTIMONY_SKEW: Final = 60
-MAX_TESTIMONY: Final = 4 << 20
-_MAX_EPOCHS: Final = 8192
+MAX_TESTIMONY: Final = 32 << 20
 _MAX_DOCUMENTS: Final = 64
 _STATES: Final = ("active", "retired", "destroyed")
 
@@ -170,7 +169,7 @@ class Testimony:
         signed = _signed(fields) if payload_type == TESTIMONY_TYPE_2 else None
         epochs: dict[tuple[str, int], KnownEpoch] = {}
         last = ("", 0)
-        for value in fields.list("epochs", max_items=_MAX_EPOCHS):
+        for value in fields.list("epochs", max_items=MAX_EPOCHS):
             entry = Fields(value, "testimony")
             where = entry.text("key_id"), entry.integer("epoch")
             if where <= last:
@@ -211,7 +210,7 @@ class Testimony:
 def _signed(fields: Fields) -> dict[str, int]:
     signed: dict[str, int] = {}
     last = ""
-    for value in fields.list("signed", max_items=_MAX_EPOCHS):
+    for value in fields.list("signed", max_items=MAX_EPOCHS):
         entry = Fields(value, "testimony")
         key_id, epoch = entry.text("key_id"), entry.integer("epoch")
         if key_id <= last:

@@ -232,7 +232,9 @@ def _insert(store: Keystore, record: Record, now: int) -> None:
         case "epoch":
             _insert_epoch(store, record)
         case "seeds":
-            (row,) = (each for each in store.epochs(text("key_id")) if each.epoch == number("epoch"))
+            row = store.epoch(text("key_id"), number("epoch"))
+            if row is None:
+                raise MalformedError(Reason.MALFORMED, "the backup has seeds without their epoch")
             store.insert_seeds(row.ceremony_id, row.key_id, row.epoch, unpack_seeds(data))
         case "ceremony":
             _insert_ceremony(store, record, now)

@@ -413,7 +413,9 @@ class SeedRecords(Vault):
 
     def epochs(self, key_id: str = "") -> tuple[EpochRow, ...]:
         """All epochs, or those of one key, in order. Destroyed epochs are included."""
-        return self._epochs("WHERE ? IN ('', key_id) ORDER BY key_id, epoch", key_id)
+        if key_id:
+            return self._epochs("WHERE key_id = ? ORDER BY epoch", key_id)
+        return self._epochs("ORDER BY key_id, epoch")
 
     def newest_epoch(self, key_id: str) -> EpochRow | None:
         """The key's epoch with the highest number, even if it is destroyed."""

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.encoding import jcs
+from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_custodian.keystore.database import blob
@@ -22,8 +23,7 @@ __all__ = ["RESTORE", "Mark", "Standing", "write_mark"]
 RESTORE: Final = "restore"
 """The kind of approval that a restore waits for."""
 _META: Final = "restored"
-_MAX_MARK: Final = 1 << 20
-_MAX_WITHHELD: Final = 8192
+_MAX_MARK: Final = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class Mark:
         """Raises :class:`MalformedError`."""
         fields = canonical(data, "mark of a restore", _MAX_MARK)
         withheld = {}
-        for value in fields.list("withheld", max_items=_MAX_WITHHELD):
+        for value in fields.list("withheld", max_items=MAX_EPOCHS):
             entry = Fields(value, "mark of a restore")
             withheld[entry.text("key_id"), entry.integer("epoch")] = entry.texts("said_by", max_items=256)
             entry.done()
