@@ -47,7 +47,6 @@ from keyquorum_protos.wire.tls_files import TlsFiles
 
 __all__ = ["Principal", "Profile", "load_profile"]
 
-MAX_EARLIER = 64
 ROSTERS = "rosters"
 """The folder with earlier versions of the roster, next to the current one."""
 
@@ -191,7 +190,7 @@ def _earlier(roster: Roster, folder: Path) -> Mapping[str, Roster]:
     """The rosters in ``folder`` that came before ``roster``. Each must have the digest that the next one names."""
     if not roster.previous or not folder.is_dir():
         return {}
-    paths = sorted(folder.glob("*.json"))[-MAX_EARLIER:]
+    paths = sorted(folder.glob("*.json"))
     return earlier_rosters(roster, [read_bytes(path, "earlier roster", 2 * MAX_ROSTER) for path in paths])
 
 

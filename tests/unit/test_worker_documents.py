@@ -11,6 +11,7 @@ import pytest
 from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
+from keyquorum import profile
 from keyquorum_coordinator.keys.certificates import keep_roster, older_rosters
 from keyquorum_coordinator.storage.database import RosterRow
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -81,7 +82,7 @@ def test_a_certificate_under_a_later_roster_than_the_pinned_one_is_done_without(
     assert (documents.quorum, documents.terms) == (world.quorum, None)
 
 
-def test_a_certificate_comes_with_only_the_rosters_that_it_needs_also_after_many(world, job):
+def test_a_certificate_comes_with_only_the_rosters_that_it_needs_also_after_many(world, job, tmp_path):
     chain = [world.roster]
     for version in range(2, 71):
         chain.append(replace(successor(world), version=version, previous=chain[-1].digest))
@@ -96,6 +97,10 @@ def test_a_certificate_comes_with_only_the_rosters_that_it_needs_also_after_many
         job.rosters[:] = older_rosters(session, chain[-1], chain[0].digest)
     engine.dispose()
     assert open_documents(job, chain[-1], int(time.time())).quorum == world.quorum
+
+    for roster, envelope in zip(chain, envelopes, strict=True):  # a client keeps them itself
+        (tmp_path / f"{roster.version}.json").write_bytes(envelope)
+    assert set(profile._earlier(chain[-1], tmp_path)) == {each.digest for each in chain[:-1]}
 
 
 def _other_epoch(world: World, job: pb.Job) -> None:
