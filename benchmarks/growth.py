@@ -2,7 +2,7 @@
 
 Both measurements use the same cluster in the same run. ``ratio`` is the second divided by the first. The databases are
 filled directly (:mod:`benchmarks.growth_fill`). With ``--scale 10`` the amounts are those of a large cluster after
-years; filling them takes a quarter of an hour.
+years; filling them takes about an hour, and 16 GiB.
 """
 
 from __future__ import annotations
@@ -23,8 +23,9 @@ from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import CLUSTER, Layout, create
 
 MEMBERS = (("c-1", "CH"), ("c-2", "DE"), ("c-3", "IS"))
-GROWN = Amounts(jobs=20_000, owners=200, workers=500, epochs=1000, leases=10_000, leaves=100_000, revocations=10_000)
-NOTHING = Amounts(0, 0, 0, 0, 0, 0, 0)
+GROWN = Amounts(jobs=50_000, owners=200, workers=500, epochs=1000, leases=10_000, leaves=2_000_000)
+REVOCATIONS = (1000, 10_000)  # at every scale: 100,000 would not fit into one document
+NOTHING = Amounts(0, 0, 0, 0, 0, 0)
 KEY = "grown-000000"
 TARGETS = {
     "custodian_start_s": "ratio at most 2",
@@ -51,7 +52,7 @@ async def _p50(call: Callable[[int], Awaitable[object]], count: int) -> float:
     return statistics.median(out)
 
 
-async def _measure(layout: Layout, job: Path, amounts: Amounts, version: int) -> dict[str, float]:
+async def _measure(layout: Layout, job: Path, version: int) -> dict[str, float]:
     """The figures of a running cluster, as an owner and an operator see them."""
     found: dict[str, float] = {}
     async with aio.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
@@ -67,10 +68,10 @@ async def _measure(layout: Layout, job: Path, amounts: Amounts, version: int) ->
 
         await _p50(release, 10)
         found["release_ms"] = await _p50(release, 100)
-        found["submit_ms"] = await _p50(submit, 10)
-        found["list_jobs_ms"] = await _p50(lambda _: client.jobs(), 10)
-        found["status_ms"] = await _p50(lambda _: client.status(), 15)
-        found |= await _revoke(layout, client, release, amounts.revocations, version)
+        found["submit_ms"] = await _p50(submit, 20)
+        found["list_jobs_ms"] = await _p50(lambda _: client.jobs(), 50)
+        found["status_ms"] = await _p50(lambda _: client.status(), 50)
+        found |= await _revoke(layout, client, release, REVOCATIONS[version - 1], version)
     return found
 
 
@@ -120,7 +121,7 @@ def measure(scratch: Path, *, scale: float = 1.0) -> dict[str, object]:
             for name, _ in MEMBERS[1:]:
                 _start(cluster.custodians[name])
             starts["coordinator_start_s"] = _start(cluster.coordinator)
-            sides.append(starts | asyncio.run(_measure(layout, job, amounts, version)))
+            sides.append(starts | asyncio.run(_measure(layout, job, version)))
         finally:
             cluster.stop()
     before, after = sides

@@ -56,7 +56,6 @@ class Amounts:
     epochs: int
     leases: int
     leaves: int
-    revocations: int
 
     def times(self, factor: float) -> Amounts:
         return Amounts(*(max(1, round(factor * getattr(self, name))) for name in self.__slots__))
