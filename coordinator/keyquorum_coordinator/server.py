@@ -170,14 +170,6 @@ class CoordinatorServer:
             clock=clock,
             on_latency=lambda custodian, seconds: self.metrics.custodian_seconds.labels(custodian).observe(seconds),
         )
-        self.confirmation = Confirmation(
-            log,
-            self.sequencer,
-            self.fanout,
-            Recovery(log, partial(find_request_ids, self.database)),
-            on_change=self._say_health,
-            keep=partial(keep_newest, config.directory),
-        )
         self.outbox = Outbox(self.database, self.sequencer)
         self.denials = Denials(self.outbox, clock=clock)
         self.cosignatures = Cosignatures(trust.roster.log_trust(), self.database)
@@ -187,6 +179,15 @@ class CoordinatorServer:
             cosignatures=self.cosignatures,
             clock=clock,
             interval=config.cosign_interval,
+        )
+        self.confirmation = Confirmation(
+            log,
+            self.sequencer,
+            self.fanout,
+            Recovery(log, partial(find_request_ids, self.database)),
+            pass_on=self.witnesses.update_restored,
+            on_change=self._say_health,
+            keep=partial(keep_newest, config.directory),
         )
         self._reader = LedgerReader(self.sequencer, self.cosignatures)
         self.independent = IndependentWitnesses(

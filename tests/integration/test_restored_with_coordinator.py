@@ -70,7 +70,11 @@ async def test_a_missing_testimony_is_told_approved_and_heard_later(tmp_path: Pa
     committee = build_committee(tmp_path / "custodians")
     async with open_scene(committee, tmp_path / "coordinator") as scene:
         await scene.generate()
-        node = await _restore(scene, back_up(committee, ME), without="no-1")
+        backup, server = back_up(committee, ME), scene.running.server
+        size = server.sequencer.latest.checkpoint.size
+        await scene.run(await scene.plan(Kind.ROTATE))
+        await _look_until(scene, lambda: server.fanout.links["is-1"].ledger_size > size)
+        node = await _restore(scene, backup, without="no-1")  # the ledger stays closed until it is back
         approve_restore(node)
         await _look_until(scene, lambda: bool(node.ceremonies.approvals.pending()))
         await scene.running.server.fanout.probe_all()
@@ -80,6 +84,7 @@ async def test_a_missing_testimony_is_told_approved_and_heard_later(tmp_path: Pa
         scene.approve(ME)
         await _look_until(scene, lambda: not node.standing.restored)
         assert node.standing.unheard == ("no-1",)
+        await _look_until(scene, lambda: scene.running.server.confirmation.state == "current")
         await scene.up("no-1")
         await _look_until(scene, lambda: not node.standing.unheard)
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
@@ -69,7 +69,8 @@ class _Known:
 
 class Confirmation:
     """Holds the sequencer until the log is known to be the newest. ``on_change`` is called after each change of
-    :attr:`state`, and ``keep`` with the newest checkpoint while leaves are missing, or None."""
+    :attr:`state`, and ``keep`` with the newest checkpoint while leaves are missing, or None. While answers are
+    missing, ``pass_on`` gets the newest checkpoint that a custodian has accepted."""
 
     def __init__(
         self,
@@ -78,6 +79,7 @@ class Confirmation:
         fanout: Fanout,
         recovery: Recovery,
         *,
+        pass_on: Callable[[SignedCheckpoint], Awaitable[None]],
         on_change: Callable[[], None] = lambda: None,
         keep: Callable[[SignedCheckpoint | None], None] = lambda newest: None,
     ) -> None:
@@ -87,6 +89,7 @@ class Confirmation:
         self._recovery = recovery
         self._on_change = on_change
         self._keep = keep
+        self._pass_on = pass_on
         self._name = log_name(log.keys)
         self._known: dict[str, _Known] = {}
         self._enough_since = 0.0
@@ -211,6 +214,8 @@ class Confirmation:
         missing = self._missing()
         if missing is not None:
             self._stop("asking", missing)
+            if signed and not apart:
+                await self._pass_on(max(signed.values(), key=lambda each: each.checkpoint.size))
             return False
         if self.state != "current" or not self._ledger.confirmed:
             await asyncio.to_thread(self._ledger.confirm, server)

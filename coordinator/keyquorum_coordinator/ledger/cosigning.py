@@ -396,16 +396,27 @@ class Witnesses:
             target = bare(await self._sequencer.reach(ahead))
             asked = _Round((link.id for link in links), self._is_at)
             for link in links:
-                update = await self._update(link, target, cosign=cosign, beside=not cosign)
-                self._sent(link, update)
-                self._rounds += 1
-                request_id = f"{self._prefix}-w{self._rounds}"
-                head = pb.ReleaseRequest(request_id=request_id).SerializeToString()
-                if update.data:
-                    link.ask(request_id, head + update.data, asked)
-                else:
-                    asked.answered(link.id, pb.ReleaseAnswer(), b"")
+                self._send(link, await self._update(link, target, cosign=cosign, beside=not cosign), asked)
             return target, asked
+
+    async def update_restored(self, accepted: SignedCheckpoint) -> None:
+        """Show restored custodians a checkpoint of this log that another custodian has accepted.
+
+        They need it to return. The log may be closed until they do, and then no round of cosigning brings it."""
+        async with self._order:
+            for link in self._fanout.links.values():
+                if link.connected and link.restored and link.ledger_size < accepted.checkpoint.size:
+                    self._is_at(link.id, link.ledger_size)
+                    self._send(link, await self._update(link, accepted, cosign=True), _Round([link.id], self._is_at))
+
+    def _send(self, link: Link, update: _Update, asked: _Round) -> None:
+        self._sent(link, update)
+        self._rounds += 1
+        request_id = f"{self._prefix}-w{self._rounds}"
+        if update.data:
+            link.ask(request_id, pb.ReleaseRequest(request_id=request_id).SerializeToString() + update.data, asked)
+        else:
+            asked.answered(link.id, pb.ReleaseAnswer(), b"")
 
     def _is_at(self, custodian: str, ledger_size: int) -> None:
         """Note that another coordinator, or a drill's connection, has shown the custodian more of the ledger."""
