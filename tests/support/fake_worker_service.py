@@ -54,6 +54,7 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.roster import Operator, Roster, RosterCustodian, sign_roster
 from keyquorum_core.release.protocol import (
+    WINDOW_SECONDS,
     Answer,
     Leaf,
     LeaseTerms,
@@ -481,6 +482,8 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
                 answer.share.key_id, answer.share.epoch, answer.share.window = share.key_id, share.epoch, share.window
                 answer.share.sealed, answer.share.signature = share.sealed, share.signature
             event = pb.AnswerEvent(answer=answer)
+            if answer.HasField("share"):  # a new window can have begun since the challenge
+                event.window_statement = custodian.window(answer.share.window * WINDOW_SECONDS)
             if first:
                 event.leaf, event.leaf_proof = leaf_bytes, self.leaf_proof(leaf_bytes)
             yield event

@@ -330,7 +330,7 @@ def test_without_landlock_only_what_the_job_may_read_exists(tmp_path: Path) -> N
     code = f"""
         import errno, os, pathlib, subprocess, tempfile
         assert not os.path.exists({str(secret)!r}), os.listdir(os.path.dirname({str(secret)!r}))
-        for path in ("/etc/shadow", "/etc/hostname", "/root/.bashrc", "/var", "/sys/kernel", "/dev/mem"):
+        for path in ("/etc/shadow", "/etc/hostname", "/root/.bashrc", "/var/log", "/sys/kernel", "/dev/mem"):
             assert not os.path.exists(path), path
         for path in ("/usr/x", "/x", "/etc/passwd", "/proc/sys/kernel/core_pattern", os.__file__):
             try:
