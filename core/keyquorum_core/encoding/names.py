@@ -34,7 +34,7 @@ PRINCIPAL: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,62}[a-z0-9])?", re.ASCII)
 SHA256_HEX: Final = re.compile(r"[0-9a-f]{64}", re.ASCII)
 
 MAX_EPOCHS: Final = 100_000
-"""The longest list of epochs. Such lists cover all keys, and keep destroyed epochs for ever."""
+"""The maximum number of epochs in a list of all keys. Destroyed epochs count too."""
 MAX_INTEGER: Final = 2**53 - 1
 """The largest integer that every JSON parser reads exactly (RFC 8785 §3.2.2.3)."""
 

@@ -33,7 +33,7 @@ __all__ = [
 ]
 
 MAX_EARLIER = 512
-"""The most earlier rosters that are sent with an epoch's certificate."""
+"""The maximum number of earlier rosters that are sent with an epoch's certificate."""
 _MAX_ENVELOPE = 2 * MAX_ROSTER
 
 
