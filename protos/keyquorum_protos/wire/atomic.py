@@ -1,4 +1,14 @@
-"""Writes small files atomically: readers see either the old file or the new one, also after a crash."""
+"""Writes files atomically: readers see either the old file or the new one, also after a crash.
+
+The data is first *staged*: written under a temporary name and synced to the disk. It is then *published*: it gets its
+real name, and the folder is synced.
+
+- :func:`replace_file` and :func:`write_new` do both steps for data in memory. They raise keyquorum's errors.
+- :func:`atomic_file` does both steps for data that is written in pieces.
+- :class:`StagedFile`, :func:`write_staged` and :func:`publish` are the single steps, for several files or a folder.
+
+The last two groups raise :class:`OSError`, so that the caller can say which operation failed.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +16,32 @@ import contextlib
 import os
 import sys
 import tempfile
+from collections.abc import Iterator
+from io import BufferedRandom
 from pathlib import Path
+from typing import Literal
 
-from keyquorum_core.encoding.streams import write_all
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
-__all__ = ["make_folder", "replace_file", "sync_file", "write_new"]
+__all__ = [
+    "StagedFile",
+    "atomic_file",
+    "make_folder",
+    "publish",
+    "replace_file",
+    "sync_file",
+    "write_new",
+    "write_staged",
+]
+
+Move = Literal["replace", "link", "rename"]
+"""How a staged file gets its real name.
+
+- ``replace`` replaces an existing file.
+- ``link`` raises :class:`FileExistsError` if the name exists. It needs hard links, which removable disks often lack.
+- ``rename`` is for folders, and for new files on any disk. The caller must first check that the name is free: only
+  Windows refuses an existing file.
+"""
 
 
 def replace_file(path: Path, data: bytes, *, mode: int = 0o644, durable: bool = True) -> None:
@@ -20,14 +50,8 @@ def replace_file(path: Path, data: bytes, *, mode: int = 0o644, durable: bool = 
     Raises :class:`UnavailableError` (``STORAGE``) and then leaves the old file unchanged.
     """
     try:
-        temporary = _written(path, data, mode, durable=durable)
-        try:
-            os.replace(temporary, path)
-        except BaseException:
-            _remove(temporary)
-            raise
-        if durable:
-            sync_file(path.parent)
+        with atomic_file(path, mode=mode, durable=durable) as file:
+            file.write(data)
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{path} could not be written", actual=error.strerror) from None
 
@@ -39,12 +63,8 @@ def write_new(path: Path, data: bytes, *, mode: int = 0o600) -> None:
     be written. In both cases, nothing has changed.
     """
     try:
-        temporary = _written(path, data, mode, durable=True)
-        try:
-            os.link(temporary, path)  # unlike a rename, this fails if the name exists
-        finally:
-            _remove(temporary)
-        sync_file(path.parent)
+        with atomic_file(path, mode=mode, move="link") as file:
+            file.write(data)
     except FileExistsError:
         raise StateError(
             Reason.EXISTS,
@@ -53,6 +73,95 @@ def write_new(path: Path, data: bytes, *, mode: int = 0o600) -> None:
         ) from None
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{path} could not be written", actual=error.strerror) from None
+
+
+@contextlib.contextmanager
+def atomic_file(
+    path: Path, *, mode: int = 0o600, move: Move = "replace", durable: bool = True, temporary: Path | None = None
+) -> Iterator[BufferedRandom]:
+    """Open a :class:`StagedFile` that becomes ``path`` when the block ends. After an error, it is deleted instead.
+
+    Leave the file open: call ``detach()`` on a text wrapper around it. Raises :class:`OSError`.
+    """
+    staged = StagedFile(path, mode=mode, temporary=temporary)
+    try:
+        yield staged.file
+        staged.finish(durable=durable)
+        publish(staged.temporary, path, move=move, durable=durable)
+    except BaseException:
+        staged.discard()
+        raise
+
+
+class StagedFile:
+    """A temporary file for ``path``, open for reading and writing. Raises :class:`OSError`.
+
+    Write to ``file``, call :meth:`finish`, and pass ``temporary`` to :func:`publish`. After an error, call
+    :meth:`discard`. The file gets exactly ``mode``, whatever the umask is; until it is finished, it has mode 0600.
+
+    By default the name is ``.NAME.RANDOM.partial``, next to ``path``. With a fixed name in ``temporary``, the next
+    attempt removes the file that a crash left. Only one process at a time may use a fixed name.
+    """
+
+    def __init__(self, path: Path, *, mode: int = 0o600, temporary: Path | None = None) -> None:
+        if temporary is None:
+            handle, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".partial")
+            temporary = Path(name)
+        else:
+            temporary.unlink(missing_ok=True)
+            handle = _create(temporary, 0o600)
+        self.path = path
+        self.temporary = temporary
+        self.file: BufferedRandom = os.fdopen(handle, "w+b")
+        self._mode = mode
+
+    def finish(self, *, durable: bool = True) -> None:
+        """Set the mode, sync the file to the disk, and close it. Windows cannot rename an open file."""
+        self.file.flush()
+        if sys.platform != "win32":  # there, a file has the permissions of its folder
+            os.fchmod(self.file.fileno(), self._mode)
+        if durable:
+            os.fsync(self.file.fileno())
+        self.file.close()
+
+    def discard(self) -> None:
+        """Close the file and remove its temporary name. This never raises, and does not affect a published file."""
+        with contextlib.suppress(OSError):  # closing writes the buffer, which fails on a full disk
+            self.file.close()
+        _remove(self.temporary)
+
+
+def write_staged(path: Path, data: bytes, *, mode: int = 0o600) -> None:
+    """Write a new file directly under this name, and sync it. The umask applies to ``mode``.
+
+    A crash can leave the file incomplete, so :func:`publish` it, or its folder, afterwards. Raises
+    :class:`FileExistsError` if the name exists. After any other :class:`OSError`, the file is removed.
+    """
+    handle = _create(path, mode)
+    try:
+        with os.fdopen(handle, "wb") as file:
+            file.write(data)
+            file.flush()
+            os.fsync(handle)
+    except BaseException:
+        _remove(path)
+        raise
+
+
+def publish(staged: Path, path: Path, *, move: Move = "replace", durable: bool = True) -> None:
+    """Give a staged file or folder its real name, and sync the folder that contains ``path``.
+
+    The caller must have synced the contents. If the move fails, ``staged`` is kept. Raises :class:`OSError`.
+    """
+    if move == "link":
+        os.link(staged, path)
+        _remove(staged)
+    elif move == "rename":
+        os.rename(staged, path)
+    else:
+        os.replace(staged, path)
+    if durable:
+        sync_file(path.parent)
 
 
 def sync_file(path: Path) -> None:
@@ -77,23 +186,10 @@ def make_folder(path: Path) -> None:
         raise UnavailableError(Reason.STORAGE, f"{path} could not be created", actual=error.strerror) from None
 
 
-def _written(path: Path, data: bytes, mode: int, *, durable: bool) -> str:
-    """Write the data to a temporary file in the folder of ``path``. Returns its name."""
-    handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        # Without a buffer, closing the file does not write any data, which could fail on a full disk.
-        with os.fdopen(handle, "wb", buffering=0) as file:
-            write_all(file, memoryview(data))
-            if sys.platform != "win32":  # there, a file has the permissions of its folder
-                os.fchmod(handle, mode)
-            if durable:
-                os.fsync(handle)
-    except BaseException:
-        _remove(temporary)
-        raise
-    return temporary
+def _create(path: Path, mode: int) -> int:
+    return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | getattr(os, "O_BINARY", 0), mode)
 
 
-def _remove(path: str) -> None:
+def _remove(path: Path) -> None:
     with contextlib.suppress(OSError):
         os.unlink(path)
