@@ -3,6 +3,26 @@
 For each job, it makes new keys in memory and proves with evidence what machine it runs on. It combines the custodians'
 shares into the job's key, decrypts the bundle into a private folder and runs the job in a jail. It returns encrypted
 results with a signed statement.
+
+- ``guest``: the start inside the measured machine
+- ``cli``: the ``keyquorum-worker`` command
+- ``agent``: provides a service's secrets and data
+- ``enrolment``: makes a new machine known to the cluster
+- ``pool``: runs several jobs at the same time
+- ``worker``: the process that claims jobs
+- ``job``: one job from its claim to its result
+- ``attempt``: the part of a job that sees plaintext
+- ``environment``: a job's packages, image, secrets and egress
+- ``job_end``: records how a job ended
+- ``coordinator``: everything that the worker exchanges with the coordinator
+- ``plaintext``: decrypts a job's bundle, and encrypts its results
+- ``config``: reads worker.toml
+- ``evidence``: collects attestation evidence
+- ``jail``: confines a job, and holds its private folder
+- ``keys``: the worker's keys for one job
+- ``lease``: limits how long the worker may hold a job's key
+- ``machine``: this machine's GPUs, CPUs and memory
+- ``stopping``: ends the worker on signals
 """
 
 __all__ = ["secret"]

@@ -32,16 +32,16 @@ from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.execution import Execution
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
-from keyquorum_gpu_worker.documents import JobDocuments, open_documents
-from keyquorum_gpu_worker.ending import LAPSED, NOT_RUN, Ending, JobEnd
-from keyquorum_gpu_worker.heartbeat import Heartbeat
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments, open_documents
+from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
+from keyquorum_gpu_worker.coordinator.key_release import obtain_key
+from keyquorum_gpu_worker.coordinator.telemetry import Telemetry
+from keyquorum_gpu_worker.coordinator.transfer import patient, upload
+from keyquorum_gpu_worker.job_end import LAPSED, NOT_RUN, Ending, JobEnd
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import Grant, Lease, Stop, keep
 from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed
-from keyquorum_gpu_worker.release import obtain_key
-from keyquorum_gpu_worker.telemetry import Telemetry
-from keyquorum_gpu_worker.transfer import patient, upload
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import to_status
 from keyquorum_protos.wire.retry import insist

@@ -15,8 +15,8 @@ from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.attachments import FOLDER, MAX_FILES, PACKS, SOFTWARE
 from keyquorum_core.job.bundle import BundleLimits, FileDigest, read_bundle, write_bundle
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.scratch import JobFolder
 
 __all__ = ["FileWriter", "Sealed", "room_for_files", "seal_log", "seal_output", "unpack"]
 

@@ -11,17 +11,17 @@ from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
-from keyquorum_gpu_worker.data_download import cache_of
-from keyquorum_gpu_worker.ending import JobEnd
+from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
+from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.data_download import cache_of
+from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
+from keyquorum_gpu_worker.jail.scratch import choose_base, protection_of, sweep
 from keyquorum_gpu_worker.job import JobLostError, Surroundings, run_one
-from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
-from keyquorum_gpu_worker.rosters import RosterInUse
-from keyquorum_gpu_worker.scratch import choose_base, protection_of, sweep
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.expiry import DailyWarnings, own_expiry
 from keyquorum_protos.wire.logs import logger

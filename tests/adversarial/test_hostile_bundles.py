@@ -19,8 +19,8 @@ import pytest
 from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.ending import JobEnd
 from keyquorum_gpu_worker.jail.processes import children_of
+from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.fake_worker_service import FakeCluster, FakeJob
 

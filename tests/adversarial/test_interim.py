@@ -21,7 +21,7 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.snapshot import ChangedError, Snapshots
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.scratch import JobFolder
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 JOB, OTHER, SIGNER = "a" * 26, "b" * 26, "5a" * 32

@@ -21,8 +21,8 @@ from keyquorum_gpu_worker.environment.egress import Relay
 from keyquorum_gpu_worker.environment.provider import Environment, Provider
 from keyquorum_gpu_worker.jail import namespaces
 from keyquorum_gpu_worker.jail.runner import run_job
+from keyquorum_gpu_worker.jail.scratch import JobFolder, choose_base, remove_tree
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user
-from keyquorum_gpu_worker.scratch import JobFolder, choose_base, remove_tree
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.fake_worker_service import FakeCluster
 from tests.support.software import (

@@ -8,8 +8,8 @@ import pytest
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import namespaces
 from keyquorum_gpu_worker.jail.runner import run_job
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_gpu_worker.jail.specification import choose_user
-from keyquorum_gpu_worker.scratch import JobFolder
 from tests.support.cluster import eventually
 
 pytestmark = pytest.mark.skipif(not namespaces.allowed(), reason="this machine allows no namespaces")

@@ -19,7 +19,7 @@ from keyquorum_admission.metrics import Metrics as WebhookMetrics
 from keyquorum_coordinator.metrics import Metrics
 from keyquorum_core.drill_report import NAMES
 from keyquorum_core.errors import Reason
-from keyquorum_gpu_worker.health import answering_probes
+from keyquorum_gpu_worker.cli.health_probes import answering_probes
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import create
 from keyquorum_protos.wire.ports import choose_port

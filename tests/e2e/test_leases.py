@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import keyquorum
-from keyquorum_gpu_worker.scratch import choose_base
+from keyquorum_gpu_worker.jail.scratch import choose_base
 from tests.support.cluster import Running, eventually
 
 LEASE = keyquorum.KeyPolicy(lease_seconds=14, reattest_seconds=4)

@@ -14,10 +14,10 @@ from keyquorum_core.attestation.formats.base64url import decode, encode
 from keyquorum_core.attestation.services import Service
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.attest import shown
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.evidence.azure import AzureSnp, AzureTdx
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
+from keyquorum_gpu_worker.evidence.inspection import shown
 from keyquorum_gpu_worker.evidence.nitro import NitroTpm
 from keyquorum_gpu_worker.evidence.service_tokens import ServiceTokens
 from tests.support import azure, clouds, vendor

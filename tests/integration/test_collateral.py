@@ -36,7 +36,7 @@ from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.release.protocol import WINDOW_SECONDS
 from keyquorum_custodian.server import collateral as at_custodian
 from keyquorum_custodian.trust.collateral import KeptCollateral
-from keyquorum_gpu_worker import collateral as at_worker
+from keyquorum_gpu_worker.coordinator import collateral as at_worker
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from tests.support import azure, clouds, composite, intel_vendor, nvidia
 from tests.support.vectors import vector

@@ -23,8 +23,8 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.body import BLOCK_BYTES, body_digest
 from keyquorum_core.datasets.header import Description, make_header
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.block_cache import BlockCache
-from keyquorum_gpu_worker.data_download import cache_of, read_body
+from keyquorum_gpu_worker.coordinator.block_cache import BlockCache
+from keyquorum_gpu_worker.coordinator.data_download import cache_of, read_body
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_protos.wire.blocks.layout import MAX_BODY

@@ -27,8 +27,8 @@ from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
+from keyquorum_gpu_worker.evidence.tss import Tss
 from keyquorum_gpu_worker.keys import JobKeys
-from keyquorum_gpu_worker.tss import Tss
 from tests.support.custodian import Committee, build_committee
 from tests.support.swtpm import Manufacturer, require_pytss
 from tests.support.tpm_worker import BOOT, HANDLE, Machine, Registrar, activate, machine, show

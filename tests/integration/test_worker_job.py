@@ -28,8 +28,8 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_core.operators.roster import peek_roster, sign_roster
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.config import load_config
-from keyquorum_gpu_worker.ending import JobEnd
 from keyquorum_gpu_worker.job import JobLostError, Surroundings
+from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.worker import Worker
 from tests.support.fake_worker_service import Custodian, FakeCluster, FakeJob
 
@@ -350,7 +350,7 @@ async def test_worker_follows_no_roster_that_its_operators_did_not_sign(
 async def test_full_scratch_folder_gives_the_job_back(
     cluster: FakeCluster, tmp_path: Path, scratch: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from keyquorum_gpu_worker.scratch import JobFolder
+    from keyquorum_gpu_worker.jail.scratch import JobFolder
 
     monkeypatch.setattr(JobFolder, "free_bytes", lambda self: 9 << 20)  # 8 MiB of it are the job's own
     job = cluster.submit({"main.py": b"", "large": bytes(2 << 20)})

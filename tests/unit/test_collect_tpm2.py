@@ -17,7 +17,7 @@ from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence, qualifying_data
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_gpu_worker.evidence.tpm2 import Tpm2, persistent_handle
-from keyquorum_gpu_worker.tss import Tss
+from keyquorum_gpu_worker.evidence.tss import Tss
 from tests.support.bindings import BINDING
 from tests.support.soft_tpm import EK_ATTRIBUTES, QuoteFields, SoftKey, secure_boot_log, soft_key
 

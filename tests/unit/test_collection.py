@@ -15,10 +15,10 @@ from keyquorum_core.attestation.binding import gpu_digest, gpu_nonce, report_dat
 from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem, WindowNonce
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.release.protocol import challenge
-from keyquorum_gpu_worker.attest import parse_nonce, shown, write_files
 from keyquorum_gpu_worker.cli import app
 from keyquorum_gpu_worker.config import load_config, load_sources
 from keyquorum_gpu_worker.evidence import Binding, Collection
+from keyquorum_gpu_worker.evidence.inspection import parse_nonce, shown, write_files
 from tests.support import intel_vendor, nitro_vendor, nvidia, soft_tpm
 from tests.support.vendor import MEASUREMENT, development_chip
 

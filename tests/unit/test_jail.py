@@ -22,8 +22,8 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel, namespaces, seccomp
 from keyquorum_gpu_worker.jail.launcher import JailSpec
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
+from keyquorum_gpu_worker.jail.scratch import JobFolder, choose_base
 from keyquorum_gpu_worker.jail.specification import choose_user, interpreter_folders
-from keyquorum_gpu_worker.scratch import JobFolder, choose_base
 
 ALLOW, ERRNO, KILL = 0x7FFF0000, 0x00050000, 0x80000000
 AUDIT = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}

@@ -15,12 +15,12 @@ import pytest
 
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker import scratch
 from keyquorum_gpu_worker.environment.shelf import Shelf
+from keyquorum_gpu_worker.jail import scratch
 from keyquorum_gpu_worker.jail.processes import children_of
 from keyquorum_gpu_worker.jail.runner import JobRun, probe, run_job
+from keyquorum_gpu_worker.jail.scratch import JobFolder, choose_base, measure, remove_tree, sweep
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user
-from keyquorum_gpu_worker.scratch import JobFolder, choose_base, measure, remove_tree, sweep
 from tests.support.cluster import eventually
 
 BASE = choose_base(None)
@@ -154,7 +154,7 @@ def test_a_folder_on_a_disk_is_encrypted_if_its_file_system_can(tmp_path: Path) 
         from pathlib import Path
         from keyquorum_core.job.manifest import Resources
         from keyquorum_gpu_worker.jail.runner import run_job
-        from keyquorum_gpu_worker.scratch import JobFolder
+        from keyquorum_gpu_worker.jail.scratch import JobFolder
 
         with JobFolder(Path("mounted"), None) as folder:
             command = ("sh", "-c", "echo secret-text > secret-name; cat secret-name")
@@ -249,7 +249,7 @@ def test_killed_workers_job_dies_and_its_folder_is_swept(tmp_path: Path) -> None
         from keyquorum_core.job.manifest import Resources
         from keyquorum_gpu_worker.jail.runner import run_job
         from keyquorum_gpu_worker.jail.specification import choose_user
-        from keyquorum_gpu_worker.scratch import JobFolder
+        from keyquorum_gpu_worker.jail.scratch import JobFolder
         base = Path({str(tmp_path)!r})
         with JobFolder(base, choose_user(base)) as folder:
             (folder.work / "job.py").write_text(

@@ -17,14 +17,14 @@ from keyquorum_core.job.artifact import binding, encrypt_stream
 from keyquorum_core.job.manifest import open_opening, payload
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.protocol import WINDOW_SECONDS, Leaf
-from keyquorum_gpu_worker.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.key_release import make_evidence, read_windows
+from keyquorum_gpu_worker.coordinator.transfer import ChunkSource
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_gpu_worker.keys import JobKeys, wipe
 from keyquorum_gpu_worker.plaintext import unpack
-from keyquorum_gpu_worker.release import make_evidence, read_windows
-from keyquorum_gpu_worker.scratch import JobFolder
-from keyquorum_gpu_worker.transfer import ChunkSource
 from tests.support.fake_worker_service import FakeCluster, FakeJob
 from tests.support.vendor import MEASUREMENT, development_chip
 

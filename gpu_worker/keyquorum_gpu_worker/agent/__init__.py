@@ -1,6 +1,5 @@
 """The agent: holds the lease of one service, and provides its secrets and data in this machine (docs/services.md).
 
-- ``commands``: ``keyquorum-worker agent``
 - ``settings``: reads agent.toml
 - ``session``: a service from its first lease to its end
 - ``leasing``: verifies the service, and asks the custodians

@@ -20,7 +20,7 @@ from keyquorum_core.job.service import MAX_BUNDLE
 from keyquorum_core.release.answers import JobBinding
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.agent.settings import Access, Placement
-from keyquorum_gpu_worker.data_download import read_body
+from keyquorum_gpu_worker.coordinator.data_download import read_body
 from keyquorum_protos.wire.data_sets import decrypt_body
 from keyquorum_protos.wire.logs import logger
 

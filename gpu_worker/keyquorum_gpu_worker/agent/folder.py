@@ -12,7 +12,7 @@ from typing import Final
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_gpu_worker.agent.settings import SOCKET
 from keyquorum_gpu_worker.jail import kernel
-from keyquorum_gpu_worker.scratch import file_system_of, remove_tree
+from keyquorum_gpu_worker.jail.scratch import file_system_of, remove_tree
 
 __all__ = ["MEMORY", "Folder"]
 

@@ -13,14 +13,14 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import MANIFEST_TYPE, Manifest, job_id, open_manifest, parse, subject
 from keyquorum_core.release.answers import Answers, JobBinding
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
-from keyquorum_gpu_worker.documents import rules_of
+from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
+from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.documents import rules_of
+from keyquorum_gpu_worker.coordinator.key_release import gather
+from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import Grant, boottime
-from keyquorum_gpu_worker.link import Link
-from keyquorum_gpu_worker.release import gather
-from keyquorum_gpu_worker.rosters import RosterInUse
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
 from keyquorum_protos.v1.sealing_pb2 import GetJobDataRequest

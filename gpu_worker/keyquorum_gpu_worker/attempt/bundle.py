@@ -12,9 +12,9 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.attachments import SHARED, SHARED_KIND, SharedBundle
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
-from keyquorum_gpu_worker.documents import JobDocuments
-from keyquorum_gpu_worker.link import Link
-from keyquorum_gpu_worker.transfer import Waits, download_through
+from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.transfer import Waits, download_through
 
 __all__ = ["StoredBundle", "find_bundle"]
 

@@ -15,8 +15,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_gpu_worker.attempt.snapshot import MAX_ENTRIES, ChangedError, Listing, Snapshots
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.documents import JobDocuments
-from keyquorum_gpu_worker.transfer import download_through, upload
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.transfer import download_through, upload
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 __all__ = ["Checkpoints"]

@@ -14,13 +14,13 @@ from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_gpu_worker.attempt.outputs import Outputs
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.data_download import read_body
-from keyquorum_gpu_worker.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.data_download import read_body
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.transfer import Waits
 from keyquorum_gpu_worker.jail.runner import JobRun
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.plaintext import room_for_files
-from keyquorum_gpu_worker.scratch import JobFolder
-from keyquorum_gpu_worker.transfer import Waits
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1.sealing_pb2_grpc import SealingStub
 from keyquorum_protos.wire.data_sets import decrypt_body

@@ -16,18 +16,18 @@ from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.outputs import collect_outputs
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
-from keyquorum_gpu_worker.documents import JobDocuments
-from keyquorum_gpu_worker.ending import Ending
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
+from keyquorum_gpu_worker.coordinator.telemetry import Telemetry
 from keyquorum_gpu_worker.environment.provider import Environment
-from keyquorum_gpu_worker.heartbeat import Heartbeat
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user
+from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed, room_for_files, seal_log, seal_output, unpack
-from keyquorum_gpu_worker.scratch import JobFolder
-from keyquorum_gpu_worker.telemetry import Telemetry
 
 __all__ = ["Execution"]
 

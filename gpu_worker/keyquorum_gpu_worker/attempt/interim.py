@@ -15,12 +15,12 @@ from keyquorum_core.job.interim import MAX_PIECE, checkpoint_binding, seal_piece
 from keyquorum_gpu_worker.attempt.checkpoints import Checkpoints
 from keyquorum_gpu_worker.attempt.snapshot import Snapshots
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
-from keyquorum_gpu_worker.documents import JobDocuments
-from keyquorum_gpu_worker.heartbeat import Heartbeat
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
+from keyquorum_gpu_worker.coordinator.telemetry import Telemetry
+from keyquorum_gpu_worker.coordinator.transfer import patient
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_gpu_worker.keys import wipe
-from keyquorum_gpu_worker.scratch import JobFolder
-from keyquorum_gpu_worker.telemetry import Telemetry
-from keyquorum_gpu_worker.transfer import patient
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.retry import insist
 

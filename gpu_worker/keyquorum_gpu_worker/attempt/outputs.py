@@ -22,7 +22,7 @@ from keyquorum_core.job.bundle_names import NameSet, split_name
 from keyquorum_gpu_worker.jail.launcher import SHORT_TMP
 from keyquorum_gpu_worker.jail.limits import setting
 from keyquorum_gpu_worker.jail.own_root import inside
-from keyquorum_gpu_worker.scratch import MAX_DEPTH, MAX_ENTRIES, JobFolder
+from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, MAX_ENTRIES, JobFolder
 
 __all__ = ["NOTES", "Outputs", "collect_outputs"]
 

@@ -20,7 +20,7 @@ from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.bundle import BundleLimits, read_bundle, write_bundle
-from keyquorum_gpu_worker.scratch import MAX_DEPTH, JobFolder, remove_tree
+from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, JobFolder, remove_tree
 
 __all__ = ["MAX_ENTRIES", "ChangedError", "Listing", "Snapshots"]
 

@@ -21,9 +21,9 @@ from keyquorum_gpu_worker.environment.egress import Networks, Note, Relay
 from keyquorum_gpu_worker.environment.shelf import Shelf
 from keyquorum_gpu_worker.environment.software import install
 from keyquorum_gpu_worker.jail.runner import probe
+from keyquorum_gpu_worker.jail.scratch import JobFolder, protection_of, remove_tree
 from keyquorum_gpu_worker.jail.specification import PATH, Setup
 from keyquorum_gpu_worker.plaintext import FileWriter, room_for_files
-from keyquorum_gpu_worker.scratch import JobFolder, protection_of, remove_tree
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["ALWAYS", "Environment", "Provider"]

@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 
 from keyquorum_core.errors import UnavailableError
-from keyquorum_gpu_worker.scratch import JobFolder
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 
 __all__ = ["KEPT_SECONDS", "Shelf"]
 

@@ -14,8 +14,8 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import ImageConfig
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail.runner import run_job
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_gpu_worker.jail.specification import Setup
-from keyquorum_gpu_worker.scratch import JobFolder
 
 __all__ = ["install"]
 

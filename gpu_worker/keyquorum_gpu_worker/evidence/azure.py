@@ -25,7 +25,7 @@ from keyquorum_gpu_worker.evidence.sev_snp import endorsements_for
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 from keyquorum_gpu_worker.evidence.tdx import cut_quote, read_collateral
 from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
-from keyquorum_gpu_worker.tss import DEFAULT_TCTI, Tss, read_nv
+from keyquorum_gpu_worker.evidence.tss import DEFAULT_TCTI, Tss, read_nv
 from keyquorum_protos.wire.logs import logger
 
 __all__ = ["AzureSnp", "AzureTdx", "AzureVm"]

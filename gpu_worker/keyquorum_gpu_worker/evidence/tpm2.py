@@ -19,7 +19,7 @@ from keyquorum_core.attestation.tpm2.verify import Tpm2Evidence, qualifying_data
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded
-from keyquorum_gpu_worker.tss import DEFAULT_TCTI, Tss
+from keyquorum_gpu_worker.evidence.tss import DEFAULT_TCTI, Tss
 
 __all__ = ["Tpm2", "persistent_handle"]
 

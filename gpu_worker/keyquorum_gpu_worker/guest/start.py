@@ -16,10 +16,11 @@ from pathlib import Path
 from keyquorum_core.attestation.tpm2.messages import answer_bytes, candidate_bytes, parse_credential
 from keyquorum_core.attestation.tpm2.structures import parse_quote
 from keyquorum_core.errors import Reason, StateError, UnavailableError
-from keyquorum_gpu_worker import cli, enrolment
+from keyquorum_gpu_worker import cli
+from keyquorum_gpu_worker.cli.tpm import configured_tpm
+from keyquorum_gpu_worker.enrolment import tpm as enrolment
 from keyquorum_gpu_worker.guest.folder import make_folder
 from keyquorum_gpu_worker.guest.volume import MAX_VOLUME, SERIAL, Volume
-from keyquorum_gpu_worker.tpm_commands import configured_tpm
 from keyquorum_protos.wire.refusals import refusals
 
 __all__ = ["main"]

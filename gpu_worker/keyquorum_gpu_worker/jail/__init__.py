@@ -9,6 +9,7 @@
 - ``landlock``: limits access to files
 - ``seccomp``: limits system calls
 - ``processes``: finds, measures and ends processes
+- ``scratch``: the private folder for a job's plaintext
 - ``fscrypt``: encrypts a job's folder on a disk
 - ``kernel``: system calls that Python does not offer
 """

@@ -18,8 +18,8 @@ from collections.abc import Callable
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail.namespaces import private_bytes_used
 from keyquorum_gpu_worker.jail.processes import exact_memory, usage_of
+from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, JobFolder, measure
 from keyquorum_gpu_worker.jail.specification import most_processes
-from keyquorum_gpu_worker.scratch import MAX_DEPTH, JobFolder, measure
 
 __all__ = ["LOOK_SECONDS", "Watch", "setting"]
 

@@ -21,8 +21,8 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.limits import LOOK_SECONDS, Watch
 from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
+from keyquorum_gpu_worker.jail.scratch import JobFolder
 from keyquorum_gpu_worker.jail.specification import PATH, Setup, choose_user, specify
-from keyquorum_gpu_worker.scratch import JobFolder
 
 __all__ = ["LOG_BYTES", "JobRun", "probe", "run_job"]
 

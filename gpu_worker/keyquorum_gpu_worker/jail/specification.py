@@ -17,7 +17,7 @@ from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel, landlock, namespaces
 from keyquorum_gpu_worker.jail.launcher import JailSpec, find_program
 from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
-from keyquorum_gpu_worker.scratch import MAX_ENTRIES, JobFolder
+from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, JobFolder
 
 __all__ = [
     "PATH",

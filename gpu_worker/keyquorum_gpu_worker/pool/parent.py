@@ -14,7 +14,7 @@ from typing import Any, cast
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.manifest import MANIFEST_TYPE, parse
-from keyquorum_gpu_worker.ending import JobEnd
+from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.machine.shares import Share
 from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1 import coordinator_pb2 as pb

@@ -9,8 +9,8 @@ from typing import Any, Final, cast
 
 from keyquorum_core.attestation.development import MEASUREMENT, DevelopmentVendor
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_gpu_worker.attest import made_document, shown
 from keyquorum_gpu_worker.config import CONFIG_NAME, load_config, sources_in
+from keyquorum_gpu_worker.evidence.inspection import made_document, shown
 from keyquorum_protos.wire.atomic import make_folder, replace_file
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.joining import install

@@ -13,7 +13,7 @@ from keyquorum_protos.wire.refusals import refusals
 
 if TYPE_CHECKING:
     from keyquorum_gpu_worker.evidence.tpm2 import Tpm2
-    from keyquorum_gpu_worker.tss import Tss
+    from keyquorum_gpu_worker.evidence.tss import Tss
 
 __all__ = ["app", "configured_tpm"]
 
@@ -39,7 +39,7 @@ def create_ak(
 ) -> None:
     """Step 1: make an attestation key in the TPM, at the handle `ak_handle` of worker.toml."""
     with refusals(as_json):
-        from keyquorum_gpu_worker import enrolment
+        from keyquorum_gpu_worker.enrolment import tpm as enrolment
 
         chosen = _chosen(enrolment.AKS, algorithm, "--algorithm")
         tss, handle = _place(directory)
@@ -67,7 +67,7 @@ def enrol(
     """
     with refusals(as_json):
         from keyquorum_core.attestation.tpm2.messages import candidate_bytes
-        from keyquorum_gpu_worker import enrolment
+        from keyquorum_gpu_worker.enrolment import tpm as enrolment
 
         chosen = _chosen(enrolment.EKS, ek, "--ek")
         tss, handle = _place(directory)
@@ -90,7 +90,7 @@ def activate(
     """
     with refusals(as_json):
         from keyquorum_core.attestation.tpm2.messages import answer_bytes, parse_credential
-        from keyquorum_gpu_worker import enrolment
+        from keyquorum_gpu_worker.enrolment import tpm as enrolment
 
         chosen = _chosen(enrolment.EKS, ek, "--ek")
         tss, handle = _place(directory)
@@ -113,7 +113,7 @@ def google_ak(
     with refusals(as_json):
         import ssl
 
-        from keyquorum_gpu_worker import enrolment
+        from keyquorum_gpu_worker.enrolment import tpm as enrolment
 
         index = _chosen(enrolment.GOOGLE_AKS, algorithm, "--algorithm")
         pem = ssl.DER_cert_to_PEM_cert(enrolment.google_ak(*_place(directory), index))

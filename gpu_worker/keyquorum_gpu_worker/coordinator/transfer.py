@@ -19,7 +19,7 @@ from typing import BinaryIO, TypeVar
 import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_gpu_worker.link import PATIENCE_SECONDS, Link
+from keyquorum_gpu_worker.coordinator.connection import PATIENCE_SECONDS, Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.retry import Backoff, insist
 

@@ -18,7 +18,7 @@ from keyquorum_core.attestation.tpm2.credential import Credential
 from keyquorum_core.attestation.tpm2.enrolment import Candidate
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_gpu_worker.evidence.source import unavailable
-from keyquorum_gpu_worker.tss import Tss, read_nv
+from keyquorum_gpu_worker.evidence.tss import Tss, read_nv
 
 __all__ = ["AKS", "EKS", "GOOGLE_AKS", "EndorsementKey", "activate", "candidate", "create_ak", "google_ak"]
 

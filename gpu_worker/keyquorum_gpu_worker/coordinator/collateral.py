@@ -17,7 +17,7 @@ from keyquorum_core.collateral.endorsing import complete, endorse, spans
 from keyquorum_core.collateral.needs import VENDORS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
-from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.wire.logs import logger
 

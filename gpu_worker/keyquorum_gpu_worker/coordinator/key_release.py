@@ -25,11 +25,11 @@ from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.clocks import about_clocks
 from keyquorum_core.release.presentation import sign_presentation
 from keyquorum_core.release.protocol import Answer, Window, open_window
-from keyquorum_gpu_worker.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import Grant, boottime
-from keyquorum_gpu_worker.link import Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import from_status
 

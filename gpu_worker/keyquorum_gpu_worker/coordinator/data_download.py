@@ -12,10 +12,10 @@ from typing import Any, TypeVar
 from keyquorum_core.datasets.header import Header
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_gpu_worker.block_cache import BlockCache
 from keyquorum_gpu_worker.config import WorkerConfig
-from keyquorum_gpu_worker.link import Link
-from keyquorum_gpu_worker.transfer import Waits, patient
+from keyquorum_gpu_worker.coordinator.block_cache import BlockCache
+from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.transfer import Waits, patient
 from keyquorum_protos.wire.blocks.layout import split_digests
 from keyquorum_protos.wire.blocks.transfer import CONNECTIONS, Transfer
 

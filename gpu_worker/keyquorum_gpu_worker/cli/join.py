@@ -1,4 +1,4 @@
-"""``keyquorum-worker join``."""
+"""``keyquorum-worker join``: asks a cluster to admit this machine as a worker."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def join(
     You can repeat the command: an existing worker keeps its key and its
     configuration.
     """
-    from keyquorum_gpu_worker.joining import join_cluster
+    from keyquorum_gpu_worker.enrolment.joining import join_cluster
 
     with refusals():
         join_cluster(link, directory, name, evidence, words)

@@ -2,6 +2,14 @@
 
 The docstrings of commands are their help texts. Typer keeps the line breaks after the first paragraph, so those lines
 are at most 78 characters long to fit a terminal of 80 columns.
+
+This module has the commands ``run`` and ``attest``.
+
+- ``__main__``: the entry point for ``python -m``
+- ``agent``: the commands that serve a service's secrets and data
+- ``join``: the command that joins a cluster
+- ``tpm``: the commands that enrol the TPM
+- ``health_probes``: answers HTTP probes for ``run --health-listen``
 """
 
 from __future__ import annotations
@@ -14,15 +22,13 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker import tpm_commands
-from keyquorum_gpu_worker.agent import commands as agent_commands
-from keyquorum_gpu_worker.join_command import join
+from keyquorum_gpu_worker.cli import agent, join, tpm
 from keyquorum_protos.wire.help_texts import join_lines
 from keyquorum_protos.wire.lifetime import loading, run_service
 from keyquorum_protos.wire.refusals import refuse, show_refusal
 
 if TYPE_CHECKING:
-    from keyquorum_gpu_worker.ending import JobEnd
+    from keyquorum_gpu_worker.job_end import JobEnd
     from keyquorum_gpu_worker.pool.parent import Pool
     from keyquorum_gpu_worker.worker import Worker
 
@@ -36,8 +42,8 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 
-app.add_typer(agent_commands.app, name="agent")
-app.add_typer(tpm_commands.app, name="tpm")
+app.add_typer(agent.app, name="agent")
+app.add_typer(tpm.app, name="tpm")
 
 _STOPPED = 75  # EX_TEMPFAIL: a scheduler may start the job again
 _WORKER_FAILED = 125  # as with docker run, env and timeout
@@ -116,7 +122,7 @@ async def _run(
     worker: Worker, server: Worker | Pool, only: str | None, drain: float, as_json: bool, health: str | None
 ) -> JobEnd | None:
     """Returns the end of the last job. ``only`` is the one job to run, or empty for any one job."""
-    from keyquorum_gpu_worker.health import answering_probes
+    from keyquorum_gpu_worker.cli.health_probes import answering_probes
     from keyquorum_gpu_worker.stopping import run_until_stopped
 
     last = None
@@ -163,8 +169,8 @@ def attest(
     tests.
     """
     try:
-        from keyquorum_gpu_worker.attest import made_document, parse_nonce, shown, write_files
         from keyquorum_gpu_worker.config import load_config, load_sources
+        from keyquorum_gpu_worker.evidence.inspection import made_document, parse_nonce, shown, write_files
 
         sources = load_sources(load_config(directory))
         document = made_document(sources, [parse_nonce(each) for each in nonce or []])
@@ -192,14 +198,10 @@ def _print_evidence(found: dict[str, Any]) -> None:
         print(f"{'endorsements':>16}  {len(item['endorsements'])}")
 
 
-app.command()(join)
+app.command()(join.join)
 
 
 def main() -> None:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")
     join_lines(app)
     app()
-
-
-if __name__ == "__main__":
-    main()

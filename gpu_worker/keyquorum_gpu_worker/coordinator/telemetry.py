@@ -26,7 +26,7 @@ from keyquorum_core.job.telemetry import (
     sign_batch,
     worker_digest,
 )
-from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 __all__ = ["TELEMETRY_SECONDS", "Telemetry"]

@@ -9,7 +9,7 @@ from types import TracebackType
 from typing import Self
 
 from keyquorum_core.errors import KeyquorumError, UnavailableError
-from keyquorum_gpu_worker.link import Link
+from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.retry import may_pass
 from keyquorum_protos.wire.tracing import Span
