@@ -8,7 +8,6 @@ were never shown to anyone. An existing custodian's folder is never changed.
 from __future__ import annotations
 
 import dataclasses
-import os
 import shutil
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -24,7 +23,7 @@ from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, check_names
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import abandon
-from keyquorum_protos.wire.atomic import sync_file
+from keyquorum_protos.wire import atomic
 from keyquorum_protos.wire.certificates import TlsIdentity, self_signed
 from keyquorum_protos.wire.ports import choose_port, parse_address
 
@@ -38,7 +37,6 @@ __all__ = [
     "admin_identity",
     "initialise",
     "make_keys",
-    "write_file",
 ]
 
 TLS_CERTIFICATE = "tls-cert.pem"
@@ -147,9 +145,8 @@ def initialise(
             stage, config, address or config.listen, sealing, now, suite, opslimit, memlimit, keystore, furnish
         )
         for folder in [*(path for path in stage.iterdir() if path.is_dir()), stage]:
-            sync_file(folder)
-        stage.rename(target)
-        sync_file(target.parent)
+            atomic.sync_file(folder)
+        atomic.publish(stage, target, move="rename")
     except OSError as error:
         shutil.rmtree(stage, ignore_errors=True)
         raise UnavailableError(
@@ -192,7 +189,7 @@ def _fill(
             (folder / name).mkdir(mode=0o700)
         furnish(folder, store)
         for name, data in {**made.files, CONFIG_NAME: render_config(config).encode()}.items():
-            write_file(folder / name, data)
+            atomic.write_staged(folder / name, data)
     except BaseException:
         abandon(store)
         raise
@@ -215,15 +212,6 @@ def _remove_leftover(stage: Path, config: CustodianConfig) -> None:
             next_step="Move it to another place, then run init again.",
         )
     shutil.rmtree(stage)
-
-
-def write_file(path: Path, data: bytes) -> None:
-    """Write a new file with mode 0600, and wait until it is on the disk. Raises :class:`OSError`."""
-    descriptor = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
 
 
 def _choose_port(address: str, what: str) -> str:

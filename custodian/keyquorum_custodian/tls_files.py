@@ -11,7 +11,6 @@ own operator is pinned only in the folder, and the custodian replaces it without
 from __future__ import annotations
 
 import contextlib
-import os
 import shutil
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -25,7 +24,7 @@ from keyquorum_core.operators.roster import EnrolmentCard, Roster, RosterCustodi
 from keyquorum_custodian import enrolment
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, CARD, TLS_CERTIFICATE, TLS_KEY
-from keyquorum_protos.wire.atomic import replace_file, sync_file
+from keyquorum_protos.wire.atomic import publish, replace_file, sync_file, write_staged
 from keyquorum_protos.wire.certificates import DAY, dates_of, is_authority, self_signed
 from keyquorum_protos.wire.expiry import Expiry, expiry_of, warnings
 from keyquorum_protos.wire.files import read_bytes
@@ -89,10 +88,9 @@ def put_next(config: CustodianConfig, files: Mapping[str, bytes]) -> None:
             _erase(each)
         partial.mkdir(mode=0o700)
         for name, data in files.items():
-            enrolment.write_file(partial / name, data)
+            write_staged(partial / name, data)
         sync_file(partial)
-        partial.rename(folder)
-        sync_file(config.directory)
+        publish(partial, folder, move="rename")
 
 
 def take_next(config: CustodianConfig, named: str) -> None:
@@ -187,16 +185,14 @@ def _replace(path: Path, data: bytes) -> None:
     """Replace a file atomically, and overwrite its old contents on the disk.
 
     The old contents are overwritten after the new ones are on the disk, and before the rename.
-    :func:`keyquorum_protos.wire.atomic.replace_file` has no step in between for this.
     """
     if path.is_file() and path.read_bytes() == data:
         return
     partial = path.with_name(f".{path.name}.partial")
     partial.unlink(missing_ok=True)
-    enrolment.write_file(partial, data)
+    write_staged(partial, data)
     _overwrite(path)
-    partial.replace(path)
-    sync_file(path.parent)
+    publish(partial, path)
 
 
 def _erase(folder: Path) -> None:
@@ -214,8 +210,7 @@ def _overwrite(path: Path) -> None:
     if path.is_file():
         with path.open("r+b") as file:
             file.write(bytes(path.stat().st_size))
-            file.flush()
-            os.fsync(file.fileno())
+        sync_file(path)
 
 
 @contextlib.contextmanager

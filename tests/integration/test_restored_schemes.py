@@ -16,7 +16,6 @@ import pytest
 from keyquorum_core.crypto import keywrap
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import open_card
-from keyquorum_custodian import enrolment
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.restore_state import Standing
@@ -26,6 +25,7 @@ from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.backup_files import RECIPIENT_PURPOSE
 from keyquorum_custodian.trust.owners import load_operators
+from keyquorum_protos.wire import atomic
 from tests.support.ceremonies import derived
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.restoring import KEY, all_say, approve, back_up, enrol
@@ -117,14 +117,14 @@ def test_a_restore_that_fails_leaves_nothing_in_the_module(
     if failing == "the backup's end":
         backup = backup[:-1]
     else:
-        write = enrolment.write_file
+        write = atomic.write_staged
 
         def full(path: Path, data: bytes) -> None:
             if path.name == "custodian.toml":
                 raise OSError(28, "No space left on device")
             write(path, data)
 
-        monkeypatch.setattr(enrolment, "write_file", full)
+        monkeypatch.setattr(atomic, "write_staged", full)
     soft, operators = a_token(), committee.folder / "operators.json"
     with pytest.raises(KeyquorumError):
         restore(

@@ -30,7 +30,7 @@ from keyquorum_custodian.keystore.store import Keystore, ReleaseRecord
 from keyquorum_custodian.node import open_node
 from keyquorum_custodian.server.serve import serve
 from keyquorum_custodian.trust.owners import load_operators
-from keyquorum_protos.wire import logs
+from keyquorum_protos.wire import atomic, logs
 from tests.support.custodian import PASSPHRASE
 
 _left = -1
@@ -104,16 +104,16 @@ def main(command: str, directory: str, number: str, when: str) -> None:
     global _left, _when, _counted
     if command == "init":
         _left, _when = int(number), when
-        write = enrolment.write_file
-        enrolment.write_file = lambda path, data: _step(write, path, data)
+        write = atomic.write_staged
+        atomic.write_staged = lambda path, data: _step(write, path, data)
         config = CustodianConfig(Path(directory), "ch-1", "CH", "demo", "127.0.0.1:7001", "127.0.0.1:7002", "")
         enrolment.initialise(
             config, PASSPHRASE, now=1_700_000_000, opslimit=1, memlimit=8 << 10, keystore=DyingKeystore
         )
     elif command == "restore":
         _left, _when = int(number), when
-        write = enrolment.write_file
-        enrolment.write_file = lambda path, data: _step(write, path, data)
+        write = atomic.write_staged
+        atomic.write_staged = lambda path, data: _step(write, path, data)
         folder = Path(directory)
         operators = folder.parent / "operators.json"
         restore.restore(

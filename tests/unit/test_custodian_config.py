@@ -141,7 +141,7 @@ def test_init_on_a_full_disk_leaves_nothing(tmp_path: Path, monkeypatch: pytest.
     def full(path: Path, data: bytes) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr("keyquorum_custodian.enrolment.write_file", full)
+    monkeypatch.setattr("keyquorum_protos.wire.atomic.write_staged", full)
     with pytest.raises(UnavailableError) as caught:
         init(tmp_path / "ch-1")
     assert caught.value.reason is Reason.STORAGE

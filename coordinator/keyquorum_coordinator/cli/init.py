@@ -7,7 +7,6 @@ Existing files are never overwritten. ``init`` fills a temporary folder and rena
 from __future__ import annotations
 
 import dataclasses
-import os
 import shutil
 from pathlib import Path
 
@@ -31,7 +30,7 @@ from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, encode_log_key, l
 from keyquorum_core.encoding import names
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_protos.wire.atomic import replace_file
+from keyquorum_protos.wire.atomic import publish, replace_file, write_staged
 from keyquorum_protos.wire.certificates import CertificateAuthority, dates_of, self_signed, spiffe_id
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.ports import choose_port, parse_address
@@ -69,19 +68,19 @@ def initialise(config: CoordinatorConfig, *, now: int, signer: LogSigner | None 
     try:
         shutil.rmtree(stage, ignore_errors=True)
         stage.mkdir(parents=True, mode=0o700)
-        _write(stage / config.tls_certificate, identity.certificate, 0o644)
-        _write(stage / config.tls_key, identity.key, 0o600)
-        _write(stage / config.clients_ca, authority.certificate, 0o644)
-        _write(stage / config.clients_ca_key, authority.key, 0o600)
-        _write(stage / config.log_key, encode_log_key(signer), 0o600)
-        _write(stage / LOG_VKEY, signer.keys.encode().encode() + b"\n", 0o644)
-        _write(stage / DRILL_KEY, encode_drill_key(drill), 0o600)
-        _write(stage / DRILL_PUBLIC, encode_drill_public(drill), 0o644)
-        _write(stage / CONFIG_NAME, render_config(config).encode(), 0o644)
+        write_staged(stage / config.tls_certificate, identity.certificate, mode=0o644)
+        write_staged(stage / config.tls_key, identity.key, mode=0o600)
+        write_staged(stage / config.clients_ca, authority.certificate, mode=0o644)
+        write_staged(stage / config.clients_ca_key, authority.key, mode=0o600)
+        write_staged(stage / config.log_key, encode_log_key(signer), mode=0o600)
+        write_staged(stage / LOG_VKEY, signer.keys.encode().encode() + b"\n", mode=0o644)
+        write_staged(stage / DRILL_KEY, encode_drill_key(drill), mode=0o600)
+        write_staged(stage / DRILL_PUBLIC, encode_drill_public(drill), mode=0o644)
+        write_staged(stage / CONFIG_NAME, render_config(config).encode(), mode=0o644)
         for folder in ("artifacts", config.bulletins):
             (stage / folder).mkdir(mode=0o700)
         create_ledger(dataclasses.replace(config, directory=stage), signer, now=now)
-        stage.rename(target)
+        publish(stage, target, move="rename")
     except OSError as error:
         raise UnavailableError(
             Reason.STORAGE, f"could not create the coordinator's folder {target}", actual=error.strerror
@@ -121,7 +120,7 @@ def issue_certificate(
     try:
         out.mkdir(parents=True, exist_ok=True, mode=0o700)
         for file, (data, mode) in files.items():
-            _write(out / file, data, mode)
+            write_staged(out / file, data, mode=mode)
     except FileExistsError as error:
         raise StateError(Reason.EXISTS, f"{error.filename} already exists. It was not changed") from None
     except OSError as error:
@@ -144,15 +143,6 @@ def renew_authority(directory: Path, *, now: int) -> int:
     replace_file(config.path(config.clients_ca), made.identity.certificate)
     replace_file(config.path(config.clients_ca_key), made.identity.key, mode=0o600)
     return made.expires_at
-
-
-def _write(path: Path, data: bytes, mode: int) -> None:
-    """Write and sync a new file. Raises :class:`FileExistsError` if it exists."""
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
 
 
 def with_free_port(address: str, what: str) -> str:

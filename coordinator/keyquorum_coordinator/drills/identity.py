@@ -8,7 +8,6 @@ Custodians only give it shares of canary keys, which protect nothing.
 from __future__ import annotations
 
 import base64
-import os
 from pathlib import Path
 from typing import Final
 
@@ -18,6 +17,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_protos.wire.atomic import publish, write_staged
 from keyquorum_protos.wire.files import read_private
 
 __all__ = [
@@ -109,10 +109,5 @@ def _write(path: Path, data: bytes, mode: int) -> None:
     """Write a new file completely or not at all. Raises :class:`FileExistsError` if it exists."""
     partial = path.with_name(f".{path.name}.partial")
     partial.unlink(missing_ok=True)
-    descriptor = os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
-    with os.fdopen(descriptor, "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    os.link(partial, path)
-    partial.unlink()
+    write_staged(partial, data, mode=mode)
+    publish(partial, path, move="link")

@@ -42,6 +42,7 @@ from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Seat
 from keyquorum_core.policy.lists import LIST_KINDS, ControlledList
 from keyquorum_core.policy.seat import PolicySeat, SteadyTime
 from keyquorum_core.quorum import Quorum
+from keyquorum_protos.wire.atomic import publish, write_staged
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["KINDS", "SEAT", "CoordinatorPolicy", "install_document", "policy_signers"]
@@ -239,11 +240,9 @@ def install_document(config: CoordinatorConfig, envelope: bytes) -> Bulletin:
     partial = target.with_name(f".{target.name}.partial")
     try:
         target.parent.mkdir(mode=0o700, exist_ok=True)
-        with partial.open("wb") as file:
-            file.write(envelope)
-            file.flush()
-            os.fsync(file.fileno())
-        partial.replace(target)
+        partial.unlink(missing_ok=True)
+        write_staged(partial, envelope, mode=0o666)
+        publish(partial, target)
     except OSError as error:
         partial.unlink(missing_ok=True)
         raise UnavailableError(Reason.STORAGE, f"could not write {target}", actual=error.strerror) from None

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import secrets
 import shutil
 from collections.abc import Callable
@@ -25,6 +24,7 @@ from obstore.exceptions import BaseError
 from obstore.store import AzureStore, GCSStore, LocalStore, ObjectStore, S3Store, from_url
 
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_protos.wire.atomic import publish, sync_file, write_staged
 from keyquorum_protos.wire.files import local_folder
 
 __all__ = ["ObjectStorage", "Objects", "open_objects", "stored"]
@@ -101,22 +101,15 @@ class Objects:
         target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         stage = target.with_name(f"{target.name}#{secrets.token_hex(8)}")  # like obstore's own temporary files
         try:
-            with stage.open("xb") as file:
-                file.write(data)
-                file.flush()
-                os.fsync(file.fileno())
-            stage.replace(target)
+            write_staged(stage, data, mode=0o666)
+            publish(stage, target)
         except BaseException:
             stage.unlink(missing_ok=True)
             raise
-        for folder in target.parents:  # sync all of them, because any could be new
-            descriptor = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
-            try:
-                os.fsync(descriptor)
-            finally:
-                os.close(descriptor)
-            if folder == self._folder:
+        for folder in target.parent.parents:  # sync the folders above it too, because any could be new
+            if not folder.is_relative_to(self._folder):
                 break
+            sync_file(folder)
 
     def paths(self, prefix: str) -> list[str]:
         return list(self.sizes(prefix))

@@ -41,6 +41,7 @@ from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.owners import Operators
+from keyquorum_protos.wire import atomic
 from keyquorum_protos.wire.timestamps import utc
 
 __all__ = ["Restored", "restore"]
@@ -172,20 +173,20 @@ def _write_files(
 ) -> None:
     """Write the files of the old custodian's operator, but ``operators`` instead of the operators file in the
     backup."""
-    enrolment.write_file(folder / config.operators, operators)
+    atomic.write_staged(folder / config.operators, operators)
     if config.policy_signers != config.operators and POLICY_SIGNERS in files:
-        enrolment.write_file(folder / config.policy_signers, files[POLICY_SIGNERS])
+        atomic.write_staged(folder / config.policy_signers, files[POLICY_SIGNERS])
     for name, data in files.items():
         if name.startswith(OWNER):
             if not _inside(name.removeprefix(OWNER)):
                 raise MalformedError(Reason.MALFORMED, "invalid file name in the backup", actual=ascii(name[:80]))
-            enrolment.write_file(folder / config.owners / f"{name.removeprefix(OWNER)}.json", data)
+            atomic.write_staged(folder / config.owners / f"{name.removeprefix(OWNER)}.json", data)
         elif name not in (CONFIGURATION, OPERATORS, POLICY_SIGNERS):
             raise MalformedError(Reason.MALFORMED, "unknown file in the backup", actual=ascii(name[:80]))
     (folder / config.rosters).mkdir(mode=0o700)
     for record in head:
         if record.kind == "roster-file":
-            enrolment.write_file(folder / config.rosters / f"{record.number('version')}.json", record.data)
+            atomic.write_staged(folder / config.rosters / f"{record.number('version')}.json", record.data)
 
 
 def _write_bulletins(folder: Path, store: Keystore) -> None:
@@ -194,7 +195,7 @@ def _write_bulletins(folder: Path, store: Keystore) -> None:
         name = f"{kind}.json"
         if Path(name).name != name or not name.isprintable():
             raise MalformedError(Reason.MALFORMED, "invalid kind of document in the backup", actual=ascii(name[:80]))
-        enrolment.write_file(folder / name, blob(envelope))
+        atomic.write_staged(folder / name, blob(envelope))
 
 
 def _insert(store: Keystore, record: Record, now: int) -> None:

@@ -5,13 +5,13 @@ On the screen, each officer must repeat some words of the share before the next 
 
 from __future__ import annotations
 
-import os
 import secrets
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_protos.wire.atomic import write_staged
 
 __all__ = ["Screen", "show_shares", "write_shares"]
 
@@ -99,14 +99,9 @@ def write_shares(folder: Path, shares: Sequence[str], threshold: int, custodian:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         for number, share in enumerate(shares, 1):
             path = folder / f"{custodian}-share-{number}-of-{len(shares)}.txt"
-            descriptor = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
+            text = f"# custodian {custodian}: any {threshold} of {len(shares)} shares open it\n{share}\n"
+            write_staged(path, text.encode())
             made.append(path)
-            with os.fdopen(descriptor, "wb") as file:
-                file.write(
-                    f"# custodian {custodian}: any {threshold} of {len(shares)} shares open it\n{share}\n".encode()
-                )
-                file.flush()
-                os.fsync(file.fileno())
     except OSError as error:
         for path in made:
             path.unlink(missing_ok=True)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import os
 from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -26,12 +25,12 @@ from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import open_roster
 from keyquorum_custodian.backup.create import write_backup
 from keyquorum_custodian.config import load_config
-from keyquorum_custodian.enrolment import write_file
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.client import admin_channel
 from keyquorum_custodian.trust.owners import Operators
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1.restoration_pb2_grpc import BackupsStub
+from keyquorum_protos.wire.atomic import StagedFile, publish, write_staged
 from keyquorum_protos.wire.errors import from_rpc_error
 from keyquorum_protos.wire.files import read_bytes
 
@@ -58,8 +57,8 @@ def new_recipient(path: Path, passphrase: str, suite: str) -> str:
     wrapped = keywrap.wrap(key.to_seed_bytes(), passphrase, purpose=RECIPIENT_PURPOSE)
     public = jcs.dumps({"format": RECIPIENT_PURPOSE, "hpke": base64.b64encode(key.public).decode()})
     with _new_files(path, path.with_name(f"{path.name}.pub")):
-        write_file(path, wrapped)
-        write_file(path.with_name(f"{path.name}.pub"), public)
+        write_staged(path, wrapped)
+        write_staged(path.with_name(f"{path.name}.pub"), public)
     return fingerprint(key.public)
 
 
@@ -103,17 +102,15 @@ def load_recipient(path: Path, passphrase: str) -> RecipientKey:
 @contextlib.contextmanager
 def _partial(out: Path) -> Iterator[BinaryIO]:
     """Open a temporary file that becomes ``out`` when it is complete and on the disk."""
-    partial = out.with_name(f".{out.name}.partial")
     with _new_files(out):
+        staged = StagedFile(out, temporary=out.with_name(f".{out.name}.partial"))
         try:
-            descriptor = os.open(partial, os.O_CREAT | os.O_TRUNC | os.O_RDWR, 0o600)
-            with os.fdopen(descriptor, "w+b") as file:
-                yield file
-                file.flush()
-                os.fsync(file.fileno())
-            os.link(partial, out)  # unlike a rename, this never replaces a file
+            yield staged.file
+            staged.finish()
+            # The folder is not synced: that needs read access, which a drop folder for backups may not give.
+            publish(staged.temporary, out, move="link", durable=False)
         finally:
-            partial.unlink(missing_ok=True)
+            staged.discard()
 
 
 def backup_stopped(directory: Path, passphrase: str, recipients: Sequence[bytes], out: Path, now: int) -> Statement:
