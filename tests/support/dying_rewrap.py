@@ -44,12 +44,12 @@ class Fate:
 
 
 def rewrap(sealed: Path, fate: Fate) -> None:
-    def file(*arguments: Any) -> FileIO:
+    def file(*arguments: Any, **named: Any) -> FileIO:
         class DyingFile(FileIO):
             def write(self, data: Any, /) -> int:
                 return int(fate.around(super().write)(data))
 
-        return DyingFile(*arguments)
+        return DyingFile(*arguments, **named)
 
     with data_key(1) as old, data_key(2) as new:
         setattr(keys, "FileIO", file)  # noqa: B010 - the type stays what it is

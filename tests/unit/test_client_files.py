@@ -10,7 +10,7 @@ import pytest
 
 import keyquorum
 from keyquorum.files import placing
-from keyquorum.files.atomic import exclusive
+from keyquorum.files.locking import exclusive
 from keyquorum_core.errors import StateError, UnavailableError
 
 

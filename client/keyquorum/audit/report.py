@@ -10,25 +10,24 @@ import asyncio
 import base64
 import contextlib
 import json
-import os
 import tempfile
 import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TextIO
+from typing import BinaryIO, Final
 
 from keyquorum.audit.facts import LISTED, Facts
 from keyquorum.audit.page import Listing, Scope, render
 from keyquorum.audit.summary import Summary, summarise
-from keyquorum.files.atomic import make_folder, replace_file
 from keyquorum.ledger.proving import LoggedLeaf, prove
 from keyquorum.ledger.source import LogSource
 from keyquorum.ledger.trust import Auditor
 from keyquorum.ledger.verification import QUORUM_SECONDS, Verified, verify_log
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_protos.wire.atomic import atomic_file, make_folder, replace_file
 from keyquorum_protos.wire.timestamps import LAST_SECOND
 
 __all__ = ["Report", "make_report"]
@@ -108,10 +107,10 @@ async def make_report(
                 hashes = [base64.b64encode(value).decode() for value in proof]
                 if leaf.index in shown:
                     proven[leaf.index] = hashes
-                out.write((",\n" if written else "\n") + json.dumps(_row(leaf, hashes)))
+                out.write((b",\n" if written else b"\n") + json.dumps(_row(leaf, hashes)).encode())
                 written += 1
                 progress(Progress(Stage.PROVE, written, total))
-            out.write("\n]}\n")
+            out.write(b"\n]}\n")
         page = render(scope, found, listings, proven).encode()
     await asyncio.to_thread(replace_file, folder / "report.html", page)
     return Report(verified, found, folder / "report.html", folder / "report.json", written)
@@ -128,26 +127,16 @@ def _scratch() -> Iterator[Path]:
 
 
 @contextmanager
-def _whole(path: Path) -> Iterator[TextIO]:
+def _whole(path: Path) -> Iterator[BinaryIO]:
     """A file that replaces ``path`` when the block ends without an error."""
     try:
-        handle, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-        try:
-            with os.fdopen(handle, "w", encoding="utf-8") as file:
-                yield file
-                file.flush()
-                os.chmod(temporary, 0o644)
-                os.fsync(file.fileno())
-            os.replace(temporary, path)
-        except BaseException:
-            with contextlib.suppress(OSError):
-                os.unlink(temporary)
-            raise
+        with atomic_file(path, mode=0o644) as file:
+            yield file
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{path} can't be written", actual=error.strerror) from None
 
 
-def _head(out: TextIO, scope: Scope, found: Summary) -> None:
+def _head(out: BinaryIO, scope: Scope, found: Summary) -> None:
     checkpoint = scope.latest.checkpoint
     head = {
         "report": "keyquorum-audit/1",
@@ -169,7 +158,7 @@ def _head(out: TextIO, scope: Scope, found: Summary) -> None:
         },
         "summary": found.as_dict(),
     }
-    out.write(json.dumps(head, indent=1)[:-2] + ',\n "rows": [')
+    out.write(json.dumps(head, indent=1).encode()[:-2] + b',\n "rows": [')
 
 
 def _row(leaf: LoggedLeaf, proof: list[str]) -> dict[str, object]:

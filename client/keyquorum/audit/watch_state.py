@@ -13,12 +13,13 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from keyquorum.files.atomic import exclusive, make_folder, replace_file
+from keyquorum.files.locking import exclusive
 from keyquorum.ledger.saved import Saved, open_saved
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.notes import MAX_NOTE
+from keyquorum_protos.wire.atomic import make_folder, replace_file
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["Remembered", "WatchState"]

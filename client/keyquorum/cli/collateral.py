@@ -49,8 +49,8 @@ def refresh(
     """
     from keyquorum.cli.ui.durations import duration
     from keyquorum.collateral.folder import Folder
-    from keyquorum.files.atomic import exclusive
     from keyquorum.files.keyfiles import unlock
+    from keyquorum.files.locking import exclusive
     from keyquorum.profile import load_profile
 
     pause = duration(every or "never")

@@ -196,8 +196,8 @@ def _prove(report: DrillReport, profile: Path | None) -> int:
 
 
 def _write(finished: Finished, out: Path) -> list[Path]:
-    from keyquorum.files.atomic import replace_file
     from keyquorum.operators.drill_page import render
+    from keyquorum_protos.wire.atomic import replace_file
 
     out.mkdir(parents=True, exist_ok=True)
     signed, page = out / "report.json", out / "report.html"

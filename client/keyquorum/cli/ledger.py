@@ -56,8 +56,8 @@ def checkpoint(
 
     Verifies the log's two signatures and the custodians' cosignatures. Reads none of the log's entries (leaves).
     """
-    from keyquorum.files.atomic import replace_file
     from keyquorum.ledger.verification import latest_checkpoint
+    from keyquorum_protos.wire.atomic import replace_file
 
     who = auditor.auditor_of(profile, roster, operators, roster_sha256)
     oldest, now = _oldest(max_age), int(time.time())
@@ -117,10 +117,10 @@ def verify(
     Hashes every entry (leaf), computes the log's hash tree again, and compares its root with the cosigned checkpoint.
     With --proof, verifies single leaves offline.
     """
-    from keyquorum.files.atomic import replace_file
     from keyquorum.ledger.saved import open_saved
     from keyquorum.ledger.verification import verify_log
     from keyquorum_core.ledger.notes import MAX_NOTE
+    from keyquorum_protos.wire.atomic import replace_file
     from keyquorum_protos.wire.files import read_bytes
 
     now = int(time.time())

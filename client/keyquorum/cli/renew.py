@@ -160,10 +160,10 @@ def _sign(
     pinned: Profile, card: bytes, file: Path, operator_key: Sequence[Path], ask: PassphraseSource
 ) -> SignedRoster:
     """Writes the next roster to ``file``, with the signatures of these operators, and returns it."""
-    from keyquorum.files.atomic import replace_file
     from keyquorum.files.keyfiles import unlock
     from keyquorum.renewal import next_roster
     from keyquorum_core.operators.roster import MAX_ROSTER
+    from keyquorum_protos.wire.atomic import replace_file
     from keyquorum_protos.wire.files import read_bytes
 
     me = pinned.principal("operator")

@@ -39,7 +39,7 @@ def export(
 
     Data producers need only this file. Tell them the operators' fingerprint in another way, such as by telephone.
     """
-    from keyquorum.files.atomic import replace_file
+    from keyquorum_protos.wire.atomic import replace_file
 
     with output.client_of(profile, None) as client:
         found = client.key_export(key)

@@ -20,11 +20,11 @@ from keyquorum.arguments import seconds
 from keyquorum.audit.report import Report, make_report
 from keyquorum.console.caller import Caller
 from keyquorum.console.rendering import render
-from keyquorum.files.atomic import replace_file
 from keyquorum.ledger.trust import of_profile, open_source
 from keyquorum.operators import drill_page
 from keyquorum.progress import Progress
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_protos.wire.atomic import replace_file
 
 __all__ = ["Reports"]
 

@@ -7,11 +7,9 @@ with a complete new one. Everything here blocks the calling thread: in asyncio, 
 
 from __future__ import annotations
 
-import contextlib
 import os
 import secrets
 import stat
-import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from io import FileIO
@@ -22,7 +20,6 @@ from typing import Self
 from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum.data.sealed.file import decrypt_sealed, is_sealed, read_sealed, replace_header, rewound
 from keyquorum.data.sealed.opening import open_header, rewrap_header
-from keyquorum.files.atomic import sync_file
 from keyquorum.files.known_keys import KnownKeys
 from keyquorum.files.streams import DataSink, DataSource, open_file, reading, writing
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
@@ -41,6 +38,7 @@ from keyquorum_core.job.data_file import (
     read_preamble,
     wrap_key,
 )
+from keyquorum_protos.wire.atomic import atomic_file
 
 __all__ = ["DEFAULT_NAME", "DataFile", "DataKey", "DataSink", "DataSource", "read_header"]
 
@@ -347,27 +345,17 @@ def _size(source: Source) -> int:
 def _replace(place: Path, preamble: Preamble, source: FileIO, payload: int, progress: ProgressCallback) -> None:
     """Replace the file at ``place`` by ``preamble`` and the rest of ``source``, which is at the start of its
     artifact."""
-    temporary = ""
     try:
         if not stat.S_ISREG(os.lstat(place).st_mode):
             raise RefusedError(
                 Reason.STORAGE, f"{place} is not a regular file", expected="the file itself, not a link to it"
             )
-        handle, temporary = tempfile.mkstemp(dir=place.parent, prefix=f".{place.name}.", suffix=".partial")
-        with FileIO(handle, "wb") as file:
+        with atomic_file(place) as staged, FileIO(staged.fileno(), "wb", closefd=False) as file:  # without a buffer
             write_all(file, memoryview(preamble.to_bytes()))
             _copy(source, file, payload, progress)
-            os.fsync(handle)
-        source.close()  # Windows replaces no open file
-        os.replace(temporary, place)
-        temporary = ""
-        sync_file(place.parent)
+            source.close()  # Windows cannot replace an open file
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, f"{place} can't be rewritten", actual=error.strerror) from None
-    finally:
-        if temporary:
-            with contextlib.suppress(OSError):
-                os.unlink(temporary)
 
 
 def _copy(source: FileIO, target: FileIO, total: int, progress: ProgressCallback) -> None:

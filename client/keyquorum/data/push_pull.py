@@ -16,12 +16,13 @@ from typing import Final
 
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import DataSet, Store
-from keyquorum.files.atomic import exclusive, sync_file
+from keyquorum.files.locking import exclusive
 from keyquorum.files.placing import open_unfollowed
 from keyquorum.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
 from keyquorum_core.datasets.header import Header
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_protos.wire.atomic import publish
 from keyquorum_protos.wire.blocks.layout import split_digests
 from keyquorum_protos.wire.blocks.transfer import Transfer
 
@@ -145,8 +146,7 @@ def _publish(path: Path, header: Header, out: Path) -> None:
         file.truncate()
         os.fsync(file.fileno())
     _require_new(out)
-    path.rename(out)  # not a link: removable disks often have none
-    sync_file(out.parent)
+    publish(path, out, move="rename")  # removable disks often have no hard links
 
 
 def _require_new(out: Path) -> None:

@@ -1,6 +1,6 @@
 """Reads and writes files on the user's machine.
 
-- ``atomic``: replaces a file completely or not at all
+- ``locking``: reserves a file for one process
 - ``outputs``: writes new files completely or not at all
 - ``placing``: writes files whose names a job chose
 - ``profiles``: finds the default profile and named ones

@@ -6,16 +6,14 @@ The files appear in the order of their creation. So if the last one exists, the 
 
 from __future__ import annotations
 
-import contextlib
 import os
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from io import BufferedRandom
 from pathlib import Path
 
-from keyquorum.files.atomic import sync_file
 from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_protos.wire.atomic import StagedFile, publish
 
 __all__ = ["Outputs", "outputs"]
 
@@ -24,7 +22,7 @@ class Outputs:
     """Files that are being written. :meth:`publish` gives them their real names."""
 
     def __init__(self) -> None:
-        self._open: list[tuple[Path, Path, BufferedRandom]] = []
+        self._staged: list[StagedFile] = []
 
     def create(self, path: Path) -> BufferedRandom:
         """Open a new file for ``path``, for reading and writing.
@@ -34,38 +32,32 @@ class Outputs:
         if os.path.lexists(path):
             raise _exists(path)
         try:
-            handle, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".partial")
-            file = os.fdopen(handle, "w+b")
+            staged = StagedFile(path)
         except OSError as error:
             raise _unwritable(path, error) from None
-        self._open.append((path, Path(name), file))
-        return file
+        self._staged.append(staged)
+        return staged.file
 
     def publish(self) -> None:
-        """Sync all files to the disk, then link each to its real name, in the order of their creation."""
-        for path, _, file in self._open:
+        """Sync and close all files, then link each to its real name, in the order of their creation."""
+        for staged in self._staged:
             try:
-                file.flush()
-                os.fsync(file.fileno())
+                staged.finish()
             except OSError as error:
-                raise _unwritable(path, error) from None
-        for path, partial, _ in self._open:
+                raise _unwritable(staged.path, error) from None
+        for staged in self._staged:
             try:
-                os.link(partial, path)
-                sync_file(path.parent)
+                publish(staged.temporary, staged.path, move="link")
             except FileExistsError:
-                raise _exists(path) from None
+                raise _exists(staged.path) from None
             except OSError as error:
-                raise _unwritable(path, error) from None
+                raise _unwritable(staged.path, error) from None
 
     def discard(self) -> None:
         """Close the files and remove their temporary names."""
-        for _, partial, file in self._open:
-            with contextlib.suppress(OSError):
-                file.close()
-            with contextlib.suppress(OSError):
-                partial.unlink()
-        self._open.clear()
+        for staged in self._staged:
+            staged.discard()
+        self._staged.clear()
 
 
 @contextmanager

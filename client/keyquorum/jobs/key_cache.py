@@ -10,13 +10,13 @@ from __future__ import annotations
 import hmac
 from pathlib import Path
 
-from keyquorum.files.atomic import replace_file
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.derivation import DerivedKey, key_check
 from keyquorum_core.encoding.names import JOB_ID
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.answers import JobBinding
+from keyquorum_protos.wire.atomic import replace_file
 
 __all__ = ["RootCache"]
 

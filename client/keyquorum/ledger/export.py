@@ -13,7 +13,6 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum.files.atomic import make_folder, replace_file, sync_file
 from keyquorum.ledger.decision import COSIGNED, Decision, look_for_decision
 from keyquorum.ledger.source import CHECKPOINT, DirectorySource, LogSource, read_checkpoint
 from keyquorum.ledger.verification import QUORUM_SECONDS, latest_checkpoint, verify_since
@@ -21,6 +20,7 @@ from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import plan
+from keyquorum_protos.wire.atomic import make_folder, replace_file, sync_file
 
 __all__ = ["Exported", "export"]
 

@@ -7,7 +7,6 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from keyquorum.files.atomic import make_folder, replace_file
 from keyquorum.ledger.proving import LoggedLeaf, proof_file, prove
 from keyquorum.ledger.source import LogSource
 from keyquorum.ledger.verification import QUORUM_SECONDS, verify_log
@@ -15,6 +14,7 @@ from keyquorum.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
+from keyquorum_protos.wire.atomic import make_folder, replace_file
 
 __all__ = ["JobProofs", "WrittenProof", "belongs_to", "prove_job"]
 

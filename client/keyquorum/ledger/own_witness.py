@@ -15,8 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from keyquorum.files.atomic import exclusive, make_folder, replace_file
 from keyquorum.files.keyfiles import PassphraseSource, passphrase_for, write_new
+from keyquorum.files.locking import exclusive
 from keyquorum_core.crypto.keywrap import unwrap, wrap
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
@@ -29,6 +29,7 @@ from keyquorum_core.ledger.merkle import EMPTY_ROOT
 from keyquorum_core.ledger.notes import MAX_NOTE, Note, NoteSignature, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.ledger.witness_keys import WitnessKeys
+from keyquorum_protos.wire.atomic import make_folder, replace_file
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["KEYS", "STATE", "VKEY", "OwnWitness", "create_witness", "open_witness", "parse_log_keys"]

@@ -7,7 +7,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from keyquorum.files.atomic import make_folder, replace_file
 from keyquorum.profile import load_profile
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, merge
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -24,6 +23,7 @@ from keyquorum_core.operators.roster import (
     sign_roster,
 )
 from keyquorum_core.operators.succession import follow, own_signatures
+from keyquorum_protos.wire.atomic import make_folder, replace_file
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = [

@@ -12,13 +12,13 @@ from dataclasses import asdict
 from functools import cache
 from typing import Any, Final
 
-from keyquorum.files.atomic import make_folder, replace_file
 from keyquorum.operators.keys import KeyRecord
 from keyquorum.profile import Profile
 from keyquorum.status.keys import KeysStatus
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.quorum import Custodian, Quorum
+from keyquorum_protos.wire.atomic import make_folder, replace_file
 
 __all__ = ["VerifiedEpochs"]
 

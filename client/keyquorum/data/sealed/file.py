@@ -11,7 +11,7 @@ from io import FileIO, RawIOBase
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, cast
 
-from keyquorum.files.atomic import exclusive, sync_file
+from keyquorum.files.locking import exclusive
 from keyquorum.files.streams import DataSink, DataSource, reading, writing
 from keyquorum.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.datasets.body import BODY_BINDING, FOOTER_BYTES, MAGIC, footer, read_footer, trailer
@@ -19,6 +19,7 @@ from keyquorum_core.datasets.header import Header
 from keyquorum_core.encoding.streams import Source, fill, write_all
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import decrypt_stream, plaintext_size
+from keyquorum_protos.wire.atomic import publish
 from keyquorum_protos.wire.data_sets import decrypt_body
 
 if TYPE_CHECKING:
@@ -122,8 +123,7 @@ def decrypt_sealed(key: bytes, source: DataSource, sink: DataSink, progress: Pro
         try:
             with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.", suffix=".partial") as folder:
                 decrypt_body(key, about.layout, body, Path(folder, "data"), report)
-                Path(folder, "data").rename(target)
-            sync_file(target.parent)
+                publish(Path(folder, "data"), target, move="rename")
         except OSError as error:
             raise UnavailableError(Reason.STORAGE, f"{target} can't be written", actual=error.strerror) from None
 

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum.data.sealed.sources import Plaintext
-from keyquorum.files.atomic import exclusive, replace_file, sync_file
 from keyquorum.files.keyfiles import PassphraseSource, unlock
+from keyquorum.files.locking import exclusive
 from keyquorum.files.streams import DataSink, DataSource, reading, writing
 from keyquorum.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -36,6 +36,7 @@ from keyquorum_core.encoding.streams import Sink, Source, write_all
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES, plaintext_size
+from keyquorum_protos.wire.atomic import publish, replace_file
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["Sealer", "describe", "load_sealing_key", "seal"]
@@ -162,8 +163,7 @@ class Sealer:
             if os.path.lexists(target):
                 raise StateError(Reason.EXISTS, f"{target} was created meanwhile", next_step="Move it away first.")
             state.unlink(missing_ok=True)
-            partial.rename(target)  # not a link: removable disks often have none
-            sync_file(target.parent)
+            publish(partial, target, move="rename")  # removable disks often have no hard links
         partial.with_name(partial.name + ".lock").unlink(missing_ok=True)
         return header
 

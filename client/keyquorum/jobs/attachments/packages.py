@@ -23,6 +23,7 @@ from keyquorum.jobs.attachments.file import FolderFile
 from keyquorum.jobs.attachments.locks import locked_requirements
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
+from keyquorum_protos.wire.atomic import publish
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["Target", "find_packages", "wheels_for"]
@@ -103,7 +104,7 @@ def _download(source: Path, target: Target) -> Path:
         )
         _check_complete(report, wheels)
         try:
-            wheels.rename(place)
+            publish(wheels, place, move="rename", durable=False)
         except OSError:
             if not place.is_dir():  # otherwise another process was faster
                 raise

@@ -1,7 +1,4 @@
-"""Replaces files atomically, and reserves a file for one process.
-
-:mod:`keyquorum_protos.wire.atomic` replaces the files; every role uses it.
-"""
+"""Reserves a file for one process, with a lock file next to it."""
 
 from __future__ import annotations
 
@@ -12,9 +9,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from keyquorum_core.errors import Reason, StateError, UnavailableError
-from keyquorum_protos.wire.atomic import make_folder, replace_file, sync_file
+from keyquorum_protos.wire.atomic import make_folder
 
-__all__ = ["exclusive", "make_folder", "replace_file", "sync_file"]
+__all__ = ["exclusive"]
 
 
 @contextmanager
