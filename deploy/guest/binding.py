@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import base64
 import json
-import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +15,7 @@ from keyquorum_core.operators.roster import parse_operators
 from keyquorum_gpu_worker.config import CONFIG_NAME, load_config
 from keyquorum_gpu_worker.guest import volume
 from keyquorum_gpu_worker.guest.folder import MEASURED_SETTINGS, OPERATORS
-from keyquorum_protos.wire.files import read_bytes
+from keyquorum_protos.wire.files import parse_toml, read_bytes
 
 __all__ = ["bind", "make_volume", "measured_files"]
 
@@ -63,7 +62,7 @@ def make_volume(worker: Path, **members: str | bool) -> bytes:
 
 def _settings(worker: Path) -> dict[str, Any]:
     load_config(worker)
-    settings = tomllib.loads((worker / CONFIG_NAME).read_text())
+    settings: dict[str, Any] = parse_toml(read_bytes(worker / CONFIG_NAME, CONFIG_NAME), CONFIG_NAME).rest()
     if "development" in settings:
         raise MalformedError(
             Reason.UNSUPPORTED,

@@ -7,7 +7,6 @@ escaped.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import UTC, datetime
 from html import escape
 from pathlib import Path
 
@@ -16,7 +15,7 @@ from keyquorum.audit.facts import Row
 from keyquorum.audit.summary import Summary
 from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.operators.roster import Roster
-from keyquorum_protos.wire.timestamps import utc
+from keyquorum_protos.wire.timestamps import iso, utc
 
 __all__ = ["STYLE", "Listing", "Proven", "Scope", "render", "table", "time_of"]
 
@@ -52,8 +51,7 @@ class Listing:
 
 
 def time_of(seconds: int) -> str:
-    moment = datetime.fromtimestamp(seconds, UTC)
-    return f'<time datetime="{moment.isoformat()}">{moment.strftime("%Y-%m-%d %H:%M:%S")}</time>'
+    return f'<time datetime="{iso(seconds)}">{utc(seconds)}</time>'
 
 
 def _digest(value: str) -> str:
