@@ -4,7 +4,7 @@ import tempfile
 from pathlib import Path
 
 from keyquorum.jobs.attachments.image import read_image
-from keyquorum.jobs.attachments.locks import locked_requirements
+from keyquorum.jobs.attachments.packages import locked_requirements
 from keyquorum.jobs.settings import read_settings
 from keyquorum_core.job.attachments import ImageConfig, Secret, read_secrets, write_secrets
 from keyquorum_gpu_worker.environment.driver import parse_driver

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.jobs.provenance import read_statements
+from keyquorum.jobs.submit import read_statements
 from keyquorum.ledger.http import HttpSource
 from keyquorum.ledger.source import DirectorySource
 from keyquorum.ledger.verification import verify_log

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum.jobs.provenance import read_statements
+from keyquorum.jobs.submit import read_statements
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity

@@ -5,7 +5,6 @@
 - ``folder``: reads a job from a folder
 - ``settings``: reads job.toml
 - ``attachments``: secrets, packages, images and packs of small files
-- ``provenance``: adds statements about prepared data
 - ``job``: the state and the history of a job
 - ``regions``: the spelling of a job's regions
 - ``watching``: follows a job's events

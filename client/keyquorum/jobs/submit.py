@@ -21,12 +21,11 @@ from keyquorum.connection import Connection
 from keyquorum.jobs.bundling import EncryptedFolder
 from keyquorum.jobs.folder import JobFolder, JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
-from keyquorum.jobs.provenance import read_statements
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combination
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import (
     MAX_LIFETIME,
     Manifest,
@@ -39,10 +38,12 @@ from keyquorum_core.job.manifest import (
     sign_opening,
     subject,
 )
+from keyquorum_core.job.provenance import Provenance, open_provenance
 from keyquorum_core.release.answers import Answers, JobBinding
 from keyquorum_core.release.protocol import Answer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.wire.errors import from_status
+from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.timestamps import utc
 
 __all__ = [
@@ -51,6 +52,7 @@ __all__ = [
     "PreparedJob",
     "gather",
     "prepare",
+    "read_statements",
     "resources_of",
     "send",
 ]
@@ -84,7 +86,7 @@ def prepare(
     """Make and sign the job's manifest.
 
     ``not_after`` defaults to a day from now, or to twice the job's ``wall_seconds`` if that is longer. ``provenance``
-    names files with provenance statements (:mod:`keyquorum.jobs.provenance`). Raises :class:`MalformedError` for values
+    names files with provenance statements (:func:`read_statements`). Raises :class:`MalformedError` for values
     that a manifest cannot have, and the errors of :func:`read_statements`.
     """
     start = now - CLOCK_SKEW if not_before is None else not_before
@@ -251,3 +253,28 @@ async def send(
         connection.jobs.Commit, commit, waits=waiting(Stage.UPLOAD, bundle.size, progress)
     )
     return job_from_wire(committed, owner.identity.public, job)
+
+
+def read_statements(paths: Sequence[Path], owner: LoadedKeys, subjects: Sequence[Subject]) -> tuple[Provenance, ...]:
+    """The manifest's entries for the statements in ``paths``: one for each file of the bundle that has a statement.
+
+    Raises :class:`RefusedError`: ``SIGNATURE…`` for a statement that ``owner`` did not sign, ``PROVENANCE`` for a
+    statement about a file that is not in the bundle, or for two statements about the same file.
+    """
+    out: dict[str, Provenance] = {}
+    for path in paths:
+        statement = open_provenance(read_bytes(path, "provenance statement"), owner.identity.public)
+        made = [subject.name for subject in subjects if subject.sha256 == statement.output_sha256]
+        if not made:
+            raise RefusedError(
+                Reason.PROVENANCE,
+                f"{path.name} is about a file that is not in the job's folder",
+                expected=f"a file with SHA-256 {statement.output_sha256}",
+                actual=f"none of the {len(subjects)} files has it",
+                next_step="Copy the prepared file into the folder without changing it, or leave the statement out.",
+            )
+        for name in made:
+            if name in out:
+                raise RefusedError(Reason.PROVENANCE, "two statements are about the same file", actual=name)
+            out[name] = statement.entry(name)
+    return tuple(out.values())

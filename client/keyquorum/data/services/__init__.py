@@ -3,5 +3,4 @@
 - ``methods``: the client's methods for services
 - ``record``: a service as its owner sees it
 - ``folder``: reads ``service.toml`` and the files next to it
-- ``packing``: signs and encrypts a service
 """

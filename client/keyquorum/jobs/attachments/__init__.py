@@ -4,6 +4,5 @@
 - ``packs``: puts many small files into few large ones
 - ``secrets``: reads the values of secrets
 - ``packages``: finds, downloads and caches wheels
-- ``locks``: reads lock files
 - ``image``: reads a container image
 """

@@ -15,24 +15,27 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from keyquorum.jobs.attachments.file import FolderFile
-from keyquorum.jobs.attachments.locks import locked_requirements
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_protos.wire.atomic import publish
-from keyquorum_protos.wire.files import read_bytes
+from keyquorum_protos.wire.files import parse_toml, read_bytes
 
-__all__ = ["Target", "find_packages", "wheels_for"]
+__all__ = ["Target", "find_packages", "locked_requirements", "wheels_for"]
 
 _LOCKS = ("pylock.toml", "uv.lock", "poetry.lock", "pdm.lock")
 _GLIBC_MINOR = 34  # Debian 12, Ubuntu 22.04 and RHEL 9 have at least glibc 2.34
 _NAME_BYTES = 100
 _WHEEL = re.compile(r"([^-]+-[^-]+)-((?:[^-]+-){2,3}[^-]+)\.whl")
 _BUILD = 'If a package has no wheel, run `pip wheel -r requirements.txt -w wheels` and set packages = "wheels".'
+_MAIN_GROUPS = frozenset({"main", "default"})
+_NO_WHEELS = frozenset({"directory", "vcs", "archive", "git", "path", "url"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,3 +199,38 @@ def _run(source: Path, *command: str) -> str:
             next_step=f"{_BUILD} To use only the worker's packages, set packages = false in job.toml.",
         )
     return done.stdout
+
+
+def locked_requirements(data: bytes, what: str) -> list[str]:
+    """Converts a lock file of pip (``pylock.toml``, PEP 751), Poetry or PDM to requirements with hashes.
+
+    Development and optional packages are left out. Raises :class:`MalformedError`.
+    """
+    lock: dict[str, Any] = parse_toml(data, what).rest()
+    try:
+        packages = lock["packages"] if "lock-version" in lock else lock["package"]
+        return [line for package in packages for line in _locked_lines(package, what)]
+    except (AttributeError, KeyError, TypeError):
+        raise MalformedError(Reason.MALFORMED, f"{what} is not a lock file of pip, Poetry or PDM") from None
+
+
+def _locked_lines(package: dict[str, Any], what: str) -> Iterator[str]:
+    itself = package.get("directory", {}).get("path") == "."
+    if itself or package.get("optional") or _MAIN_GROUPS.isdisjoint(package.get("groups", _MAIN_GROUPS)):
+        return
+    source = package.get("source", {})
+    hashes = [f"sha256:{wheel['hashes']['sha256']}" for wheel in package.get("wheels", ())]
+    hashes += [file["hash"] for file in package.get("files", ())]
+    if not hashes or not _NO_WHEELS.isdisjoint(package) or source.get("type", "legacy") != "legacy":
+        raise MalformedError(
+            Reason.UNSUPPORTED,
+            f"{what} has a package that is no wheel of an index",
+            actual=ascii(package["name"])[:80],
+            next_step='Build all packages with `pip wheel -w wheels .`, and set packages = "wheels" in job.toml.',
+        )
+    if source:
+        yield f"--extra-index-url {source['url']}"
+    marker = package.get("marker") or package.get("markers")
+    marker = marker.get("main") if isinstance(marker, dict) else marker
+    condition = f" ; {marker}" if marker else ""
+    yield f"{package['name']}=={package['version']}{condition} " + " ".join(f"--hash={each}" for each in hashes)
