@@ -63,10 +63,16 @@ def test_messages_that_the_manual_quotes_exist() -> None:
     """A quotation is a reason code and words of its message, such as ``STORAGE … is full``."""
     source = "".join(file.read_text() for folder in SOURCES for file in (ROOT / folder).rglob("*.py"))
     source = re.sub(r'"\s*f?"', "", source)  # messages over several lines
-    pages = [*(ROOT / "docs").glob("*.md"), *(ROOT / "docs/runbooks").glob("*.md")]
+    pages = (ROOT / "docs").rglob("*.md")
     codes = "|".join(Reason)
     quoted = [
         (page.name, words) for page in pages for words in re.findall(rf"`(?:{codes})(?: …)? ([^`]+)`", page.read_text())
     ]
     assert len(quoted) > 10
     assert [(page, words) for page, words in quoted if words not in source] == []
+
+
+def test_the_manual_stays_short():
+    """Exact formats and rules belong in docs/spec, reasons in docs/adr, and options in ``--help``."""
+    pages = [*(ROOT / "docs").glob("*.md"), *(ROOT / "docs/runbooks").glob("*.md")]
+    assert sum(len(page.read_text().split()) for page in pages if page.name != "api.md") <= 18_000

@@ -91,8 +91,9 @@ def test_every_command_exists(name: str) -> None:
 
 @pytest.mark.parametrize("guide", GUIDES, ids=lambda path: path.stem)
 def test_every_command_in_a_guide_exists(guide: Path) -> None:
-    for line in in_blocks(guide.read_text()):
-        check(line)
+    for line in commands(guide.read_text()):
+        if line != "keyquorum prepare":  # the name of a group, in a sentence
+            check(line)
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
