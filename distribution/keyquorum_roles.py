@@ -1,6 +1,6 @@
 """The roles' commands in the distribution that contains all packages (docs/install.md).
 
-What a role needs is installed only with its extra. Without it, the command says so.
+A role's dependencies are installed only with its extra. Without it, the command says so.
 """
 
 from __future__ import annotations

@@ -176,7 +176,7 @@ class ClusterClient:
         return self._connection("operator" if self.profile.operator is not None else "owner")
 
     async def key_dependents(self, key_id: str) -> tuple[Dependent, ...]:
-        """Return what owners have registered under a key's epochs, as the coordinator reports it.
+        """Return the data that owners have registered under a key's epochs, as the coordinator reports it.
 
         An operator gets all of it, an owner only its own part.
         """

@@ -62,7 +62,7 @@ class SyncMethods(ABC):
         return self._run(self._async.status(max_skew=max_skew, patient=patient))
 
     def key_dependents(self, key_id: str) -> tuple[Dependent, ...]:
-        """Return what owners have registered under a key's epochs, as the coordinator reports it.
+        """Return the data that owners have registered under a key's epochs, as the coordinator reports it.
 
         An operator gets all of it, an owner only its own part.
         """
@@ -597,7 +597,8 @@ class SyncMethods(ABC):
         return self._run(self._async.job(job_id))
 
     def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
-        """Return at most ``limit`` of the owner's jobs, the newest first. The list continues behind ``after``."""
+        """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
+        ``after``."""
         return self._run(self._async.jobs(limit=limit, after=after))
 
     def workers(self) -> tuple[WorkerInfo, ...]:

@@ -266,7 +266,8 @@ class AsyncClient(DataClient):
         return job_from_wire(message, owner.identity.public, job_id)
 
     async def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
-        """Return at most ``limit`` of the owner's jobs, the newest first. The list continues behind ``after``."""
+        """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
+        ``after``."""
         owner = (await self._keys("owner")).identity.public
         return await list_jobs(self._connection("owner"), owner, limit, job_id_of(after) if after else "")
 

@@ -62,7 +62,7 @@ def check_process() -> None:
 
 
 class _Patience(Backoff):
-    """Gives up early as long as the coordinator has never answered."""
+    """A backoff that gives up early if the coordinator has never answered."""
 
     def __init__(self, seconds: float, until: float | None, reached: Callable[[], bool]) -> None:
         super().__init__(seconds, until=until)

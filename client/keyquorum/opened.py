@@ -1,4 +1,7 @@
-"""Lets callers write ``async with client.result(…)`` as well as ``with await client.result(…)``."""
+"""A coroutine that is also a context manager, so that callers can write ``async with client.result(…)``.
+
+``with await client.result(…)`` works, too.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """The profile: the client's configuration file. It names the cluster, the owner or operator, and the trusted roster.
 
 The profile is a TOML file. Paths in it are relative to its folder. The client trusts two pinned values: the operators'
-identities, and the SHA-256 of the roster that these operators signed. The user gets both by a way that the coordinator
-does not control, and the coordinator cannot change them. A folder ``rosters`` next to the roster holds earlier rosters,
-which verify the keys that were made under them::
+identities, and the SHA-256 of the roster that these operators signed. The user gets both over a channel that the
+coordinator does not control, and the coordinator cannot change them. A folder ``rosters`` next to the roster holds
+earlier rosters, which verify the keys that were made under them::
 
     cluster = "demo"
     coordinator = "127.0.0.1:7443"
@@ -168,7 +168,7 @@ def load_profile(
             "the roster does not have the SHA-256 that the profile pins",
             expected=pin,
             actual=roster.digest,
-            next_step="Get the roster and its SHA-256 from an operator, by a way that the coordinator does not control",
+            next_step="Get the roster and its SHA-256 from an operator, in a way that the coordinator does not control",
         )
     return Profile(
         cluster,

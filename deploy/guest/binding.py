@@ -1,4 +1,4 @@
-"""Splits a worker's folder in two: what the worker trusts goes into the image, and the rest onto a volume."""
+"""Splits a worker's folder in two: the trusted settings go into the image, and the rest onto a volume."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Builds the image's files. Their bytes depend only on this repository."""
+"""Builds the guest image's files. Their bytes depend only on this repository."""
 
 from __future__ import annotations
 

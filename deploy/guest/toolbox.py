@@ -1,4 +1,5 @@
-"""Runs programs. Those that write bytes of the image come from pinned packages, and see nothing of this machine."""
+"""Runs the build's tools. Tools that write parts of the image come from pinned packages, and cannot see this
+machine."""
 
 from __future__ import annotations
 

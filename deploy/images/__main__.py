@@ -55,7 +55,9 @@ def main() -> None:
     except subprocess.CalledProcessError as error:
         sys.exit(f"{Path(error.cmd[0]).name} failed. Its message is above; docs/deployment.md says what a build needs.")
     except OSError as error:
-        sys.exit(f"The images cannot be written: {error}. Check the space and the rights of --out and TMPDIR.")
+        sys.exit(
+            f"The images cannot be written: {error}. Check the free space and the permissions of --out and TMPDIR."
+        )
 
 
 if __name__ == "__main__":

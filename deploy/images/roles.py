@@ -1,4 +1,4 @@
-"""What each role's image contains and runs."""
+"""Defines the contents, the command and the health check of each role's image."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ USER = 65532
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """``folder`` has the role's sources. ``extras`` are lock files. ``health`` is empty if the role is no service."""
+    """``folder`` has the role's sources. ``extras`` are lock files. ``health`` is empty if the role is not a
+    service."""
 
     folder: str
     program: str

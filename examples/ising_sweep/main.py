@@ -1,4 +1,4 @@
-"""The magnetisation of the two-dimensional Ising model. Each job of an array simulates one temperature."""
+"""Computes the magnetisation of the two-dimensional Ising model. Each job of an array simulates one temperature."""
 
 import json
 import math

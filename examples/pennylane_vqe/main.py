@@ -1,4 +1,4 @@
-"""The ground state of the hydrogen molecule with PennyLane. The job brings it along: see requirements.txt."""
+"""Computes the ground state of the hydrogen molecule with PennyLane, which the job lists in requirements.txt."""
 
 import json
 import os

@@ -1,8 +1,8 @@
 """Ends the worker on signals, always without leaving plaintext behind.
 
 SIGTERM lets the current job end first, if it does so within a limit. A second signal stops the job at once, as does
-every other signal that would end the process and can be caught. A process that was killed cannot clean up: the next
-start does (``scratch.sweep``).
+every other signal that would end the process and can be caught. A process that was killed cannot clean up, so the next
+start does it (``scratch.sweep``).
 """
 
 from __future__ import annotations

@@ -37,7 +37,7 @@ __all__ = ["DRILLED", "LISTED", "REFUSED", "UNREADABLE", "Facts", "Row"]
 DRILLED: Final = "drill:"
 """The prefix of the type of a leaf about a canary key."""
 REFUSED: Final = f"refused:{LEAF_TYPE}"
-"""The type of an announced release that so many custodians refused that the others are no quorum."""
+"""The type of an announced release that so many custodians refused that the others are not a quorum."""
 UNREADABLE: Final = "unreadable"
 """The type of a leaf that no parser accepts."""
 LISTED: Final = (

@@ -107,7 +107,7 @@ class _Round:
             self.served = None
             self.served = self._trust.open(await read_checkpoint(self._source))
             try:
-                if past is not None:  # first, because a fork needs no cosignatures to be one
+                if past is not None:  # first, because a fork counts even without cosignatures
                     check_growth(past, self.served.checkpoint)
                 latest = self._trust.check(self.served, now=int(time.time()))
                 break

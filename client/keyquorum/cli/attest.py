@@ -86,7 +86,7 @@ def verify(
     at: Annotated[
         str | None,
         typer.Option(
-            metavar="TIME", help="Verify as if it was this time: Unix seconds or ISO 8601. Default: the current time."
+            metavar="TIME", help="Verify as of this time: Unix seconds or ISO 8601. Default: the current time."
         ),
     ] = None,
     expect_report_data: Annotated[
@@ -108,7 +108,7 @@ def verify(
     if kind not in TYPES:
         raise typer.BadParameter(f"{kind!r} is not one of {', '.join(TYPES)}", param_hint="TYPE")
     if event_log is not None and kind.startswith("az-"):
-        raise typer.BadParameter("the event log of an Azure VM belongs into its evidence", param_hint="--event-log")
+        raise typer.BadParameter("the event log of an Azure VM must be part of its evidence", param_hint="--event-log")
     by = None if operators is None else trusted(operators, cluster)
     verdict = _judge(
         kind,

@@ -42,7 +42,7 @@ def apply(
 ) -> None:
     """Sign the documents that make the cluster match the file, and put them into the operators' inboxes.
 
-    You can repeat the command. It makes no document twice.
+    You can repeat the command. It does not duplicate documents.
     """
     from keyquorum_protos.wire.joining.dialogue import wait_for
 
@@ -92,7 +92,7 @@ def _unsigned(inbox: Inbox, documents: list[Document]) -> str:
                 Reason.APPROVAL,
                 f"{document.title} was refused, or replaced by another proposal",
                 actual="; ".join(item.refusals) if item else None,
-                next_step="Look at `keyquorum sign --all`.",
+                next_step="Run `keyquorum sign --all` to see all documents.",
             )
     unsigned = any(items[each.digest].missing for each in documents)
     return "the other operators must run `keyquorum sign`" if unsigned else ""

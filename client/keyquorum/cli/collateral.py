@@ -73,7 +73,7 @@ def refresh(
 
 
 def _round(profile_file: Path, path: Path, signer: Identity, *, force: bool, delivery: bool) -> Round:
-    """Reads the settings and the roster again, so that a service follows them."""
+    """Reads the settings and the roster again, so that a running service notices changes."""
     from keyquorum.collateral.delivery import exchange
     from keyquorum.collateral.folder import Folder
     from keyquorum.collateral.refresh import Round
@@ -114,7 +114,7 @@ def _show(done: Round, as_json: bool) -> None:
 
 @app.command()
 def deliver(folder: FolderArgument, profile: output.ProfileOption = None, as_json: output.JsonOption = False) -> None:
-    """Give the folder's bundles to the coordinator, and note what the workers need. No vendor is asked.
+    """Give the folder's bundles to the coordinator, and fetch the list of what the workers need. No vendor is asked.
 
     Behind an air gap, carry the folder between this command and `refresh --no-deliver`.
     """

@@ -181,5 +181,5 @@ def _show(found: DataFile, as_json: bool, **more: object) -> None:
     if found.rewrap_before:
         output.note(
             f"Epoch {found.header.epoch} is retired. From {output.when(found.rewrap_before)} on it can be destroyed. "
-            "Run this command before: keyquorum data rewrap FILE"
+            "Before then, run: keyquorum data rewrap FILE"
         )

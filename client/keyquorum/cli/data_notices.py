@@ -17,7 +17,7 @@ __all__ = ["app"]
 _Files = Annotated[list[Path] | None, typer.Argument(metavar="[FILE]...", help="Encrypted files.", show_default=False)]
 _Digests = Annotated[
     list[str] | None,
-    typer.Option(help="The id or SHA-256 of a file that is elsewhere. Needs --key and --epoch. Repeatable."),
+    typer.Option(help="The id or SHA-256 of a file on another machine. Needs --key and --epoch. Repeatable."),
 ]
 _Key = Annotated[str, typer.Option(help="Id of the cluster's key.", show_default=False)]
 _Epoch = Annotated[int, typer.Option(min=0, help="The key's epoch.", show_default=False)]

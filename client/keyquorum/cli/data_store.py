@@ -29,7 +29,7 @@ _Connections = Annotated[int, typer.Option(min=1, max=64, help="How many blocks 
 def push(
     file: Annotated[Path, typer.Argument(help="A file that `keyquorum seal` made.")],
     verify: Annotated[
-        bool, typer.Option("--verify", help="Also read every block back, and replace those that the store has changed.")
+        bool, typer.Option("--verify", help="Also read every block back, and replace blocks that differ in the store.")
     ] = False,
     connections: _Connections = 8,
     profile: output.ProfileOption = None,

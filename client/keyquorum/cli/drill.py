@@ -66,7 +66,7 @@ def prepare(
     """Sign the two documents of a revocation drill.
 
     The other operators sign both with `keyquorum operator cosign`. Then give them to `keyquorum drill run --documents`.
-    Another revocation in the meantime makes them invalid.
+    They become invalid if another revocation is made first.
     """
     from keyquorum.files.keyfiles import write_new
 

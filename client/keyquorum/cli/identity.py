@@ -48,7 +48,7 @@ def create(
         output.emit(made)
         return
     output.table("", ("", ""), list(made.items()))
-    output.note("Back up the key file and its passphrase. Without both, nobody can decrypt your results.")
+    output.note("Back up the key file and its passphrase. You need both to decrypt your results.")
 
 
 @app.command()

@@ -1,4 +1,4 @@
-"""``keyquorum join`` and ``keyquorum sign``."""
+"""``keyquorum join`` and ``keyquorum sign``: join a cluster, and sign the documents in an operator's inbox."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ ProfileOption = Annotated[
         help="Your profile: a path or a name. Default: ~/.config/keyquorum/profile.toml.",
     ),
 ]
-"""Unlike in other commands, the profile need not exist yet."""
+"""The profile's path. Unlike in other commands, the file need not exist yet."""
 
 
 def _place(profile: str | Path) -> Path:
@@ -96,18 +96,21 @@ def join(
 @app.command()
 def sign(
     digests: Annotated[
-        list[str] | None, typer.Argument(metavar="[DIGEST]...", help="Decide about these items without a question.")
+        list[str] | None,
+        typer.Argument(metavar="[DIGEST]...", help="Sign these items without a prompt, or refuse or postpone them."),
     ] = None,
     refuse: Annotated[str | None, typer.Option(metavar="REASON", help="Refuse them. Members see the reason.")] = None,
     postpone: Annotated[str | None, typer.Option(metavar="TIME", help="Hide them for a time, such as 3d.")] = None,
     words: Annotated[str, typer.Option(help="For a request: the words that its sender read to you.")] = "",
     add: Annotated[Path | None, typer.Option(help="Put a signed roster, bulletin or order into the inboxes.")] = None,
-    everything: Annotated[bool, typer.Option("--all", help="Only list, also what does not wait for you.")] = False,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Only list items, including those that do not wait for you.")
+    ] = False,
     profile: ProfileOption = "",
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Your inbox as an operator: sign, refuse or postpone documents.
+    """Sign, refuse or postpone the documents in your operator's inbox.
 
     Shows each waiting document with its changes, and asks if there is a terminal. When enough operators have signed,
     the document reaches its recipients.
@@ -137,7 +140,7 @@ def sign(
                 if item is items[-1]:  # for example, new operators sign the bulletins after their roster
                     items += [new for new in inbox.items() if all(new.digest != each.digest for each in items)]
         if not items:
-            output.line("The coordinator shows nothing that waits for you.")
+            output.line("The coordinator reports no documents that wait for you.")
 
 
 def _decide(inbox: Inbox, digest: str, refuse: str | None, postpone: str | None, words: str) -> Item:

@@ -233,7 +233,7 @@ def _show_job(job: Job) -> None:
 @app.command("list")
 def list_jobs(
     limit: Annotated[int, typer.Option(min=1, help="Show at most this many jobs.")] = 50,
-    after: Annotated[str | None, typer.Option(metavar="JOB", help="Continue the list behind this job.")] = None,
+    after: Annotated[str | None, typer.Option(metavar="JOB", help="Continue the list after this job.")] = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,

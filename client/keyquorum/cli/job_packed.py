@@ -28,7 +28,8 @@ def pack(
     classification: Annotated[str | None, typer.Option(help="Classification of the job's data.")] = None,
     region: Annotated[list[str] | None, typer.Option(help="Region where the job may run. Repeatable.")] = None,
     not_after: Annotated[
-        str | None, typer.Option(help="The job must have run by then: ISO 8601, or a span such as 7d. Default: a day.")
+        str | None,
+        typer.Option(help="The job must run before this time: ISO 8601, or a span such as 7d. Default: a day."),
     ] = None,
     identity: IdentityOption = None,
     operators: OperatorsOption = None,

@@ -98,7 +98,7 @@ def verify(
         typer.Option(
             "--at",
             metavar="TIME",
-            help="Verify roster and cosignatures as if it was this time. Use it for copies of old logs. Default: now.",
+            help="Verify roster and cosignatures as of this time. Use it for copies of old logs. Default: now.",
         ),
     ] = None,
     max_age: MaxAgeOption = None,

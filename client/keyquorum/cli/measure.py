@@ -176,7 +176,7 @@ def tpm(
     if bank not in ("sha256", "sha384", "sha512"):
         raise typer.BadParameter("choose sha256, sha384 or sha512", param_hint="--bank")
     if not bool(into) == bool(tpm_firmware) == bool(pcr0):
-        raise typer.BadParameter("--into, --pcr0 and --tpm-firmware need each other")
+        raise typer.BadParameter("--into, --pcr0 and --tpm-firmware must be used together")
     boot = _boot(image, kernel, initrd, cmdline)
     if boot is None or not boot.initrd:
         raise typer.BadParameter("give --image, or --kernel and --initrd")

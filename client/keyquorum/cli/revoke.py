@@ -45,7 +45,7 @@ _SUBJECTS: Final = {
     "policy": ("SHA256", "a policy bundle.", "The bundle's digest."),
     "roster": ("SHA256", "a version of the roster: custodians release no keys with it.", "The roster's digest."),
 }
-"""By command: its argument's name, what it revokes, and the argument's help."""
+"""For each command: the name of its argument, what it revokes, and the argument's help."""
 
 _Reason = Annotated[
     str, typer.Option(help="Reason for the change. It is public: other operators and those refused can read it.")
@@ -55,7 +55,7 @@ _Expires = Annotated[
     str,
     typer.Option(
         help="How long the new list of revocations is valid, such as 90d or 1y. Custodians release no keys with an"
-        " expired list: sign a new one before."
+        " expired list: sign a new one in time."
     ),
 ]
 _From = Annotated[
@@ -138,7 +138,7 @@ def revoke_job(
 ) -> None:
     """Revoke a job, as an operator.
 
-    The job stops, and custodians release its key to nobody. This command is the same as `keyquorum revoke job`.
+    The job stops, and custodians no longer release its key. This command is the same as `keyquorum revoke job`.
     """
     wish = _Wish("job", job, reason, False, "1y", None, False, out, tuple(operator_key or ()))
     _revoke(wish, profile, passphrase_file, as_json)

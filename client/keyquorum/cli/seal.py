@@ -1,4 +1,4 @@
-"""``keyquorum seal`` and ``keyquorum key export``: sealing data to a quorum without a network."""
+"""``keyquorum seal`` and ``keyquorum key export``: seal data to a quorum without a network."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def offline(to: Path, identity: Path | None, operators: str | None, profile: Pat
         )
     key = load_sealing_key(to, operators)
     if operators is None:
-        output.note(f"Before you pass anything on, compare the operators' fingerprint: {read_aloud(key.operators)}")
+        output.note(f"Before you send the output, compare the operators' fingerprint: {read_aloud(key.operators)}")
     _warn(key)
     return key, identity
 
@@ -106,7 +106,7 @@ def seal(
 ) -> None:
     """Seal data to a quorum of custodians, without a network.
 
-    If a file or folder was interrupted, the same command continues it.
+    If sealing a file or folder was interrupted, the same command continues.
     """
     from keyquorum.data.keys import DataFile
     from keyquorum.data.sealed import sealing

@@ -1,4 +1,4 @@
-"""``keyquorum version``."""
+"""``keyquorum version``: prints the installed version."""
 
 from __future__ import annotations
 

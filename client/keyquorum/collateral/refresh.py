@@ -1,6 +1,7 @@
 """One round of ``keyquorum collateral refresh``: fetches the files that are due, and signs the bundles that changed.
 
-A file is replaced only by a verified answer that is in date and not older. After any failure, the old file stays.
+A file is replaced only by a verified answer that is valid now and not older than the file. After any failure, the old
+file stays.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def _can_refuse(name: str, data: bytes) -> bool:
 
 
 class Round:
-    """After :meth:`run`, ``files`` are all that are needed and present. ``problems`` are by file or worker."""
+    """After :meth:`run`, ``files`` has the needed files that exist, and ``problems`` the errors by file or worker."""
 
     def __init__(self, folder: Folder, web: Web, signer: Identity, by: Signers, *, force: bool = False) -> None:
         self._folder, self._clock, self._signer, self._by, self._force = folder, web.clock, signer, by, force
@@ -104,7 +105,9 @@ class Round:
                 data = fetch(name)
                 new, now = span_of(name, data), int(self._clock())
                 if not new.issued_at - _SKEW <= now <= new.expires_at:
-                    raise RefusedError(Reason.STALE, "the answer is not in date by this machine's clock")
+                    raise RefusedError(
+                        Reason.STALE, "the answer has expired or is not valid yet, by this machine's clock"
+                    )
                 if old is not None and new.issued_at < old.issued_at:
                     raise RefusedError(Reason.ROLLBACK, "the answer is older than the stored file")
                 replace_file(path, data)

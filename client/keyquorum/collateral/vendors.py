@@ -1,7 +1,7 @@
 """Fetches one file from its vendor, and verifies it against the vendor's root, so that no bad answer replaces a file.
 
 The services are AMD's KDS (publication 57230), Intel's PCS (API version 4), and NVIDIA's RIM and OCSP services. A file
-that revokes a machine is a good answer. All methods raise :class:`KeyquorumError`; call them inside ``reading``.
+that revokes a machine is a valid answer. All methods raise :class:`KeyquorumError`; call them inside ``reading``.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def _signed() -> Iterator[None]:
 
 def _require_asked(same: bool) -> None:
     if not same:
-        raise RefusedError(Reason.PROVENANCE, "the answer is another file than the one that was asked for")
+        raise RefusedError(Reason.PROVENANCE, "the answer is not the requested file")
 
 
 def _crl(data: bytes, issuer: x509.Certificate) -> bytes:
@@ -164,7 +164,7 @@ class Vendors:
         pair = ocsp_names(each.x509 for each in chain)[name]
         asked = ocsp.OCSPRequestBuilder().add_certificate(*pair, hashes.SHA384()).build()
         response, _ = self._web.ask("nvidia_ocsp", "/", asked.public_bytes(Encoding.DER))
-        now = max(int(self._web.clock()), span_of(name, response).issued_at)  # the caller judges the vendor's clock
+        now = max(int(self._web.clock()), span_of(name, response).issued_at)  # the caller checks the vendor's date
         try:
             verify_revocation([response], [[each for each in chain if each.x509 in pair]], now=now)
         except RefusedError as error:

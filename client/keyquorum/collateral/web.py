@@ -1,7 +1,7 @@
 """Asks the vendors' services, one request at a time. It uses the proxy in the environment, and follows no redirects.
 
-A service that answers 429 or 503 is left alone for as long as it asks, also by the next process. A service that keeps
-failing is left alone for five minutes, so that one vendor's outage does not delay the others' files.
+A service that answers 429 or 503 gets no requests for the time that it names, not even from the next process. A service
+that keeps failing gets no requests for five minutes, so that one vendor's outage does not delay the others' files.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Web:
                 status, body, headers, problem = 0, b"", Message(), ascii(str(error))[:200]
             if 300 <= status < 500 and status != HTTPStatus.TOO_MANY_REQUESTS:
                 self._pause(service, _BETWEEN.get(service, 0.1))
-                raise UnavailableError(Reason.NOT_FOUND, f"{address} does not give this file: {problem}")
+                raise UnavailableError(Reason.NOT_FOUND, f"{address} does not provide this file: {problem}")
             if status == HTTPStatus.OK and body:
                 self._pause(service, _BETWEEN.get(service, 0.1))
                 return body, headers

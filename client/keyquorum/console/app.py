@@ -1,4 +1,4 @@
-"""The console's routes, and the running server."""
+"""Defines the console's routes, and runs its server."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The caller's keys and connections, for a process that outlives rosters."""
+"""Holds the user's keys and connections for the console, and follows new rosters while it runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Collects the events and logs of the jobs that were last looked at, so that a page can show them at any moment."""
+"""Collects the events and logs of the jobs that the user viewed last, so that a page can show them at any moment."""
 
 from __future__ import annotations
 

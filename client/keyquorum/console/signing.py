@@ -21,7 +21,10 @@ __all__ = ["Signing"]
 
 
 class Signing:
-    """``say`` gets a line before each use of the operator's key, because a signature can leave despite an error."""
+    """The pages of the inbox.
+
+    ``say`` gets a line before each use of the operator's key, because a signature may be sent even if the call fails.
+    """
 
     def __init__(self, caller: Caller, say: Callable[[str], None]) -> None:
         self._caller, self._say = caller, say

@@ -7,7 +7,7 @@
 - ``sessions``: requests the key that a file needs
 - ``keeping``: the client's methods that keep data available
 - ``store``: data sets in the coordinator's store
-- ``push_pull``: their transfer
+- ``push_pull``: uploads and downloads data sets
 - ``notices``: tells the custodians which files depend on an epoch
 - ``key_requests``: signed requests to the custodians
 """

@@ -288,7 +288,7 @@ class DataKey:
                 return preamble.unwrap(self._keys[name], number), name
         raise RefusedError(
             Reason.UNSEAL,
-            "the key check in the file's header is not the one of this key",
+            "the key check in the file's header does not match this key",
             expected=self._header.key_check,
             actual=header.key_check,
             next_step="The header was changed. Restore the file from a backup.",

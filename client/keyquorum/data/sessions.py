@@ -178,7 +178,7 @@ async def encrypt(
     await client._check_usable(newest)
     try:
         to = await fetch_sealing_key(client, key, newest.epoch)
-    except KeyquorumError:  # nodes are old or missing, or the committee is too large; a data key is as secret
+    except KeyquorumError:  # nodes are old or missing, or the committee is too large; a data key is equally safe
         to = None
     if to is None or not to.confirmed:
         with await open_key(

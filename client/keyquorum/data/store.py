@@ -80,7 +80,7 @@ class Store:
                 return
 
     async def announce(self, header: Header) -> Entry:
-        """Enter a data set or its newer header, and tell the custodians which epoch it needs."""
+        """Register a data set or its newer header, and tell the custodians which epoch it needs."""
         await self._check_own(header)
         try:
             before = {(await self.get(header.digest)).header.epoch}

@@ -1,4 +1,5 @@
-"""Writes a file below a folder, with a name that someone else chose. Neither the name nor a link can lead elsewhere."""
+"""Writes a file below a folder, with a name from an untrusted source. Neither the name nor a link can lead
+elsewhere."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Joining a cluster, the operators' inbox, and ``cluster.yaml`` (docs/inbox.md).
+"""Lets members join a cluster, and operators sign its documents and apply ``cluster.yaml`` (docs/inbox.md).
 
 - ``joining``: makes the keys and the profile of an owner or operator, and keeps its roster current
-- ``items``: what the inbox shows
+- ``items``: the items in the inbox
 - ``decisions``: lists, signs, refuses and postpones
 - ``declaration``: reads ``cluster.yaml``
 - ``planning``: the documents that make the cluster match ``cluster.yaml``

@@ -59,7 +59,7 @@ class Inbox:
         return [each for each in self.tray().items() if everything or each.state == "waiting"]
 
     def item(self, digest: str) -> Item:
-        """Raises ``NOT_FOUND``."""
+        """The item with this digest. Raises ``NOT_FOUND``."""
         return self._find(digest)[1]
 
     def sign(self, digest: str, words: str = "") -> Item:
@@ -83,7 +83,7 @@ class Inbox:
             return self._propose(tray, document) if item.missing else item
 
     def refuse(self, digest: str, reason: str) -> None:
-        """Tells the others that this operator will not sign. It is no veto, and takes back no signature."""
+        """Tells the others that this operator will not sign. This is not a veto, and does not withdraw a signature."""
         with self._lock:
             if self.item(digest).state == "complete":
                 raise StateError(Reason.STATE, "enough operators have signed it", next_step="Propose a newer version.")
@@ -96,7 +96,7 @@ class Inbox:
             self._send(signed)
 
     def postpone(self, digest: str, seconds: int = _DAY) -> None:
-        """Hides an item for a time. The others do not learn of it."""
+        """Hides an item for a time. The other operators are not told."""
         self._find(digest)
         self._decide(digest, b"%d" % (time.time() + seconds))
 
@@ -127,7 +127,7 @@ class Inbox:
         return pending or tray.register.last(slot)
 
     def tray(self) -> Tray:
-        """Exchanges documents with the board, which gets back what it has lost, and updates the profile."""
+        """Exchanges documents with the board, restores those that it has lost, and updates the profile."""
         with self._lock:
             member = self._member
             member.look()
@@ -195,7 +195,7 @@ class Inbox:
             Reason.NOT_FOUND,
             "nothing in the inbox has this digest",
             actual=digest[:80],
-            next_step="It may have expired, or a newer version is in force. Look at `keyquorum sign --all`.",
+            next_step="It may have expired, or a newer version is in force. Run `keyquorum sign --all`.",
         )
 
     def _decide(self, digest: str, decision: bytes) -> None:

@@ -1,4 +1,4 @@
-"""Reads ``cluster.yaml`` (docs/inbox.md)."""
+"""Reads ``cluster.yaml``, in which operators describe the cluster that they want (docs/inbox.md)."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ _WHAT: Final = "cluster.yaml"
 
 @dataclass(frozen=True, slots=True)
 class Declaration:
-    """The cluster as its operators want it. What the file leaves out stays as it is."""
+    """The cluster as its operators want it. Settings that the file leaves out do not change."""
 
     cluster: str
     coordinator: str
-    """Its words."""
+    """The words of the coordinator's request to join."""
     members: Mapping[str, Mapping[str, str]]
     """Words by role and name. They are empty for a member that keeps its keys."""
     threshold: int

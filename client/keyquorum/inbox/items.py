@@ -1,4 +1,4 @@
-"""What an operator's inbox shows."""
+"""The items in an operator's inbox: documents and requests to join, with their states and changes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ REQUEST: Final = "certificate-request"
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """A document whose signatures were verified here, or a request that no one has verified yet."""
+    """A document whose signatures were verified here, or a request that is not verified yet."""
 
     digest: str
     kind: str
@@ -46,7 +46,7 @@ class Tray:
         self._identity = own.person[1]
         self._decided = decided
         found = (*register.chain[-1:], *register.accepted.values(), *register.proposals)
-        # In this order they are signed. So a member that sees its admission finds the other documents in force.
+        # They are signed in this order. So a member that sees its admission finds the other documents in force.
         order = sorted(found, key=lambda each: (each.kind != ROSTER, each.kind == MEMBERS, each.slot, each.rank))
         self.documents = {each.digest: each for each in order if each.kind != REFUSAL}
 
@@ -101,7 +101,7 @@ class Tray:
     def _request(self, request: JoinRequest) -> Item:
         changes = [f"+ {request}: gets a certificate" + (", and may ask for keys" if request.role == "owner" else "")]
         if str(request) in self.register.members():
-            changes.append(f"- the present {request}, who has other keys")
+            changes.append(f"- the current {request}, who has other keys")
         if sum(str(each) == str(request) for each in self.register.requests.values()) > 1:
             changes.append("  Several requests have this name. Only the words tell them apart.")
         return Item(

@@ -25,7 +25,7 @@ def key_file(profile: Path, role: str, name: str) -> Path:
 
 
 def begin(link: str, profile: Path, role: str, name: str, passphrase: Callable[[Path], str]) -> Member:
-    """Makes what is missing of the keys and the request. A profile that was written by hand keeps its keys."""
+    """Makes the keys and the request, unless they exist. A profile that was written by hand keeps its keys."""
     folder = profile.parent
     found = open_link(link, folder, role, name)
     if not Memory(folder).begun:
@@ -45,7 +45,8 @@ def begin(link: str, profile: Path, role: str, name: str, passphrase: Callable[[
 
 
 def update_profile(member: Member, profile: Path) -> Register:
-    """Writes the profile once the member is admitted, and pins each later roster. Returns what the member believes."""
+    """Writes the profile once the member is admitted, and pins each later roster. Returns the member's verified
+    documents."""
     pinned = load_profile(profile, expired=True) if profile.exists() else None
     register = member.learn(pinned.roster_envelope if pinned else b"")
     if pinned is not None:

@@ -52,7 +52,7 @@ def plan(file: Path, tray: Tray, own: JoinRequest, now: int) -> list[Document]:
         raise RefusedError(
             Reason.UNKNOWN_OPERATOR,
             f"the roster does not name your keys as {own}",
-            next_step="A present operator must list you, with your words, under `operators`, and apply that.",
+            next_step="A current operator must add your name and words to `operators`, and apply the file.",
         )
     drafts = [Document.peek(sign_roster(roster, ()))]
     for kind, body in _bodies(declared, requests, register, file.parent):
@@ -92,7 +92,11 @@ def _requests(declared: Declaration, register: Register) -> list[JoinRequest]:
         known |= {f"custodian {each.id}" for each in roster.custodians}
         known |= {f"operator {each.name}" for each in roster.operators}
     for member in sorted({f"{role} {name}" for role, names in declared.members.items() for name in names} - known):
-        raise StateError(Reason.NOT_FOUND, f"{member} is new, so its words are needed", next_step="Call, and add them.")
+        raise StateError(
+            Reason.NOT_FOUND,
+            f"{member} is new, so its words are needed",
+            next_step="Call this member, and add the words to cluster.yaml.",
+        )
     return found
 
 

@@ -106,6 +106,8 @@ async def submit_all(
         await asyncio.gather(*(work(shared) for _ in range(_AT_ONCE)))
     if errors:
         errors[0].details["submitted"] = " ".join(f"{index}={job.id}" for index, job in sorted(done.items()))
-        errors[0].next_step = f"{len(done)} jobs of the array were submitted and go on. {errors[0].next_step}".strip()
+        errors[
+            0
+        ].next_step = f"{len(done)} jobs of the array were submitted and continue. {errors[0].next_step}".strip()
         raise errors[0]
     return {index: done[index] for index in indexes}

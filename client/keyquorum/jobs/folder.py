@@ -131,7 +131,7 @@ def _open(path: str) -> BinaryIO:
 
 
 def walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:
-    """``apart`` are real paths that do not belong to the bundle."""
+    """The folder's files for the bundle. ``apart`` has the real paths to leave out."""
     try:
         entries = sorted(os.scandir(folder), key=lambda entry: entry.name)
     except OSError as error:

@@ -31,7 +31,8 @@ async def require_priority(connection: Connection, accepted: pb.Job, priority: i
 
 
 async def list_jobs(connection: Connection, owner: PublicIdentity, limit: int, after: str) -> tuple[Job, ...]:
-    """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those behind this job."""
+    """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those after this job in the
+    list."""
     if not isinstance(limit, int) or limit < 0:  # type: ignore[redundant-expr]
         raise wrong("limit", "a whole number, 0 or more", limit)
     found: dict[str, Job] = {}

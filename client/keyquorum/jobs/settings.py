@@ -45,7 +45,7 @@ class JobSettings:
     architecture: str = Target().architecture
     image: str = ""
     misnamed: str = ""
-    """A file that may be meant as ``job.toml``, if the folder has none."""
+    """A file that may be a misnamed ``job.toml``, if that file is missing."""
 
     def overridden(
         self,

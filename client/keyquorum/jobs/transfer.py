@@ -52,7 +52,7 @@ class Outgoing(Protocol):
 
 
 class _SourceError(Exception):
-    """Its cause is an error on this machine, against which no other attempt helps."""
+    """Wraps an error on this machine. Another attempt would not help."""
 
 
 class _Stall:
@@ -105,7 +105,7 @@ def waiting(stage: Stage, total: int, progress: ProgressCallback) -> Callable[[K
 
 
 def _fault(connection: Connection, error: grpc.aio.AioRpcError) -> KeyquorumError:
-    """The error of a failed call. If the connection failed, it is always one that may pass."""
+    """The error of a failed call. If the connection failed, the error is always a temporary one."""
     meant = connection.error(error)
     if meant.reason is Reason.STATE and "committed" in meant.details:  # a part arrived late, or was lost
         return UnavailableError(Reason.UNAVAILABLE, meant.message)

@@ -1,4 +1,4 @@
-"""Follows a job's events, however often and however long the coordinator is away."""
+"""Follows a job's events. It waits for an unreachable coordinator without a time limit, and then continues."""
 
 from __future__ import annotations
 

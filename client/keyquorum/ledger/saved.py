@@ -1,4 +1,4 @@
-"""Checkpoints that an auditor saved after verifying them. Since then, another log can have continued their log."""
+"""Checkpoints that an auditor saved after verifying them. A new log may have continued their log since then."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@
 - ``orders``: reads and signs orders that need several operators
 - ``dependents``: lists the data that depends on an epoch
 - ``rosters``: makes rosters, changes them and signs them
-- ``roster_review``: what a roster changes, and whose signatures it lacks
+- ``roster_review``: finds a roster's previous version, and the signatures that it lacks
 - ``bulletins``: makes and signs the other documents that operators sign together
 - ``reference_values``: adds computed measurements to reference values
 - ``policies``: reads policies, and signs them

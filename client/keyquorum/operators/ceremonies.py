@@ -297,7 +297,7 @@ class Ceremonies:
         )
 
     async def _check_signers(self, plan: CeremonyPlan, order: bytes) -> None:
-        """Say early what the custodians would say: that this order needs more signatures."""
+        """Refuse an order with too few signatures, before the custodians would refuse it."""
         roster = self._profile.roster
         signers = open_plan(order, roster.operator_identities(), 1).signers
         if len(signers) >= roster.operator_threshold:
@@ -332,7 +332,10 @@ class Ceremonies:
         made = open_certificate(event.certificate, self._profile)
         if made.plan != plan:
             raise RefusedError(
-                Reason.CEREMONY, "the certificate is of another plan", expected=plan.digest, actual=made.plan.digest
+                Reason.CEREMONY,
+                "the certificate belongs to another plan",
+                expected=plan.digest,
+                actual=made.plan.digest,
             )
         message = pb.Key(key_id=plan.key_id, epoch=plan.epoch, state="active", certificate=event.certificate)
         message.stale.extend(made.absent)

@@ -1,4 +1,4 @@
-"""What still depends on the epochs of a key. The coordinator reports it; nothing in it is verified."""
+"""Lists the data that still depends on a key's epochs. The coordinator reports it; nothing in it is verified."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class Dependent:
 async def list_dependents(
     connection: Connection, key_id: str, now: int, *, patient: bool = True
 ) -> tuple[Dependent, ...]:
-    """What depends on the epochs of one key, or without ``key_id`` on all retired epochs. Past dates are left out."""
+    """The dependents of one key's epochs, or without ``key_id`` of all retired epochs. Past dates are left out."""
     request = pb.ListDependentsRequest(key_id=key_id)
     answer = await connection.unary(DataNoticesStub(connection.channel).List, request, patient=patient)
     return tuple(

@@ -1,4 +1,4 @@
-"""Reads and signs orders: ceremony plans that go from one operator to the next as files, so that no key has to."""
+"""Reads and signs orders: ceremony plans that operators pass on as files, so that their keys stay with them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an operator checks before signing a roster: what it changes, and whose signatures it lacks."""
+"""Helps an operator to review a roster before signing: finds the previous version and the missing signatures."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ CREATE TABLE IF NOT EXISTS spending (
 
 @dataclass(frozen=True, slots=True)
 class Spending:
-    """What one run spent. ``epsilon_micro`` is in millionths, ``spent_at`` in Unix seconds."""
+    """The budget that one run spent. ``epsilon_micro`` is in millionths, ``spent_at`` in Unix seconds."""
 
     epsilon_micro: int
     pipeline_sha256: str
@@ -59,7 +59,7 @@ class Budget:
         return self.epsilon_micro - self.spent_micro
 
     def as_dict(self) -> dict[str, object]:
-        """JSON-able, for ``--json``."""
+        """The same data as a dictionary for ``--json``."""
         return {
             "dataset": self.dataset,
             "epsilon": self.epsilon_micro / 1_000_000,
@@ -117,13 +117,13 @@ class PrivacyLedger:
         except (sqlite3.Error, OSError) as error:
             raise UnavailableError(
                 Reason.STORAGE,
-                "the privacy ledger cannot be read or written, so that no budget can be spent",
+                "the privacy ledger cannot be read or written, so no budget can be spent",
                 expected=str(self._path),
                 actual=str(error)[:120],
             ) from None
 
     def set_budget(self, dataset: str, epsilon_micro: int, *, replace: bool = False) -> Budget:
-        """Sets the budget of a data set. What was spent stays spent.
+        """Sets the budget of a data set. Earlier spendings still count.
 
         Raises :class:`StateError` (``EXISTS``) if the data set has a different budget already, unless ``replace``.
         """

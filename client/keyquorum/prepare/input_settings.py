@@ -1,4 +1,4 @@
-"""A pipeline's section ``[input]``: what a table's file does not say about itself. Also the normal form of text."""
+"""Reads a pipeline's section ``[input]``, which says how to read a table's file. Defines the normal form of text."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def normal(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class InputSettings:
-    """The members of ``[input]``. An empty text means that the file must show the value beyond doubt."""
+    """The members of ``[input]``. An empty text means that the value must be clear from the file."""
 
     missing: tuple[str, ...] = ()
     normal_form: str = "nfc-trim"

@@ -143,7 +143,7 @@ def detokenize(
 ) -> int:
     """Copies ``source`` to ``output`` and replaces the tokens in ``columns`` with their values. Returns the row count.
 
-    Only the owner can do this, because custodians release the mapping's key to nobody else. Memory grows with the
+    Only the owner can do this, because custodians release the mapping's key only to the owner. Memory grows with the
     mapping. Raises :class:`RefusedError`: ``UNKNOWN_OWNER``, ``ARTIFACT``, and ``NOT_FOUND`` for a token that is not in
     the mapping.
     """

@@ -17,10 +17,10 @@ _NAMED: Final = 5
 
 
 def erasure_warning(due: int, dependents: Sequence[Dependent], now: int) -> str:
-    """What happens to a retired epoch that its key's policy keeps until ``due``, and who must act."""
+    """The warning about a retired epoch that its key's policy keeps until ``due``. It says who must act."""
     date = f"{utc(min(due, LAST_SECOND))} UTC"
     if not dependents:
-        return f"is erased from {date} on. Files under it are lost unless owners run `keyquorum data rewrap` before"
+        return f"is erased from {date} on. Files under it are lost unless owners run `keyquorum data rewrap` first"
     needs = "; ".join(map(str, dependents[:_NAMED]))
     if len(dependents) > _NAMED:
         needs += f"; {len(dependents) - _NAMED} more owners"

@@ -256,7 +256,7 @@ class LedgerHealth:
     state: str = ""
     """``current``, ``asking``, ``behind`` or ``forked`` (``docs/ledger.md``). Empty with a coordinator of 0.1."""
     problem: str = ""
-    """Why the coordinator writes nothing, and what to do. Empty if it writes."""
+    """The reason why the coordinator does not write to the ledger, and the next step. Empty if it writes."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""

@@ -1,4 +1,4 @@
-"""The health of all epochs. It is the only part of a status that grows, so it is made again only after a change."""
+"""Computes the health of all epochs. Only this part of a status grows, so it is computed again only after a change."""
 
 from __future__ import annotations
 

@@ -47,7 +47,8 @@ class WorkerHealth:
 
 @dataclass(frozen=True, slots=True)
 class WorkerInfo:
-    """What a worker provides, in its own words. A worker of an earlier release says nothing: ``gpus`` is then None.
+    """The features and resources that a worker reports. A worker of an earlier release says nothing: ``gpus`` is then
+    None.
 
     ``features`` are the options of jobs that it supports. ``provides`` describes Python and the machine. ``packages``
     has the versions of the packages that a job can import without bringing them."""

@@ -49,7 +49,7 @@ def agent_volumes(settings: Settings) -> list[dict[str, Any]]:
 
 
 def _others(pod: Node) -> list[tuple[str, int, Node]]:
-    """Each container but the agent, with its list and position."""
+    """Each container except the agent, with its list and position."""
     found = [(name, at, each) for name in _LISTS for at, each in enumerate(pod.at("spec", name).items())]
     return [each for each in found if (each[0], each[2].child("name").text()) != (_LISTS[0], AGENT)]
 

@@ -1,4 +1,4 @@
-"""Adds what is missing to a pod that must attest: mark, runtime class, node selector, and worker or agent.
+"""Adds the missing parts to a pod that must attest: mark, runtime class, node selector, and worker or agent.
 
 It never changes existing values.
 """

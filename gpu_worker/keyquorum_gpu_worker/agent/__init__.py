@@ -5,7 +5,7 @@
 - ``leasing``: verifies the service, and asks the custodians
 - ``contents``: decrypts secrets, code and data sets
 - ``resources``: the HTTP interface of confidential-containers
-- ``lookup``: how a program reads a secret
+- ``lookup``: reads a secret for the service's program
 - ``keeper``: a second process, which ends the service even if the agent cannot
 - ``confinement``: starts the service's command
 - ``footprint``: keeps the memory small

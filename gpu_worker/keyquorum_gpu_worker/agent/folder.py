@@ -1,4 +1,4 @@
-"""The folder in memory that has a service's plaintext, and its erasure."""
+"""Creates and erases the folder in memory that holds a service's plaintext."""
 
 from __future__ import annotations
 

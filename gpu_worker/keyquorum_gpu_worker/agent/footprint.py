@@ -16,11 +16,11 @@ def prepare() -> None:
     with suppress(AttributeError):  # otherwise glibc keeps the blocks of a download, once for each thread
         ctypes.CDLL(None).mallopt(_M_MMAP_THRESHOLD, 256 << 10)
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
-    gc.freeze()  # so that agent and keeper go on sharing their pages
+    gc.freeze()  # so that agent and keeper continue to share their pages
 
 
 def return_memory() -> None:
-    """Give back what a download or a renewal has used."""
+    """Return the memory that a download or a renewal has used to the system."""
     gc.collect()
     with suppress(AttributeError):
         ctypes.CDLL(None).malloc_trim(0)

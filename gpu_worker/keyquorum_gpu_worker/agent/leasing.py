@@ -30,7 +30,8 @@ __all__ = ["Leasing", "open_service"]
 
 
 def open_service(envelope: bytes, wanted: str) -> tuple[Manifest, JobBinding]:
-    """Verify that this is the service ``wanted``, and no job. Custodians check that the signer is the named owner."""
+    """Verify that this is the service ``wanted``, and not a job. Custodians check that the signer is the named
+    owner."""
     manifest, payload = open_manifest(envelope, parse(peek_payload(envelope, MANIFEST_TYPE, "manifest")).owner_identity)
     names = job_id(payload), f"{manifest.owner}/{manifest.service.name}"
     if wanted not in names:

@@ -1,4 +1,4 @@
-"""How a program reads a secret: from its own files, or from the agent's socket."""
+"""Reads a secret for a service's program: from the program's own files, or from the agent's socket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""``GET /cdh/resource/REPOSITORY/TYPE/TAG``, as in api-server-rest of confidential-containers' guest components."""
+"""Serves a service's secrets over HTTP.
+
+The request is ``GET /cdh/resource/REPOSITORY/TYPE/TAG``, as in api-server-rest of confidential-containers' guest
+components.
+"""
 
 from __future__ import annotations
 

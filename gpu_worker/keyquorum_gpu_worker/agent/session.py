@@ -32,7 +32,7 @@ __all__ = ["Exec", "Session"]
 
 @dataclass(frozen=True, slots=True)
 class Exec:
-    """What the caller of ``agent exec`` asks for."""
+    """The arguments of ``agent exec``."""
 
     arguments: tuple[str, ...]
     readable: Sequence[str]
@@ -66,7 +66,8 @@ class Session:
         self._servers: list[asyncio.Server] = []
 
     async def run(self, config: WorkerConfig, keeper: socket.socket) -> int:
-        """Returns the command's exit status, or 0 after SIGTERM. Raises why there is no lease, or ``SANDBOX``."""
+        """Returns the command's exit status, or 0 after SIGTERM. Raises the error that ended or prevented the lease, or
+        ``SANDBOX``."""
         loop = asyncio.get_running_loop()
         self._end: asyncio.Future[int | Exception] = loop.create_future()
         for number in (signal.SIGTERM, signal.SIGINT):

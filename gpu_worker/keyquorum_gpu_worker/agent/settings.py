@@ -1,4 +1,5 @@
-"""Reads agent.toml (docs/services.md). The host may have written it, so it only arranges what the owner allows."""
+"""Reads agent.toml (docs/services.md). The host may have written it, so it cannot allow more than the service's owner
+does."""
 
 from __future__ import annotations
 
@@ -26,7 +27,7 @@ _PATH: Final = re.compile(r"\w[\w.-]{0,127}(/\w[\w.-]{0,127}){0,7}", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Who may read a file. -1 is the agent's own user or group."""
+    """The users who may read a file. -1 is the agent's own user or group."""
 
     owner: int = -1
     group: int = -1

@@ -1,6 +1,6 @@
 """One attempt to run a job, after the worker has got its key.
 
-- ``surroundings``: what a worker uses for all of its jobs
+- ``surroundings``: the connections, clocks and settings that all jobs share
 - ``execution``: unpacks the job, runs it, and encrypts its output
 - ``data``: the job's data sets, and the limits of their grants
 - ``outputs``: chooses the files of the result

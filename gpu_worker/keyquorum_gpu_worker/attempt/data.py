@@ -1,4 +1,4 @@
-"""A job's data sets on the worker: their keys, their plaintext, and what their grants let out (docs/spec/grant.md)."""
+"""Decrypts a job's data sets, and limits its outputs to those that their grants allow (docs/spec/grant.md)."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class JobData:
         self.mounts: dict[str, Path] = {}
 
     async def parts(self, documents: JobDocuments) -> Parts | None:
-        """The collector for the next release. It gets parts only if custodians have checked these very grants."""
+        """The collector for the next release. It gets parts only if custodians have checked exactly these grants."""
         link, options, supplied = self._with.link, documents.manifest.options, []
         if options.data:
             answer = await link.unary(
@@ -85,7 +85,7 @@ class JobData:
             raise UnavailableError(
                 Reason.STORAGE,
                 "the scratch folder is too small for the job's data sets",
-                expected=f"{size} free bytes besides those for its output",
+                expected=f"{size} free bytes in addition to those for its output",
                 actual=room,
                 next_step="Give the worker more memory, or set another `scratch` folder in worker.toml.",
             )

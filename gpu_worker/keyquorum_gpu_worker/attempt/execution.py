@@ -1,4 +1,4 @@
-"""The time in which a job's plaintext exists: unpacks the job, runs it, and encrypts its output and its log."""
+"""Unpacks a job, runs it, and encrypts its output and its log. The job's plaintext exists only during these steps."""
 
 from __future__ import annotations
 

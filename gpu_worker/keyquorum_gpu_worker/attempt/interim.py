@@ -1,4 +1,4 @@
-"""Everything of a job's data that leaves the worker before the job has ended: its live log and its checkpoints."""
+"""Sends a running job's live log and checkpoints. No other data of the job leaves the worker before the job ends."""
 
 from __future__ import annotations
 
@@ -62,7 +62,9 @@ class Interim:
     ) -> AsyncIterator[None]:
         """Restore the newest checkpoint, then send log and checkpoints until the block ends.
 
-        The job's owner has ``key``, so it can read both, and can make a checkpoint. Turn off what it must not."""
+        The job's owner has ``key``, so it can read both, and can make a checkpoint. Set ``log`` or ``checkpoints`` to
+        false if the owner must not see them.
+        """
         tasks = []
         try:
             if self._job.HasField("checkpoints"):

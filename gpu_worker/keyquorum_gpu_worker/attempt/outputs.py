@@ -1,4 +1,4 @@
-"""Chooses the files of a job's result. One unusable output costs only that output.
+"""Chooses the files of a job's result. An unusable file is left out, and the others are still delivered.
 
 The job has ended and cannot change its folders any more. Its output comes first, then copies for links, then the files
 that it wrote to its working directory. :data:`NOTES` in the result names what was renamed or left out. The summary has

@@ -125,7 +125,7 @@ class Snapshots:
                     limits=self._limits,
                 )
             require_unchanged()
-        except MalformedError:  # a file has another size by now
+        except MalformedError:  # a file's size has changed
             raise ChangedError from None
         finally:
             remove_tree(self._private)

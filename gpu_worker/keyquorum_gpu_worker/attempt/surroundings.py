@@ -28,7 +28,8 @@ class JobLostError(UnavailableError):
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What a worker uses for all of its jobs. ``said(event, values)`` writes to the log and never gets a secret."""
+    """The connections, clocks and settings that all jobs share. ``said(event, values)`` writes to the log and never
+    gets a secret."""
 
     link: Link
     roster: Roster

@@ -28,7 +28,7 @@ def join(
     words: Annotated[str, typer.Option(help="The words that an operator read to you. Default: a prompt.")] = "",
     no_start: Annotated[bool, typer.Option("--no-start", help="End after the approval. Use `run` later.")] = False,
 ) -> None:
-    """Ask the operators to admit this worker, wait for that, and take jobs.
+    """Ask the operators to admit this worker, wait for them, and take jobs.
 
     You can repeat the command: an existing worker keeps its key and its
     configuration.
@@ -39,4 +39,4 @@ def join(
         join_cluster(link, directory, name, evidence, words)
     if not no_start:
         command = [sys.executable, "-P", "-m", "keyquorum_gpu_worker.cli", "run", "--dir", str(directory)]
-        os.execv(sys.executable, command)  # noqa: S606 - this very interpreter, without the threads of gRPC
+        os.execv(sys.executable, command)  # noqa: S606 - the same interpreter, without the threads of gRPC

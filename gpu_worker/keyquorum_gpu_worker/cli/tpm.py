@@ -1,4 +1,4 @@
-"""``keyquorum-worker tpm``: enrols the machine's TPM with the keeper of the cluster's inventory."""
+"""``keyquorum-worker tpm``: enrols the machine's TPM with the operator who keeps the cluster's inventory."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def enrol(
 ) -> None:
     """Step 2: print the TPM's public keys and certificate.
 
-    Send the output to the keeper of the cluster's inventory. They run `keyquorum
+    Send the output to the operator who keeps the inventory. They run `keyquorum
     attest enrol challenge` and send you a credential for step 3.
     """
     with refusals(as_json):
@@ -107,8 +107,8 @@ def google_ak(
 ) -> None:
     """On Google Cloud, instead of steps 1 to 3: use the key that Google certified.
 
-    Stores the key at `ak_handle` and prints its certificate. Send that to the
-    keeper of the inventory, who runs `keyquorum attest enrol google`.
+    Stores the key at `ak_handle` and prints its certificate. Send that to the inventory's operator, who runs `keyquorum
+    attest enrol google`.
     """
     with refusals(as_json):
         import ssl

@@ -27,7 +27,7 @@ _FLAGS: Final = os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
 
 
 class BlockCache:
-    """At most ``limit`` bytes in ``folder``; the blocks that were used longest ago go first.
+    """At most ``limit`` bytes in ``folder``; the least recently used blocks are evicted first.
 
     Threads can share an instance, and the processes of a worker's jobs can share the folder.
     """
@@ -41,7 +41,7 @@ class BlockCache:
         self._used = 0
 
     def data_sets(self) -> list[str]:
-        """The digests of recent data sets whose first block is still here. That block is the first to go."""
+        """The digests of recent data sets whose first block is still here. That block is evicted first."""
         with suppress(OSError):
             return sorted(each[1] for each in self._recent() if (self._folder / each[2]).exists())
         return []
@@ -65,7 +65,7 @@ class BlockCache:
         return b""
 
     def put(self, digest: bytes, data: bytes, needed: Collection[bytes]) -> None:
-        """Keep a block, unless one of ``needed`` would have to go for it.
+        """Keep a block, unless one of ``needed`` would have to be evicted for it.
 
         So a data set that is larger than the cache keeps its first blocks, instead of evicting each before its use."""
         name = _name(digest)

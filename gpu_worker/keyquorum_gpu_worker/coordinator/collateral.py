@@ -39,7 +39,7 @@ class DeliveredCollateral:
         self._asked = -math.inf
 
     def endorse(self, item: EvidenceItem) -> EvidenceItem:
-        """Adds the files that are in date, and remembers the item for :meth:`follow`. It can run in any thread."""
+        """Adds the files that are valid now, and remembers the item for :meth:`follow`. It can run in any thread."""
         if item.type in VENDORS:
             self._items = {**self._items, item.type: item}
         now = int(self._clock())
@@ -64,7 +64,7 @@ class DeliveredCollateral:
                 bundle.check_replaces(self._audience, self._bundle.rank if self._bundle else (0, 0))
                 self._bundle, self._known = bundle, hashlib.sha256(envelope).digest()
                 logger().info("collateral received", files=len(bundle.files))
-                await self._exchange(link)  # tells the new dates
+                await self._exchange(link)  # reports the new bundle's dates to the coordinator
         except KeyquorumError as error:
             if error.reason in (Reason.UNAVAILABLE, Reason.STORAGE):  # the worker's other calls report this
                 return

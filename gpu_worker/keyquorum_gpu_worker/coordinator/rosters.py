@@ -47,7 +47,7 @@ class RosterInUse:
                 "the roster on disk is older than the one in use",
                 expected=f"version {self.current.version} or later",
                 actual=f"version {found.version}",
-                next_step="Get the present roster from the cluster's operators and save it in the worker's folder.",
+                next_step="Get the current roster from the cluster's operators and save it in the worker's folder.",
             )
 
     def follow(self, envelope: bytes) -> None:

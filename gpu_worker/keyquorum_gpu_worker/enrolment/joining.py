@@ -29,7 +29,7 @@ _IDENTITIES: Final = {"chip_id": "sev-snp", "instance_id": "nitro"}
 
 
 def join_cluster(link: str, folder: Path, name: str, evidence: str, words: str) -> None:
-    """Returns when the worker can run."""
+    """Asks for admission and waits for it. Returns when the worker can run."""
     found, memory = open_link(link, folder, "worker", name), Memory(folder)
     if (folder / CONFIG_NAME).exists():
         config = load_config(folder)

@@ -1,8 +1,8 @@
 """Enrols the TPM's attestation key on the worker's side (docs/spec/evidence-tpm2.md).
 
 The TPM makes the key below its endorsement key, which its maker certified, and stores it at a persistent handle. The
-worker's operator enrols it once with the keeper of the inventory. Only the answer to the credential is secret, and it
-is useful only for this enrolment.
+worker's operator enrols it once with the operator who keeps the inventory. Only the answer to the credential is secret,
+and it is useful only for this enrolment.
 """
 
 from __future__ import annotations

@@ -39,7 +39,7 @@ _GROWTH = 5  # how much larger than its bundle a job's software can be, while it
 
 
 class Provider:
-    """What one worker can give to its jobs. The properties block when they are first read."""
+    """The features that one worker offers to its jobs. The properties block when they are first read."""
 
     def __init__(self, scratch: Path, worker: str, networks: Networks = (), cdi: Sequence[Path] = CDI_FOLDERS) -> None:
         self.scratch = scratch

@@ -1,7 +1,8 @@
 """Keeps installed packages and images between jobs, for :data:`KEPT_SECONDS` seconds.
 
-An entry is a job folder that was closed and renamed to ``NAME.WORKER.SOFTWARE_ID``. Taking it gives it its name back,
-because installed scripts contain their path. Renaming is atomic, so all processes of a worker can share the shelf.
+An entry is a job folder that was closed and renamed to ``NAME.WORKER.SOFTWARE_ID``. It gets its original name again
+when a job takes it, because installed scripts contain their path. Renaming is atomic, so all processes of a worker can
+share the shelf.
 """
 
 from __future__ import annotations

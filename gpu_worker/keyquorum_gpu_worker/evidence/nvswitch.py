@@ -50,7 +50,7 @@ def read_switches(library: str, nonce: bytes) -> list[tuple[bytes, bytes]]:
     try:
         chains = _query(nscq, session, "certificate", _Chain)
         status = nscq.nscq_session_set_input(session, 0, nonce, len(nonce))
-        _require(status >= 0, "that NSCQ takes the nonce", f"status {status}")
+        _require(status >= 0, "NSCQ accepts the nonce", f"status {status}")
         reports = _query(nscq, session, "attestation_report", _Report)
     finally:
         nscq.nscq_session_destroy(session)

@@ -75,7 +75,7 @@ class TdxDevice:
                 "the kernel returned a wrong TDREPORT",
                 expected=f"type {self._TEE_TYPE:#x} with the worker's report data",
                 actual=f"type {report[0]:#x} with {'this' if bound == report_data else 'other'} report data",
-                next_step="Check that the versions of the kernel and the hypervisor fit together.",
+                next_step="Check that the versions of the kernel and the hypervisor are compatible.",
             )
         return report
 

@@ -1,7 +1,7 @@
 """Encrypts a folder with a key that only the kernel's memory contains (``linux/fscrypt.h``, policy version 2).
 
-This needs no privileges, but a file system with the feature ``encrypt``, such as ext4. Contents and names are encrypted
-with AES-256. Sizes are visible, and changes to the disk are not detected.
+This needs no privileges. It needs a file system with the feature ``encrypt``, such as ext4. Contents and names are
+encrypted with AES-256. Sizes are visible, and changes to the disk are not detected.
 """
 
 from __future__ import annotations

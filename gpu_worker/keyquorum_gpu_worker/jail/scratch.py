@@ -135,7 +135,7 @@ class JobFolder:
 
     @property
     def protection(self) -> str:
-        """What keeps the plaintext off the disk: ``memory``, ``encrypted`` or ``none``."""
+        """How the plaintext is protected: ``memory``, ``encrypted`` or ``none``."""
         if file_system_of(self.path) in _MEMORY:
             return "memory"
         return "encrypted" if _own_key(self.path, self._lock) else "none"

@@ -41,7 +41,7 @@ _JOB_USERS = (61184, 65519)  # systemd's range for dynamic users
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Setup:
-    """What a job gets in addition to its folder. ``mounts``, ``image`` and ``egress`` need namespaces."""
+    """The resources that a job gets in addition to its folder. ``mounts``, ``image`` and ``egress`` need namespaces."""
 
     variables: Mapping[str, str] = field(default_factory=dict, repr=False)
     gpus: Mapping[int, str] | None = None
@@ -83,7 +83,7 @@ def choose_user(scratch: Path) -> int | None:
 
 
 def _is_mapped(user: int) -> bool:
-    """Whether this user and group ID exists in the present user namespace. Some containers map only a few IDs."""
+    """Whether this user and group ID exists in the current user namespace. Some containers map only a few IDs."""
     for name in ("uid_map", "gid_map"):
         ranges = [line.split() for line in Path(f"/proc/self/{name}").read_text().splitlines()]
         if not any(int(start) <= user < int(start) + int(count) for start, _, count in ranges):
@@ -151,7 +151,7 @@ def _environment(folder: JobFolder, resources: Resources, gpus: Mapping[int, str
         "KEYQUORUM_CHECKPOINT": str(folder.checkpoint),
         "UCX_TLS": "^sysv,cma",  # MPI's transports that the seccomp filter refuses
         "MPIR_CVAR_CH4_CMA_ENABLE": "0",  # the same for MPICH's large messages
-        "RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES": str((resources.memory_mib << 20) // 3),  # not the machine's third
+        "RAY_DEFAULT_OBJECT_STORE_MAX_MEMORY_BYTES": str((resources.memory_mib << 20) // 3),  # of the job's memory
     }
     for name in ("OMP", "OPENBLAS", "MKL", "NUMEXPR"):
         out[f"{name}_NUM_THREADS"] = threads

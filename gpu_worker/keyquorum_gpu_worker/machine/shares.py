@@ -30,7 +30,7 @@ class Share:
         )
 
     def part_for(self, resources: Resources) -> Share:
-        """What a job asks for, as far as this share has it."""
+        """The resources that a job asks for, limited to those of this share."""
         return Share(
             self.gpus[: resources.gpus], self.cpus[: resources.cpus], min(self.memory_mib, resources.memory_mib)
         )

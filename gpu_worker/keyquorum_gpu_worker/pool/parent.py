@@ -52,7 +52,7 @@ class Pool:
                 if claim.cancel() or claim.cancelled():  # there is more room now, or the worker drains
                     continue
                 job = claim.result()
-                most = self._most if job.HasField("checkpoints") else 1  # see the description of that member
+                most = self._most if job.HasField("checkpoints") else 1  # older coordinators give one job at a time
                 if job.job_id not in self._shares:
                     self._shares[job.job_id] = self._share_for(job)
                     running.add(group.create_task(self._run(job, ended)))

@@ -2,7 +2,7 @@
 
 - ``output``: common options, passphrases, tables, JSON and errors
 - ``bars``: progress bars
-- ``signals``: stops a command that runs permanently
+- ``signals``: stops a long-running command
 - ``durations``: durations on the command line
 - ``cluster``: the view of `keyquorum cluster status`
 - ``auditor``: options of the commands that read the ledger

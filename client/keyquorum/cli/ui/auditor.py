@@ -97,7 +97,7 @@ def auditor_of(
 
     if roster is not None or operators is not None:
         if roster is None or operators is None:
-            raise typer.BadParameter("--roster FILE needs --operators FILE, and the other way round")
+            raise typer.BadParameter("--roster FILE and --operators FILE must be used together")
         return of_roster_files(roster, operators, sha256=pin, at=at)
     if pin is not None:
         raise typer.BadParameter("--roster-sha256 needs --roster; a profile contains the digest already")

@@ -1,4 +1,4 @@
-"""Lets a command that runs permanently end in good order."""
+"""Lets a long-running command end cleanly on SIGINT or SIGTERM."""
 
 from __future__ import annotations
 

@@ -131,12 +131,12 @@ def decrypt_sealed(key: bytes, source: DataSource, sink: DataSink, progress: Pro
 def replace_header(path: Path, header: Header) -> None:
     """Give a sealed file another header of the same data set, without copying the body.
 
-    The new header is first written behind the old one. After every step, the footer names a complete header.
+    The new header is first written after the old one. After every step, the footer names a complete header.
     """
     try:
         with exclusive(path, "rewrap"), FileIO(path, "r+") as file:
             if read_sealed(file).digest != header.digest:
-                raise RefusedError(Reason.DIGEST, f"{path} is another data set than the one of the new header")
+                raise RefusedError(Reason.DIGEST, f"{path} is not the data set that the new header describes")
             body_size = header.description.body_size
             final = trailer(header.encoded, body_size)
             end = len(MAGIC) + body_size + len(final)

@@ -39,7 +39,7 @@ class GrantRecord:
 async def find_data(client: ClusterClient, reference: str) -> Header:
     """The verified header of ``OWNER/NAME``, or of the caller's own data set with this name or digest.
 
-    A name alone never means another owner's data, so no one can slip data into a job by granting it.
+    A name alone never means another owner's data, so another owner cannot put data into a job by granting it.
     """
     me, connection = await client._keys("owner"), client._connection("owner")
     owner, _, name = reference.rpartition("/")

@@ -1,6 +1,6 @@
 """Gets an epoch's sealing key, and the key of the owner's own data set, through the coordinator.
 
-An owner opens its data with a key request whose name is the data set's digest. The header travels next to it.
+An owner opens its data with a key request whose name is the data set's digest. The header is sent with the request.
 """
 
 from __future__ import annotations

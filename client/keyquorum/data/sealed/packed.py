@@ -66,7 +66,8 @@ class PackedJob:
 
     @staticmethod
     def open(file: BinaryIO, owner: PublicIdentity | None) -> PackedJob:
-        """``owner`` must have signed. None accepts the one that the manifest names; custodians then check it.
+        """Read and verify a packed job that ``owner`` signed. None accepts the owner that the manifest names;
+        custodians then check it.
 
         Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``WRONG_JOB``, ``DIGEST``.
         """
@@ -135,7 +136,7 @@ def pack(
 
 
 async def submit_packed(connection: Connection, path: Path, progress: ProgressCallback) -> Job:
-    """Hand in a packed job. Repeating this is harmless."""
+    """Submit a packed job. Repeating this is harmless."""
     with open_file(path) as file:
         packed = await asyncio.to_thread(PackedJob.open, file, None)
         job, until = packed.binding.job_id, packed.manifest.not_after

@@ -2,8 +2,8 @@
 
 A file or folder is written to ``.OUT.partial``. ``.OUT.resume`` has a random salt, the source's fingerprint, and the
 digests of the blocks that are on the disk. The body's key is derived from the owner's private key, the salt and the
-fingerprint. So the owner can continue, no key is stored, and a changed source never meets a used nonce. The salt is
-deleted at the end; from then on, only a quorum gives the key.
+fingerprint. So the owner can continue, no key is stored, and a changed source is never encrypted with a used nonce. The
+salt is deleted at the end; from then on, only a quorum gives the key.
 """
 
 from __future__ import annotations

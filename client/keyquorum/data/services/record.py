@@ -1,4 +1,4 @@
-"""A service as its owner sees it."""
+"""The record of a service: what its owner signed, and the state that the coordinator reports."""
 
 from __future__ import annotations
 

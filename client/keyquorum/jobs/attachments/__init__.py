@@ -1,4 +1,4 @@
-"""Collects what a job brings in addition to the files of its folder.
+"""Collects a job's attachments: the secrets, packages and image that it needs in addition to its folder.
 
 - ``file``: a file for the bundle
 - ``packs``: puts many small files into few large ones

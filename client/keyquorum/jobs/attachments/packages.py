@@ -224,7 +224,7 @@ def _locked_lines(package: dict[str, Any], what: str) -> Iterator[str]:
     if not hashes or not _NO_WHEELS.isdisjoint(package) or source.get("type", "legacy") != "legacy":
         raise MalformedError(
             Reason.UNSUPPORTED,
-            f"{what} has a package that is no wheel of an index",
+            f"{what} has a package that is not a wheel from an index",
             actual=ascii(package["name"])[:80],
             next_step='Build all packages with `pip wheel -w wheels .`, and set packages = "wheels" in job.toml.',
         )

@@ -7,7 +7,7 @@
 - ``json_lines``: JSON Lines
 - ``grid``: headers, blank rows and totals of formats whose cells are text
 - ``values``: numbers, dates and truth values from text; the normal form
-- ``table``: what each format's reader gets and returns
+- ``table``: the types that all readers share
 - ``unpacking``: limits for compressed files
 
 No reader gives PyArrow a Python file or Python's bytes. PyArrow's threads outlive an error, and they abort the process

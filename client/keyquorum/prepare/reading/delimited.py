@@ -28,7 +28,7 @@ from keyquorum_core.encoding.written import evident_encoding
 __all__ = ["open_csv", "utf8_pieces"]
 
 _START: Final = 1 << 20
-"""The header must end within so many bytes."""
+"""The header must end within this many bytes."""
 _MAX_CELLS: Final = 1 << 14
 
 
@@ -65,7 +65,7 @@ class _Dialect:
 
     def __init__(self, separator: str, settings: InputSettings) -> None:
         padded = settings.normalises
-        # An empty line is never a record. It stays in the block, and keeps its number, if blank rows go later.
+        # An empty line is never a record. It stays in the block, and keeps its number, if blank rows are removed later.
         self._ignore_empty = settings.blank_rows == "keep"
         self.separator = separator
         mark, opening = re.escape(separator.encode()), b' *+"' if padded else b'"'

@@ -21,7 +21,7 @@ from keyquorum_core.errors import MalformedError, Reason
 __all__ = ["BLOCK", "HEADER_ROWS", "MAX_ROW", "Block", "blocks_of", "cell_text", "sheet_table", "too_long", "typed"]
 
 HEADER_ROWS: Final = 100
-"""The header is the first of so many rows that has the most declared names."""
+"""The header is searched in this many rows: it is the first row with the most declared names."""
 BLOCK: Final = 4 << 20
 MAX_ROW: Final = 16 << 20
 _BLANK: Final = "^(" + "|".join("".join(rf"\x{byte:02x}" for byte in each.encode()) for each in SPACES) + ")*$"
@@ -97,7 +97,7 @@ def typed(names: Sequence[str], blocks: Iterable[Block], request: Request, *, po
 
 
 def sheet_table(header: Sequence[str], blocks: Iterable[Block], request: Request, *, point: bool = False) -> Table:
-    """Like :func:`typed`, for the rows below a header. Rows that are no records are left out or refused."""
+    """Like :func:`typed`, for the rows below a header. Rows that are not records are left out or refused."""
     records = (_records(header, block, request) for block in blocks)
     return typed(header, _without_totals(records, request.settings.last_row), request, point=point)
 

@@ -1,4 +1,4 @@
-"""What the reader of each format gets and returns."""
+"""The types that the readers of all formats share: the requested columns, an open table, and errors."""
 
 from __future__ import annotations
 

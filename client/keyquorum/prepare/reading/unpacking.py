@@ -1,4 +1,4 @@
-"""Limits for what a table unpacks to. A compressed file of a few kilobytes can contain terabytes of repeated values.
+"""Limits the unpacked size of a table. A compressed file of a few kilobytes can contain terabytes of repeated values.
 
 Sizes are computed from dictionaries, before their values are repeated in memory.
 """
