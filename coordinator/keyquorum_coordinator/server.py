@@ -19,7 +19,6 @@ from typing import IO
 
 import grpc
 import grpc.aio
-import structlog
 from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
@@ -94,7 +93,7 @@ from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_ser
 from keyquorum_protos.v1.services_pb2_grpc import add_ServicesServicer_to_server
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.guard import Guard
-from keyquorum_protos.wire.logs import report
+from keyquorum_protos.wire.logs import logger, report
 
 __all__ = ["CoordinatorServer", "lock_folder", "serve"]
 
@@ -108,7 +107,7 @@ _SWEEP_SECONDS = 1.0
 _MEASURE_SECONDS = 5.0
 _STOP_LOCK = "serve.lock"
 
-_log = structlog.get_logger("coordinator")
+_log = logger()
 
 
 def lock_folder(directory: Path) -> IO[str]:

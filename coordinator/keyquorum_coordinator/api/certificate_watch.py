@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-import structlog
 from prometheus_client import Gauge
 
 from keyquorum_coordinator.api.certificates import Callers, next_certificate
@@ -14,12 +13,13 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.wire.expiry import DailyWarnings, Expiry, expiries_of
 from keyquorum_protos.wire.files import read_bytes
+from keyquorum_protos.wire.logs import logger
 from keyquorum_protos.wire.roster_expiry import roster_expiries
 
 __all__ = ["CertificateWatch", "expiries"]
 
 _SECONDS = 60.0
-_log = structlog.get_logger("certificates")
+_log = logger()
 
 
 def expiries(config: CoordinatorConfig, roster: Roster, callers: Callers) -> list[Expiry]:

@@ -13,8 +13,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-import structlog
-
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -33,6 +31,7 @@ from keyquorum_protos.wire.certificates import (
 from keyquorum_protos.wire.expiry import Expiry
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.guard import Peer, peer_of
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["REFUSED", "ROLES", "Callers", "CertificatesService", "load_authority", "next_certificate", "refuse_earlier"]
 
@@ -48,7 +47,7 @@ _RENEW_BEFORE: Final = 425 * DAY
 _MAX_SEEN: Final = 100_000
 _MAX_FILE: Final = 16 << 20
 _CALLER: Final = re.compile(r"(?:owner|operator|worker) [a-z0-9-]{1,64}", re.ASCII)
-_log = structlog.get_logger("certificates")
+_log = logger()
 
 Context = Any
 

@@ -10,8 +10,6 @@ from contextlib import aclosing, contextmanager
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from keyquorum_coordinator.board.service import listening
 from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.config import load_config, load_trust
@@ -21,13 +19,14 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import CEREMONY, Document
 from keyquorum_protos.wire.joining.install import install_roster, replaces
 from keyquorum_protos.wire.joining.memory import Memory
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["host"]
 
 _STEP_SECONDS: Final = 0.5
 _LOOK_SECONDS: Final = 10
 _POLICIES: Final = ("policy of the coordinator", "export-list", "sanctions-list")
-_log = structlog.get_logger("board")
+_log = logger()
 
 
 async def host(directory: Path, invite: Callable[[], None]) -> None:

@@ -19,7 +19,6 @@ from dataclasses import dataclass
 from typing import TypeVar
 
 import grpc.aio
-import structlog
 from google.protobuf.message import DecodeError, Message
 from sqlalchemy import delete, insert, select
 from sqlalchemy.orm import Session
@@ -37,6 +36,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.leaves.types import NOTHING, Ceremony
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.logs import logger
 
 __all__ = [
     "APPROVAL_POLL",
@@ -63,7 +63,7 @@ _RETRIES = (0.5, 1.0, 2.0)  # seconds between attempts to reach a custodian
 M = TypeVar("M", bound=Message)
 Call = Callable[[Link], Awaitable[Message]]
 
-_log = structlog.get_logger("ceremonies")
+_log = logger()
 
 
 @dataclass(frozen=True, slots=True)

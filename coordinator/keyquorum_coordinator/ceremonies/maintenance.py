@@ -13,7 +13,6 @@ from contextlib import aclosing
 from functools import partial
 
 import grpc.aio
-import structlog
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
@@ -31,6 +30,7 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Tending"]
 
@@ -38,7 +38,7 @@ _FIRST_PAUSE = 30.0
 _LONGEST_PAUSE = 3600.0
 _ACTIVATE_TIMEOUT = 30.0
 
-_log = structlog.get_logger("ceremonies")
+_log = logger()
 
 
 class Tending:

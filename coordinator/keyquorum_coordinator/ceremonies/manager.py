@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-import structlog
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
@@ -30,6 +29,7 @@ from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, check_plan, open_plan
 from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Ceremonies", "CeremonyRecord", "KeyEpoch", "Progress", "Spared", "nothing_spared"]
 
@@ -47,7 +47,7 @@ _DRIVERS: Final[Mapping[Kind, type[Driver]]] = {
     Kind.DESTROY: Destroying,
 }
 
-_log = structlog.get_logger("ceremonies")
+_log = logger()
 
 
 async def nothing_spared() -> Collection[str]:

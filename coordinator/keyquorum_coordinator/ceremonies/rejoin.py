@@ -12,13 +12,13 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import grpc.aio
-import structlog
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.logs import logger
 
 if TYPE_CHECKING:
     from keyquorum_protos.v1.restoration_pb2_grpc import RestorationAsyncStub
@@ -31,7 +31,7 @@ _MAX_DOCUMENTS: Final = 40 << 20  # bytes carried at once
 _WAITS: Final = frozenset({Reason.APPROVAL, Reason.RESTORED, Reason.STALE})
 """Reasons that can go away later, by themselves or because an operator acts. The next round tries again."""
 
-_log = structlog.get_logger("restoration")
+_log = logger()
 
 
 class Vouching:

@@ -17,7 +17,6 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 import grpc
 import grpc.aio
-import structlog
 
 from keyquorum_coordinator.custodians.circuit_breaker import Circuit, CircuitState
 from keyquorum_coordinator.custodians.latency import Latency
@@ -32,6 +31,7 @@ from keyquorum_protos.v1.drills_pb2_grpc import CanaryFaultsStub
 from keyquorum_protos.v1.ledger_copies_pb2_grpc import LedgerCopiesStub
 from keyquorum_protos.v1.restoration_pb2_grpc import RestorationStub
 from keyquorum_protos.wire.errors import from_rpc_error, from_status
+from keyquorum_protos.wire.logs import logger
 
 if TYPE_CHECKING:
     from keyquorum_protos.v1.custodian_pb2_grpc import CeremoniesAsyncStub, CustodianAsyncStub
@@ -51,7 +51,7 @@ _KEPT_WINDOWS = 4
 _MAX_CONFLICTS = 3
 _SIZE = re.compile(r"0|[1-9][0-9]{0,18}", re.ASCII)
 
-_log = structlog.get_logger("link")
+_log = logger()
 
 
 class Waiting(Protocol):

@@ -16,8 +16,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from dataclasses import dataclass
 from typing import Final
 
-import structlog
-
 from keyquorum_coordinator.background import Followed
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import DrillSettings
@@ -68,6 +66,7 @@ from keyquorum_core.operators.roster import peek_roster
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_protos.wire.certificates import TlsSource
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["PLAYS", "Circumstances", "Drills", "Event"]
 
@@ -92,7 +91,7 @@ _SHOWN_LOOK: Final = 0.1
 _UNDO_PAUSE: Final = 2.0
 _BEAT: Final = 2.0
 
-_log = structlog.get_logger("drills")
+_log = logger()
 
 
 @dataclass(frozen=True, slots=True)

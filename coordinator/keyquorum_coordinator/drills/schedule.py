@@ -7,19 +7,18 @@ import secrets
 from collections.abc import Callable, Mapping
 from contextlib import aclosing
 
-import structlog
-
 from keyquorum_coordinator.drills.engine import Drills
 from keyquorum_coordinator.drills.rehearsal import Order
 from keyquorum_coordinator.drills.store import KindRecord
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Schedule", "due"]
 
 _LOOK_SECONDS = 5.0
 _AFTER_REFUSAL = 600
 
-_log = structlog.get_logger("drills")
+_log = logger()
 
 
 def due(schedule: Mapping[str, int], records: Mapping[str, KindRecord], now: int) -> str:

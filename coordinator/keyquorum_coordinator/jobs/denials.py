@@ -9,8 +9,6 @@ import asyncio
 import time
 from collections.abc import Callable
 
-import structlog
-
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, facts_of
 from keyquorum_coordinator.jobs.leaves import denial_of_release, denial_of_submission
@@ -21,10 +19,11 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.leaves.types import JobDenied, custodian_seat
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_protos.wire.errors import from_status
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Denials"]
 
-_log = structlog.get_logger("denials")
+_log = logger()
 
 
 class Denials:

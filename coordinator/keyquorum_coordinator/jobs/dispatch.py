@@ -17,8 +17,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import aclosing
 from typing import Any
 
-import structlog
-
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.causes import Cause, cause_of, naming_clock
 from keyquorum_coordinator.jobs.matching import Machine, Needs, Room, Wait, why_not
@@ -30,12 +28,13 @@ from keyquorum_coordinator.jobs.waiting import Outlook
 from keyquorum_coordinator.jobs.workers import Pause, WorkerRecord, Workers
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Dispatcher"]
 
 _LOOK_SECONDS = 5.0  # another coordinator on the same database can't wake this one
 
-_log = structlog.get_logger("dispatch")
+_log = logger()
 
 
 class Dispatcher:

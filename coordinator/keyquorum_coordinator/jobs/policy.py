@@ -20,7 +20,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar, cast
 
-import structlog
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.config import CoordinatorConfig
@@ -44,6 +43,7 @@ from keyquorum_core.policy.seat import PolicySeat, SteadyTime
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.wire.atomic import publish, write_staged
 from keyquorum_protos.wire.files import read_bytes
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["KINDS", "SEAT", "CoordinatorPolicy", "install_document", "policy_signers"]
 
@@ -63,7 +63,7 @@ Signers = tuple[Mapping[str, PublicIdentity], int]
 """The signers by name, and how many of them must sign."""
 _Stamp = tuple[int, int, int, int]
 
-_log = structlog.get_logger("policy")
+_log = logger()
 
 
 def policy_signers(config: CoordinatorConfig) -> Signers:

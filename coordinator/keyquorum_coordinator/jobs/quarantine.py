@@ -16,7 +16,6 @@ from collections.abc import Callable, Set
 from dataclasses import dataclass
 from typing import Final
 
-import structlog
 from sqlalchemy import select, update
 from sqlalchemy.orm import Session
 
@@ -31,12 +30,13 @@ from keyquorum_core.leaves.types import NOTHING, Alarm
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.revocations import Revocation
 from keyquorum_protos.wire.errors import from_status
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["ALARM", "Quarantined", "Verdicts", "WorkerQuarantine", "entries", "let_out", "lift", "withdraw"]
 
 ALARM: Final = "worker-quarantined"
 _MAX_TEXT: Final = 400
-_log = structlog.get_logger("quarantine")
+_log = logger()
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iter
 from dataclasses import dataclass
 from typing import Any
 
-import structlog
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
@@ -40,10 +39,11 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.presentation import MAX_PRESENTATION
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["ReceiptRecord", "ReleaseRecord", "Releases", "Shown"]
 
-_log = structlog.get_logger("releases")
+_log = logger()
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-import structlog
 from sqlalchemy import Table, delete, select
 from sqlalchemy.orm import Session
 
@@ -27,6 +26,7 @@ from keyquorum_coordinator.storage.database import ArtifactRow, Base, JobRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import SHARED_KIND
 from keyquorum_core.leaves.types import Result
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Retention"]
 
@@ -40,7 +40,7 @@ _SHARED: Final = (
 )
 """The jobs whose bundles unfinished jobs need."""
 
-_log = structlog.get_logger("retention")
+_log = logger()
 
 
 class Retention:

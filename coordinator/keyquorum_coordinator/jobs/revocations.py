@@ -19,7 +19,6 @@ from functools import partial
 from typing import Final
 
 import grpc.aio
-import structlog
 from sqlalchemy import func, insert, select
 from sqlalchemy.orm import Session
 
@@ -42,6 +41,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["MAX_RELAYED", "Withdrawals"]
 
@@ -50,7 +50,7 @@ MAX_RELAYED: Final = 3 << 20
 _EVERY_SECONDS: Final = 5.0
 _CALL_SECONDS: Final = 5.0
 
-_log = structlog.get_logger("revocations")
+_log = logger()
 
 
 class Withdrawals:

@@ -8,11 +8,10 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-import structlog
-
 from keyquorum_coordinator.jobs.artifacts import ArtifactStore
 from keyquorum_coordinator.storage.database import ClockRow, Database
 from keyquorum_core.errors import UnavailableError
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["ARTIFACTS", "DATABASE", "StorageHealth"]
 
@@ -20,7 +19,7 @@ DATABASE: Final = "database"
 ARTIFACTS: Final = "artifact store"
 _EVERY_SECONDS: Final = 10.0
 
-_log = structlog.get_logger("storage")
+_log = logger()
 
 
 class StorageHealth:

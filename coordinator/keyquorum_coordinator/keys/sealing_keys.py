@@ -11,7 +11,6 @@ import contextlib
 from collections.abc import Callable
 
 import grpc.aio
-import structlog
 from sqlalchemy import delete, select, tuple_
 from sqlalchemy.orm import Session
 
@@ -22,11 +21,12 @@ from keyquorum_core.datasets.sealing_key import SealingKey, assemble
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["SealingKeys"]
 
 _SECONDS = 5.0
-_log = structlog.get_logger("sealing_keys")
+_log = logger()
 
 
 class SealingKeys:

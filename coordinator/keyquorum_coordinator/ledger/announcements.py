@@ -10,19 +10,18 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-import structlog
-
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.outbox import Outbox
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.leaves.types import Alarm, custodian_seat
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["ALARM", "Announcements"]
 
 ALARM: Final = "new-operators"
 _EVERY_SECONDS = 5.0  # custodians are asked every 10 s
 
-_log = structlog.get_logger("ledger")
+_log = logger()
 
 
 class Announcements:

@@ -25,7 +25,6 @@ from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
 import grpc.aio
-import structlog
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
@@ -38,6 +37,7 @@ from keyquorum_core.ledger.log_keys import SignedCheckpoint, log_name, open_chec
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import LedgerStatus
 from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Confirmation", "State"]
 
@@ -50,7 +50,7 @@ _PAUSE: Final = 0.5
 _ASK_AGAIN: Final = 2.0
 _SILENT: Final = 5.0
 
-_log = structlog.get_logger("ledger")
+_log = logger()
 
 
 @dataclass(frozen=True, slots=True)

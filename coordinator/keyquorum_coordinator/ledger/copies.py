@@ -15,7 +15,6 @@ from typing import Final
 
 import grpc
 import grpc.aio
-import structlog
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
@@ -26,6 +25,7 @@ from keyquorum_core.ledger.segments import Segment
 from keyquorum_core.ledger.tiles import TILE_WIDTH
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Copies"]
 
@@ -36,7 +36,7 @@ _ANSWER_SECONDS: Final = 10.0
 _FINISH_SECONDS: Final = 3.0
 _EARLY: Final = 10
 
-_log = structlog.get_logger("ledger")
+_log = logger()
 
 
 @dataclass(slots=True)

@@ -13,7 +13,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-import structlog
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
@@ -22,13 +21,14 @@ from keyquorum_core.errors import KeyquorumError, MalformedError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.ledger.notes import NoteSignature
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Cosignatures", "Cosigned", "merged", "together"]
 
 _KEEP_SECONDS: Final = 60
 _IN_ONE_NOTE: Final = 7
 
-_log = structlog.get_logger("witnesses")
+_log = logger()
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,8 +24,6 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
-import structlog
-
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout, Release
 from keyquorum_coordinator.ledger.copies import Copies
@@ -40,6 +38,7 @@ from keyquorum_core.operators.roster import MAX_COSIGNERS
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.wire.errors import from_status
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Witnesses"]
 
@@ -54,7 +53,7 @@ _LONGEST_PATIENCE = 0.05
 _VOUCH_AGAIN = 30
 _ALARMS = frozenset({Reason.LEDGER_FORK, Reason.LEDGER_ROLLBACK})
 
-_log = structlog.get_logger("witnesses")
+_log = logger()
 
 
 @dataclass(slots=True)

@@ -17,7 +17,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import structlog
 import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import Request
@@ -28,6 +27,7 @@ from keyquorum_coordinator.ledger.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.ledger.tiles import Bundle, parse_path
+from keyquorum_protos.wire.logs import logger
 from keyquorum_protos.wire.ports import parse_address
 
 __all__ = ["LedgerReader", "ledger_app"]
@@ -39,7 +39,7 @@ _MAX_CONNECTIONS = 512
 _STOP_SECONDS = 2
 _BACKLOG = 128
 
-_log = structlog.get_logger("ledger")
+_log = logger()
 
 
 def ledger_app(sequencer: Sequencer, cosignatures: Cosignatures | None = None) -> Starlette:

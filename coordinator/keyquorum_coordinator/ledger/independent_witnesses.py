@@ -12,8 +12,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-import structlog
-
 from keyquorum_coordinator.ledger.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.http_post import Answer, post
 from keyquorum_coordinator.ledger.sequencer import Sequencer
@@ -24,6 +22,7 @@ from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, witnessed
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare
 from keyquorum_core.ledger.notes import MAX_NOTE, parse_signature_lines
 from keyquorum_core.operators.roster_entries import IndependentWitness
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["IndependentWitnesses", "WitnessState"]
 
@@ -31,7 +30,7 @@ _SECONDS: Final = 20.0
 _ATTEMPTS: Final = 3
 _SIZE: Final = "text/x.tlog.size"
 
-_log = structlog.get_logger("witnesses")
+_log = logger()
 
 
 @dataclass(slots=True)

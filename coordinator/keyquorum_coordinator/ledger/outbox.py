@@ -10,7 +10,6 @@ import asyncio
 import hashlib
 from collections.abc import Sequence
 
-import structlog
 from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
@@ -20,13 +19,14 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.leaves.types import JobSubmitted, LedgerLeaf, RosterInUse, parse_leaf
 from keyquorum_core.release.protocol import Leaf
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Outbox", "enter", "find_request_ids", "release_id", "request_id"]
 
 _AT_ONCE = 256
 _RETRY_SECONDS = 1.0
 
-_log = structlog.get_logger("ledger")
+_log = logger()
 
 
 def request_id(kind: str, *subject: str) -> bytes:

@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from typing import Final
 
 import grpc.aio
-import structlog
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.ledger.log import Log
@@ -21,12 +20,13 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, log_name
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.wire.errors import from_rpc_error
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Holder", "Recovery"]
 
 _ANSWER_SECONDS: Final = 10.0
 
-_log = structlog.get_logger("ledger")
+_log = logger()
 
 
 @dataclass(frozen=True, slots=True)

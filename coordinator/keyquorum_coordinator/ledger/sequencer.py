@@ -23,14 +23,13 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-import structlog
-
 from keyquorum_coordinator.ledger.log import Entry, Log
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError, failure
 from keyquorum_core.ledger.log_keys import LogKeys, SignedCheckpoint
 from keyquorum_core.ledger.notes import NoteSignature
 from keyquorum_core.ledger.segments import Segment
 from keyquorum_core.ledger.tiles import MAX_ENTRY, Bundle, Tile
+from keyquorum_protos.wire.logs import logger
 
 __all__ = ["MAX_REQUEST_ID", "Entry", "Sequencer"]
 
@@ -46,7 +45,7 @@ _HIDDEN = frozenset({Reason.LEDGER_ROLLBACK, Reason.LEDGER_FORK})
 
 T = TypeVar("T")
 
-_log = structlog.get_logger("ledger")
+_log = logger()
 
 
 @dataclass(slots=True)

@@ -42,7 +42,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.owners import Operators
 from keyquorum_protos.wire import atomic
-from keyquorum_protos.wire.timestamps import utc
+from keyquorum_protos.wire.timestamps import moment
 
 __all__ = ["Restored", "restore"]
 
@@ -373,7 +373,7 @@ def _difference(checked: Checked, now: int) -> list[str]:
     held = [each for each in statement.epochs if each.state != DESTROYED]
     lines = [
         f"restore: custodian {statement.custodian} of {statement.cluster}, from backup {statement.backup_id}",
-        f"backup made {_when(statement.created_at)}, {age // 86400} days and {age % 86400 // 3600} hours before the"
+        f"backup made {moment(statement.created_at)}, {age // 86400} days and {age % 86400 // 3600} hours before the"
         " restore",
         f"backup number {statement.sequence} of this custodian",
         f"roster: version {statement.roster_version}, {statement.roster_digest}",
@@ -390,7 +390,3 @@ def _difference(checked: Checked, now: int) -> list[str]:
     lines.append("! anyone with the old machine, or with a copy of this backup and its key, has the same seeds:")
     lines.append("! ask the operators to rotate these keys afterwards")
     return lines
-
-
-def _when(seconds: int) -> str:
-    return f"{utc(seconds)} UTC"

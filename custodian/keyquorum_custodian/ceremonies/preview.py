@@ -8,7 +8,7 @@ from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_custodian.backup.records import still_contained
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_protos.wire.timestamps import utc
+from keyquorum_protos.wire.timestamps import moment
 
 __all__ = ["asked_by", "difference"]
 
@@ -21,7 +21,7 @@ def asked_by(signers: tuple[str, ...]) -> str:
 def difference(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
     """The changes, one per line: ``-`` marks what is there now, ``+`` what would replace it, ``!`` a warning."""
     key = f"key {plan.key_id}"
-    lines = [f"{plan.kind}: {key} epoch {plan.epoch}, ordered {_when(plan.created_at)}"]
+    lines = [f"{plan.kind}: {key} epoch {plan.epoch}, ordered {moment(plan.created_at)}"]
     lines.append(f"roster: version {seat.roster.version}, {plan.roster_digest}")
     if plan.kind is Kind.DESTROY:
         return lines + _destroyed(seat, plan)
@@ -82,7 +82,3 @@ def _committee(plan: CeremonyPlan) -> str:
 
 def _policy(plan: CeremonyPlan) -> str:
     return ", ".join(f"{name} {str(value).lower()}" for name, value in sorted(plan.policy.as_dict().items()))
-
-
-def _when(seconds: int) -> str:
-    return f"{utc(seconds)} UTC"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -320,7 +319,7 @@ def show_bulletin(each: dict[str, Any]) -> str:
     """One line of text for a signed document."""
     if not each["version"]:
         return f"{each['kind']:<14} none"
-    until = datetime.datetime.fromtimestamp(each["expires_at"], datetime.UTC).date()
+    until = iso(each["expires_at"]).partition("T")[0]
     return (
         f"{each['kind']:<14} version {each['version']}, {each['digest'][:16]}, until {until}, signed by"
         f" {', '.join(each['signers'])}"

@@ -23,7 +23,7 @@ from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster, sig
 from keyquorum_core.policy.seat import SteadyTime
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_protos.wire.timestamps import utc
+from keyquorum_protos.wire.timestamps import moment
 
 __all__ = ["Announcement", "OperatorRecovery"]
 
@@ -67,8 +67,8 @@ class OperatorRecovery:
             return []
         names = ", ".join(each.name for each in found.roster.operators)
         return [
-            f"NEW OPERATORS ANNOUNCED on {_when(found.announced_at)}: {names}. This custodian"
-            f" {'signed' if found.signed_at else 'may sign'} for them from {_when(found.signable_at)} on; see"
+            f"NEW OPERATORS ANNOUNCED on {moment(found.announced_at)}: {names}. This custodian"
+            f" {'signed' if found.signed_at else 'may sign'} for them from {moment(found.signable_at)} on; see"
             " `keyquorum-custodian operators show`."
         ]
 
@@ -137,16 +137,16 @@ class OperatorRecovery:
             raise StateError(
                 Reason.STATE,
                 "the waiting period is not over yet",
-                expected=f"{_when(found.signable_at)} or later",
-                actual=_when(now),
+                expected=f"{moment(found.signable_at)} or later",
+                actual=moment(now),
                 next_step="Wait until then. The announcement ends early if the present operators sign another roster.",
             )
         if now >= found.roster.expires_at:
             raise RefusedError(
                 Reason.EXPIRED,
                 "the announced roster has expired",
-                expected=f"before {_when(found.roster.expires_at)}",
-                actual=_when(now),
+                expected=f"before {moment(found.roster.expires_at)}",
+                actual=moment(now),
                 next_step="Cancel the announcement, and announce a new roster.",
             )
         with self._keystore.transaction():  # before the signature leaves
@@ -208,7 +208,3 @@ class OperatorRecovery:
             for each in (self._roster(*row) for row in rows)
             if each.previous == following.previous and each.digest != following.digest
         ]
-
-
-def _when(seconds: int) -> str:
-    return f"{utc(seconds)} UTC"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
-__all__ = ["LAST_SECOND", "iso", "span", "utc"]
+__all__ = ["LAST_SECOND", "iso", "moment", "span", "utc"]
 
 LAST_SECOND: Final = 253_402_300_799
 """The last second of the year 9999. Python's ``datetime`` ends there."""
@@ -17,6 +17,11 @@ def utc(seconds: int) -> str:
     if seconds > LAST_SECOND:
         return f"{seconds} s after 1970"
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M:%S")
+
+
+def moment(seconds: int) -> str:
+    """As :func:`utc`, with the time zone: ``2026-11-26 08:15:00 UTC``."""
+    return f"{utc(seconds)} UTC"
 
 
 def iso(seconds: int) -> str:
