@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from keyquorum_coordinator.keys.certificates import keep_roster
+from keyquorum_coordinator.storage.rosters import keep_roster
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import NO_EPOCH, OrderedBy
 from keyquorum_core.ceremony.states import Kind

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from keyquorum_coordinator.api import key_lists
+from keyquorum_coordinator.api import services as api
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.drills import store as drill_store
 from keyquorum_coordinator.storage.database import CeremonyRow, DrillRow, KeyRow
@@ -94,7 +94,7 @@ async def test_a_custodian_repeats_its_epochs_only_after_a_change(tmp_path: Path
 
 async def test_keys_epochs_ceremonies_and_drills_come_in_pages(tmp_path, monkeypatch):
     monkeypatch.setattr(paging, "PAGE_BYTES", 3500)
-    monkeypatch.setattr(key_lists, "_ROWS", 2)
+    monkeypatch.setattr(api, "_ROWS", 2)
     rows, large = [], bytes(1000)
     for n in range(1, 6):
         key = {"state": "active", "certificate": large, "ceremony_id": "c", "created_at": 1}
@@ -113,10 +113,10 @@ async def test_keys_epochs_ceremonies_and_drills_come_in_pages(tmp_path, monkeyp
             (("b", "", 0), ("b5 b4 b3", True)),
             (("b", "b", 3), ("b2 b1", False)),
         ):
-            page = await key_lists.keys_page(ceremonies, *asked)
+            page = await api.keys_page(ceremonies, *asked)
             assert (" ".join(f"{each.key_id}{each.epoch}" for each in page.keys), page.more) == expected
         for before, expected in ((0, ([5, 4, 3], 3)), (3, ([2, 1], 0))):
-            page = await key_lists.ceremonies_page(ceremonies, coordinator_pb2.ListCeremoniesRequest(before=before))
+            page = await api.ceremonies_page(ceremonies, coordinator_pb2.ListCeremoniesRequest(before=before))
             assert ([each.epoch for each in page.ceremonies], page.next_before) == expected
         pages = database.run_read(lambda session: [drill_store.latest(session, 3, before) for before in ("", "2")])
         assert [[each.drill_id for each in page] for page in pages] == [["4", "5", "2"], ["3", "1"]]

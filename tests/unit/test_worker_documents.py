@@ -12,8 +12,8 @@ from sqlalchemy import create_engine
 from sqlalchemy.orm import Session
 
 from keyquorum import profile
-from keyquorum_coordinator.keys.certificates import keep_roster, older_rosters
 from keyquorum_coordinator.storage.database import RosterRow
+from keyquorum_coordinator.storage.rosters import keep_roster, older_rosters
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import CeremonyPlan, new_ceremony_id
 from keyquorum_core.errors import KeyquorumError, Reason

@@ -5,7 +5,6 @@
 - ``data_store``: owners' stored data sets
 - ``collateral``: passes the vendors' files on, and warns before they expire
 - ``agents``: long-running services, and the leases of their agents
-- ``key_lists``: pages of keys, epochs and ceremonies
 - ``messages``: writes domain values as protobuf messages
 - ``worker_messages``: writes the state of workers as protobuf messages
 - ``call_limits``: limits how many calls run at the same time

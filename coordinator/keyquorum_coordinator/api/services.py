@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import aclosing
-from typing import Any
+from typing import Any, Final
 
 from keyquorum_coordinator import __version__
 from keyquorum_coordinator.api.access import Desk
 from keyquorum_coordinator.api.cluster_status import Standing
 from keyquorum_coordinator.api.collateral import CollateralService
-from keyquorum_coordinator.api.key_lists import ceremonies_page, keys_page
 from keyquorum_coordinator.api.messages import (
     artifact_message,
     ceremony_event,
@@ -27,18 +26,21 @@ from keyquorum_coordinator.api.messages import (
     revocations_message,
 )
 from keyquorum_coordinator.api.worker_messages import machine_from, room_from, worker_messages, worker_page
+from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.jobs.artifacts import CHUNK, PART, Upload
 from keyquorum_coordinator.jobs.interim import LogPiece, checkpoints_of
 from keyquorum_coordinator.jobs.records import Job
 from keyquorum_coordinator.jobs.releases import Shown
 from keyquorum_coordinator.ledger.confirmation import Confirmation
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.wire.ahead import ahead
 from keyquorum_protos.wire.errors import from_status
 from keyquorum_protos.wire.guard import ANY_ROLE, peer_of
+from keyquorum_protos.wire.paging import fill_page
 
 __all__ = [
     "READING",
@@ -51,6 +53,8 @@ __all__ = [
     "WorkersService",
 ]
 
+_ROWS: Final = 64  # read at a time, because one certificate can have megabytes
+_CEREMONIES: Final = 1000
 _S = "/keyquorum.v1."
 ROLES = {
     f"{_S}Cluster/Describe": ANY_ROLE,
@@ -365,3 +369,29 @@ async def _answer_events(
             event.leaf, event.leaf_proof = shown.leaf, shown.proof
             first = False
         yield event
+
+
+async def keys_page(ceremonies: Ceremonies, key_id: str, after_key: str, after_epoch: int) -> pb.ListKeysResponse:
+    """The epochs of ``key_id``, or the newest epoch of each key. The page begins after the given key and epoch."""
+    after = (after_key, min(after_epoch, MAX_INTEGER)) if after_key else None
+    page: list[pb.Key] = []
+    while True:
+        rows = await ceremonies.keys(key_id, certificates=True, newest=not key_id, after=after, limit=_ROWS)
+        page, more = fill_page([*page, *map(key_message, rows)])
+        if more or len(rows) < _ROWS:
+            return pb.ListKeysResponse(keys=page, more=more)
+        after = rows[-1].key_id, rows[-1].epoch
+
+
+async def ceremonies_page(ceremonies: Ceremonies, request: pb.ListCeremoniesRequest) -> pb.ListCeremoniesResponse:
+    """The latest ceremonies before the position ``request.before``."""
+    before, most = min(request.before, MAX_INTEGER), min(request.limit or _CEREMONIES, _CEREMONIES)
+    page: list[pb.Ceremony] = []
+    numbers: list[int] = []
+    while True:
+        rows = await ceremonies.records(request.key_id, before=before, limit=_ROWS)
+        numbers += [each.number for each in rows]
+        page, more = fill_page([*page, *map(ceremony_message, rows)], most)
+        if more or len(rows) < _ROWS:
+            return pb.ListCeremoniesResponse(ceremonies=page, next_before=numbers[len(page) - 1] if more else 0)
+        before = numbers[-1]

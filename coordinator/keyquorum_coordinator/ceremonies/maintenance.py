@@ -22,8 +22,9 @@ from keyquorum_coordinator.ceremonies.scheduled_plans import Certified, policy_p
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data.notices import Notices
 from keyquorum_coordinator.jobs.states import FINAL
-from keyquorum_coordinator.keys.certificates import fetch_certificate, older_rosters
+from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.storage.database import Database, JobRow, KeyRow, StaleRow
+from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.certified import open_certificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind

@@ -23,9 +23,9 @@ from keyquorum_coordinator.ceremonies.driver import ENDED, Driver, OvertakenErro
 from keyquorum_coordinator.ceremonies.make import Making
 from keyquorum_coordinator.ceremonies.rebuild import Rebuilding
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.keys.certificates import keep_roster
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, KeyRow, StaleRow
 from keyquorum_coordinator.storage.errors import load_error
+from keyquorum_coordinator.storage.rosters import keep_roster
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, check_plan, open_plan
 from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure

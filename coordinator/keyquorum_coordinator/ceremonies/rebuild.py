@@ -14,8 +14,9 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import Driver, Progress, attempts, blaming, parse, stopped
-from keyquorum_coordinator.keys.certificates import fetch_certificate, older_rosters
+from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, KeyRow, StaleRow
+from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.parts import co_holders
 from keyquorum_core.ceremony.rebuild import (

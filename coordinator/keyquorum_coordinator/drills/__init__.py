@@ -7,7 +7,6 @@
 - ``ceremonial``: the drills *rotation*, *repair*, *restore* and *coordinator-loss*
 - ``firmware``: the drill *firmware*
 - ``defences``: the drills *revocation*, *forged-evidence* and *split-view*
-- ``documents``: checks the operators' documents for *revocation*
 - ``schedule``: runs drills at the intervals in coordinator.toml
 - ``store``: the table of drills
 - ``identity``: the keys with which the coordinator asks for canary keys and signs reports

@@ -18,17 +18,18 @@ from keyquorum_core.attestation.evidence import EvidenceDocument, EvidenceItem, 
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, peek_payload
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.ledger.log_keys import LogSigner, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.release.presentation import sign_presentation
 from keyquorum_core.release.protocol import WINDOW_TYPE, Leaf, Window, open_window
+from keyquorum_core.revocations import Revocations
 from keyquorum_protos.v1 import custodian_pb2
 from keyquorum_protos.v1 import drills_pb2 as pb
 from keyquorum_protos.wire.errors import from_rpc_error, from_status
 
-__all__ = ["current_nonces", "forged_evidence", "revocation", "split_view"]
+__all__ = ["check_documents", "current_nonces", "forged_evidence", "missing_documents", "revocation", "split_view"]
 
 _SHOWN_SECONDS = 10.0
 _HEARD_SECONDS = 30.0
@@ -350,3 +351,39 @@ async def _not_quiet(drill: Rehearsal) -> str:
         if described.ledger_alarms:
             alarmed.append(f"{name}: {described.ledger_alarms} alarms")
     return ", ".join(alarmed)
+
+
+def check_documents(current: Revocations, revoke: Revocations, lift: Revocations, fingerprint: str) -> None:
+    """Check the operators' two documents for a *revocation* drill.
+
+    ``revoke`` must only add the owner with this fingerprint to the revocations, and ``lift`` must only remove it.
+    Raises :class:`RefusedError` (``BULLETIN``) if they change anything else."""
+    name = ("owner", fingerprint)
+    others = dict(current.revoked)
+    wanted = (
+        ("the first document's version", current.version + 1, revoke.version),
+        ("the second document's version", current.version + 2, lift.version),
+        ("whether the first document revokes the drill's owner", True, name in revoke.revoked),
+        ("what else the first document revokes", others, {k: v for k, v in revoke.revoked.items() if k != name}),
+        ("what is revoked after the second document", others, dict(lift.revoked)),
+        ("whether the drill's owner is already revoked", False, name in current.revoked),
+    )
+    for what, expected, actual in wanted:
+        if expected != actual:
+            raise RefusedError(
+                Reason.BULLETIN,
+                f"the documents for this drill are wrong: {what}",
+                expected=str(expected)[:200],
+                actual=str(actual)[:200],
+                next_step="Run the drill again: the client then makes both documents from the revocations in force",
+            )
+
+
+def missing_documents() -> RefusedError:
+    """The error for a revocation drill without the operators' documents."""
+    return RefusedError(
+        Reason.SIGNATURE_MISSING,
+        "a revocation drill needs two documents that operators have signed",
+        expected="documents that revoke the drill's owner and lift the revocation",
+        next_step="Run `keyquorum drill run revocation`. If several operators must sign, begin with `drill prepare`",
+    )

@@ -22,8 +22,13 @@ from keyquorum_coordinator.config import DrillSettings
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.drills import store
 from keyquorum_coordinator.drills.ceremonial import coordinator_loss, repair, restore, rotation
-from keyquorum_coordinator.drills.defences import forged_evidence, revocation, split_view
-from keyquorum_coordinator.drills.documents import check_documents, missing
+from keyquorum_coordinator.drills.defences import (
+    check_documents,
+    forged_evidence,
+    missing_documents,
+    revocation,
+    split_view,
+)
 from keyquorum_coordinator.drills.firmware import firmware
 from keyquorum_coordinator.drills.outages import custodian_loss, lying_custodian, slow_custodian
 from keyquorum_coordinator.drills.probing import Prober
@@ -31,12 +36,12 @@ from keyquorum_coordinator.drills.rehearsal import FAULT_SECONDS, Order, Rehears
 from keyquorum_coordinator.jobs.releases import Releases
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.store import JobStore
-from keyquorum_coordinator.keys.certificates import older_rosters
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.cosigning import Witnesses
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.certified import open_certificate
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.drill_report import (
@@ -251,7 +256,7 @@ class Drills:
         if order.revoke or order.lift:
             await self._require_documents(order, keys)
         elif order.kind == "revocation":
-            raise missing()
+            raise missing_documents()
         return Order(order.drill_id, order.kind, key_id, order.revoke, order.lift, order.scheduled)
 
     async def _require_canary(self, key_id: str) -> None:

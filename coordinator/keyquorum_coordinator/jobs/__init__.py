@@ -6,8 +6,7 @@
 - ``moves``: changes to a job's row inside a transaction
 - ``deadlines``: jobs whose time is up
 - ``queue``: the order of ready jobs
-- ``waiting``: what ready jobs wait for
-- ``dispatch``: gives ready jobs to waiting workers
+- ``dispatch``: gives ready jobs to waiting workers, and explains what the other jobs wait for
 - ``matching``: whether a worker can run a job
 - ``causes``: whether the job, the worker or the cluster is the reason for a refusal
 - ``workers``: what the coordinator knows about its workers

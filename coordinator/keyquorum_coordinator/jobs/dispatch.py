@@ -13,18 +13,18 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import aclosing
 from typing import Any
 
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.causes import Cause, cause_of, naming_clock
-from keyquorum_coordinator.jobs.matching import Machine, Needs, Room, Wait, why_not
+from keyquorum_coordinator.jobs.matching import Lack, Machine, Needs, Room, Wait, why_not
 from keyquorum_coordinator.jobs.queue import Queue, Queued
 from keyquorum_coordinator.jobs.records import Job
 from keyquorum_coordinator.jobs.states import JobState
 from keyquorum_coordinator.jobs.store import JobStore
-from keyquorum_coordinator.jobs.waiting import Outlook
 from keyquorum_coordinator.jobs.workers import Pause, WorkerRecord, Workers
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
@@ -32,6 +32,7 @@ from keyquorum_protos.wire.logs import logger
 
 __all__ = ["Dispatcher"]
 
+_MAX_REASONS = 5
 _LOOK_SECONDS = 5.0  # another coordinator on the same database can't wake this one
 
 _log = logger()
@@ -229,13 +230,13 @@ class Dispatcher:
     def waits_for(self, jobs: Iterable[Job]) -> dict[str, str]:
         """What the ready ones of these jobs are waiting for, by job."""
         ready = [job for job in jobs if job.state is JobState.READY]
-        outlook = Outlook(self.workers.live() if ready else (), self._held_up, self._clock())
+        outlook = _WaitReasons(self.workers.live() if ready else (), self._held_up, self._clock())
         return {job.job_id: outlook.of(job.job_id, Needs.of(facts_of(job).manifest)).text for job in ready}
 
     async def backlog(self) -> dict[Wait, list[float]]:
         """For how many seconds each ready job has waited, by what it waits for."""
         ready, now = await self._queue.everything(), self._clock()
-        outlook = Outlook(self.workers.live(), self._held_up, now)
+        outlook = _WaitReasons(self.workers.live(), self._held_up, now)
         out: dict[Wait, list[float]] = {kind: [] for kind in Wait}
         for count, job in enumerate(ready):
             out[outlook.of(job.job_id, job.needs).kind].append(now - job.ready_at)
@@ -250,3 +251,40 @@ def _stopping() -> UnavailableError:
         "the coordinator is stopping",
         next_step="Ask again when it has restarted. Stored data is kept",
     )
+
+
+class _WaitReasons:
+    """Explains what ready jobs wait for, to their owners and in metrics, from the workers' state at one moment.
+
+    ``held_up`` has the jobs for which the custodians released no key.
+    """
+
+    def __init__(self, workers: Iterable[WorkerRecord], held_up: Mapping[str, Pause], now: float) -> None:
+        self._workers = sorted(workers, key=lambda record: record.name)
+        self._held_up = held_up
+        self._now = now
+        self._refused = {job for record in self._workers for job in record.unsuited}
+        self._known: dict[tuple[str, Needs], Lack] = {}
+
+    def of(self, job_id: str, needs: Needs) -> Lack:
+        """What this ready job waits for."""
+        held_up = self._held_up.get(job_id)
+        if held_up is not None and self._now < held_up.until:
+            return Lack(Wait.CUSTODIANS, f"the custodians: {held_up}")
+        case = job_id if job_id in self._refused else "", needs  # most jobs have the same answer as many others
+        if case not in self._known:
+            self._known[case] = self._explain(*case)
+        return self._known[case]
+
+    def _explain(self, job_id: str, needs: Needs) -> Lack:
+        if not self._workers:
+            return Lack(Wait.ANY_WORKER, "a worker: none is connected to this coordinator")
+        lacks = [record.why_not(job_id, needs, self._now) for record in self._workers]
+        if None in lacks:
+            return Lack(Wait.FREE_WORKER, f"a free worker: {lacks.count(None)} of {len(lacks)} can run it")
+        reasons = Counter(lack for lack in lacks if lack).most_common(_MAX_REASONS)
+        named = [
+            f"{self._workers[lacks.index(lack)].name}{f' and {count - 1} more' if count > 1 else ''}: {lack.text}"
+            for lack, count in reasons
+        ]
+        return Lack(reasons[0][0].kind, f"a worker that can run it. None can: {'; '.join(named)}")

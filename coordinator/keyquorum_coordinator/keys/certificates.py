@@ -1,4 +1,4 @@
-"""Epoch certificates from custodians, and earlier rosters from the database.
+"""Fetches epoch certificates from custodians.
 
 A coordinator that is new or lost its database learns about epochs from custodians. It verifies all signatures first.
 """
@@ -8,39 +8,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import grpc.aio
-from sqlalchemy import select
-from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.storage.database import RosterRow
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.operators.roster import Roster
-from keyquorum_core.operators.succession import earlier_rosters
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["fetch_certificate", "keep_roster", "older_rosters"]
+__all__ = ["fetch_certificate"]
 
 _TIMEOUT = 30.0
-
-
-def keep_roster(session: Session, roster: Roster, envelope: bytes) -> None:
-    """Store the current roster."""
-    if session.get(RosterRow, roster.digest) is None:
-        session.add(RosterRow(digest=roster.digest, version=roster.version, envelope=envelope))
-
-
-def older_rosters(session: Session, current: Roster, back_to: str = "") -> list[bytes]:
-    """Envelopes of the stored rosters before ``current``, newest first, up to the first missing one.
-
-    With the digest ``back_to``, the list ends with that roster."""
-    query = select(RosterRow).where(RosterRow.version < current.version).order_by(RosterRow.version.desc())
-    if (oldest := session.get(RosterRow, back_to)) is not None:
-        query = query.where(RosterRow.version >= oldest.version)
-    found = {row.digest: row.envelope for row in session.scalars(query)}
-    known = earlier_rosters(current, list(found.values()))
-    return [found[digest] for digest in known]
 
 
 async def fetch_certificate(links: Mapping[str, Link], key_id: str, epoch: int, digest: str = "") -> bytes:

@@ -14,8 +14,8 @@ from functools import lru_cache
 
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.keys.certificates import older_rosters
 from keyquorum_coordinator.storage.database import Database, KeyRow
+from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.operators.roster import Roster

@@ -7,6 +7,6 @@
 - ``sealing``: the tables of sealing keys and grants
 - ``service_tables``: tables about long-running services
 - ``objects``: files of ciphertext
-- ``rosters``: the roster before the present one
+- ``rosters``: the present roster and the earlier ones
 - ``errors``: errors as stored JSON
 """

@@ -1,11 +1,33 @@
-"""Reads the rosters that coordinators have used before."""
+"""Stores each roster that a coordinator uses, and reads the earlier ones."""
 
 from __future__ import annotations
 
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
 from keyquorum_coordinator.storage.database import Database, RosterRow
 from keyquorum_core.operators.roster import Roster, peek_roster
+from keyquorum_core.operators.succession import earlier_rosters
 
-__all__ = ["previous_roster"]
+__all__ = ["keep_roster", "older_rosters", "previous_roster"]
+
+
+def keep_roster(session: Session, roster: Roster, envelope: bytes) -> None:
+    """Store the current roster."""
+    if session.get(RosterRow, roster.digest) is None:
+        session.add(RosterRow(digest=roster.digest, version=roster.version, envelope=envelope))
+
+
+def older_rosters(session: Session, current: Roster, back_to: str = "") -> list[bytes]:
+    """Envelopes of the stored rosters before ``current``, newest first, up to the first missing one.
+
+    With the digest ``back_to``, the list ends with that roster."""
+    query = select(RosterRow).where(RosterRow.version < current.version).order_by(RosterRow.version.desc())
+    if (oldest := session.get(RosterRow, back_to)) is not None:
+        query = query.where(RosterRow.version >= oldest.version)
+    found = {row.digest: row.envelope for row in session.scalars(query)}
+    known = earlier_rosters(current, list(found.values()))
+    return [found[digest] for digest in known]
 
 
 def previous_roster(database: Database, roster: Roster) -> Roster | None:
