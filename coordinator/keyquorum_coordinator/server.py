@@ -31,7 +31,7 @@ from keyquorum_coordinator.api.certificates import ROLES as CERTIFICATE_ROLES
 from keyquorum_coordinator.api.certificates import Callers, CertificatesService
 from keyquorum_coordinator.api.cluster_status import Standing
 from keyquorum_coordinator.api.collateral import CollateralService
-from keyquorum_coordinator.api.data import DataNoticesService
+from keyquorum_coordinator.api.data_notices import DataNoticesService
 from keyquorum_coordinator.api.data_store import DataStoreService
 from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
 from keyquorum_coordinator.api.services import (

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any, ParamSpec, Protocol, TypeVar
 
-__all__ = ["Beside", "Work", "at_once", "on_the_spot"]
+__all__ = ["Work", "WorkThread", "at_once", "on_the_spot"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -43,7 +43,7 @@ def at_once(step: Coroutine[Any, Any, T]) -> T:
     raise RuntimeError("a step waited, although its work runs in the same thread")
 
 
-class Beside:
+class WorkThread:
     """The :class:`Work` that uses one separate thread for everything of a kind, such as all ceremonies, so that they
     never use more than one core.
 

@@ -24,7 +24,7 @@ from keyquorum_core.ceremony.states import Kind, State, Step
 from keyquorum_core.crypto.signing import Identity, merge, peek_payload, sign
 from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.keys.verified import Facts
-from keyquorum_custodian.offload import Beside
+from keyquorum_custodian.offload import WorkThread
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
@@ -37,7 +37,7 @@ ME = "ch-1"
 KEY = "key-1"
 
 
-class Held(Beside):
+class Held(WorkThread):
     """Work stands still while ``go`` is not set; ``entered`` says that there is some."""
 
     def __init__(self) -> None:
@@ -62,7 +62,7 @@ class Held(Beside):
 class Served:
     """One custodian on the network, and who calls it."""
 
-    def __init__(self, committee: Committee, name: str, work: Beside) -> None:
+    def __init__(self, committee: Committee, name: str, work: WorkThread) -> None:
         self.committee, self.name, self.work = committee, name, work
         self.server = CustodianServer(committee.open(name))
         self.server._beside.close()
@@ -259,7 +259,7 @@ async def _rebuild_ten_thousand(committee: Committee) -> None:
     node.epochs.add(HeldEpoch(Facts.of(certified, [first]), {first: os.urandom(32)}), int(node.clock()))
     made, certificate, seeds = _made_elsewhere(committee)
     repair = committee.plan("key-2", kind=Kind.REPAIR, certificate=made.digest, target=LOST, policy=made.plan.policy)
-    served = Served(committee, LOST, Beside("ceremonies"))
+    served = Served(committee, LOST, WorkThread("ceremonies"))
     await served.start()
     proposal = pb.ProposeRequest(plan=committee.sign_plan(repair), certificate=certificate, ceremony_keys=True)
     proposed = await served.ceremonies.Propose(proposal)

@@ -1,7 +1,7 @@
 """The coordinator's gRPC services for clients and workers.
 
 - ``services``: translates protobuf messages to domain values and back
-- ``data``: which files depend on an epoch
+- ``data_notices``: which files depend on an epoch
 - ``data_store``: owners' stored data sets
 - ``collateral``: passes the vendors' files on, and warns before they expire
 - ``agents``: long-running services, and the leases of their agents

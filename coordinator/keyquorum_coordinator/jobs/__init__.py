@@ -16,7 +16,7 @@
 - ``grants``: grants, and the data sets that a job may open
 - ``leaves``: what the ledger records about jobs
 - ``artifacts``: encrypted uploads and results
-- ``openings``: uncommitted jobs, and the limit of unfinished jobs
+- ``uncommitted``: uncommitted jobs, and the limit of unfinished jobs
 - ``retention``: deletes finished jobs, and expires abandoned submits
 - ``interim``: live logs and checkpoints
 - ``uploads``: an upload in progress

@@ -24,7 +24,7 @@ from typing import Any, Final, TypeVar
 from sqlalchemy import ColumnElement, delete, select, update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.openings import touch
+from keyquorum_coordinator.jobs.uncommitted import touch
 from keyquorum_coordinator.jobs.uploads import (
     CHUNK,
     ArtifactState,

@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_coordinator.storage.sealing import GrantRow
+from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.datasets.grant import Grant, no_grant, require_usable
 from keyquorum_core.datasets.header import Header

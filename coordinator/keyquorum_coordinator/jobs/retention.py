@@ -16,10 +16,10 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs import moves
 from keyquorum_coordinator.jobs.artifacts import CHECKPOINTS, ArtifactStore
-from keyquorum_coordinator.jobs.openings import ABANDONED_SECONDS, idle_since
 from keyquorum_coordinator.jobs.records import Job, job_of
 from keyquorum_coordinator.jobs.states import FINAL, UNFINISHED, JobState
 from keyquorum_coordinator.jobs.store import JobStore
+from keyquorum_coordinator.jobs.uncommitted import ABANDONED_SECONDS, idle_since
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import ArtifactRow, Base, JobRow

@@ -17,7 +17,7 @@ from weakref import WeakValueDictionary
 from sqlalchemy import func, select, tuple_
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs import moves, openings
+from keyquorum_coordinator.jobs import moves, uncommitted
 from keyquorum_coordinator.jobs.deadlines import Deadlines
 from keyquorum_coordinator.jobs.interim import drop_pieces
 from keyquorum_coordinator.jobs.records import Job, JobEvent, event_of, job_of
@@ -171,7 +171,7 @@ class JobStore:
             if row is not None:
                 return job_of(row)
             may(session)
-            openings.require_room(session, new.owner, self._max_open, now)
+            uncommitted.require_room(session, new.owner, self._max_open, now)
             row = JobRow(
                 job_id=new.job_id,
                 owner=new.owner,

@@ -16,7 +16,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.storage.database import Database, KeyRow
-from keyquorum_coordinator.storage.sealing import EndorsementRow
+from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
 from keyquorum_core.datasets.sealing_key import SealingKey, assemble
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import custodian_pb2 as pb

@@ -4,7 +4,7 @@
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
 - ``collateral_table``: the vendors' files for workers and custodians
 - ``data_tables``: tables about owners' data
-- ``sealing``: the tables of sealing keys and grants
+- ``sealing_tables``: the tables of sealing keys and grants
 - ``service_tables``: tables about long-running services
 - ``objects``: files of ciphertext
 - ``rosters``: the present roster and the earlier ones

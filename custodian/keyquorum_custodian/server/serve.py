@@ -25,7 +25,7 @@ from keyquorum_custodian import __version__
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node, assemble
-from keyquorum_custodian.offload import Beside
+from keyquorum_custodian.offload import WorkThread
 from keyquorum_custodian.server.certificate_watch import watch_certificates
 from keyquorum_custodian.server.collateral import CollateralService
 from keyquorum_custodian.server.data_notices import DataNoticesService
@@ -89,8 +89,8 @@ class CustodianServer:
         self._stop_metrics: Callable[[], None] | None = None
         self._witness: WitnessListener | None = None
         self.metrics = Metrics(node.config.id, node.config.jurisdiction)
-        self._beside = Beside("ceremonies")
-        self._documents = Beside("documents")  # revocations do not wait for ceremonies
+        self._beside = WorkThread("ceremonies")
+        self._documents = WorkThread("documents")  # revocations do not wait for ceremonies
         self._collateral = CollateralService(node.collateral, self._beside, self.metrics.registry)
         self._copies = LedgerCopiesService(node)
         self._custodian = CustodianService(node, self.metrics, self._documents)

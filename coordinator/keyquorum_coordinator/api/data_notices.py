@@ -1,4 +1,4 @@
-"""The gRPC services about owners' data."""
+"""The gRPC service ``DataNotices``: owners register the data files that depend on an epoch."""
 
 from __future__ import annotations
 
