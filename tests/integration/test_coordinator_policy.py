@@ -195,7 +195,7 @@ def test_the_command_installs_and_refuses(desk: Desk, committee: FakeCommittee, 
 def test_a_bundle_that_could_not_be_kept_does_not_decide(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     """What would be forgotten by a crash is not in force; once it can be kept, it is."""
     monkeypatch.setattr(
-        "keyquorum_coordinator.jobs.policy._SETTLED_NS", -(10**18)
+        "keyquorum_protos.wire.file_stamps._SETTLED_NS", -(10**18)
     )  # no file is too new to be remembered
     desk.policy.check_submission(policies.job())
 

@@ -12,7 +12,6 @@ document stays in force.
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -42,6 +41,7 @@ from keyquorum_core.policy.lists import LIST_KINDS, ControlledList
 from keyquorum_core.policy.seat import PolicySeat, SteadyTime
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.wire.atomic import publish, write_staged
+from keyquorum_protos.wire.file_stamps import Stamp, settled, stamp_of
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.logs import logger
 
@@ -55,13 +55,11 @@ _HOW_TO_INSTALL: Final = (
 _SAVE_SECONDS: Final = 60
 _TRANSIENT: Final = frozenset({Reason.NOT_YET_VALID, Reason.STORAGE})
 """Problems that can pass without a change to the file: such a file is read again."""
-_SETTLED_NS: Final = 1_000_000_000
 _CLOCK: Final = "policy"
 
 T = TypeVar("T")
 Signers = tuple[Mapping[str, PublicIdentity], int]
 """The signers by name, and how many of them must sign."""
-_Stamp = tuple[int, int, int, int]
 
 _log = logger()
 
@@ -79,7 +77,7 @@ class _Slot:
     path: Path
     bulletin: Bulletin | None = None
     value: object = None
-    seen: _Stamp | None = None
+    seen: Stamp | None = None
     problem: str = ""
 
 
@@ -205,16 +203,13 @@ class CoordinatorPolicy:
         self._saved = now
 
 
-def _stamp_of(path: Path) -> _Stamp | None:
+def _stamp_of(path: Path) -> Stamp | None:
     """A value that changes when the file changes. None if the file is missing, or if it is so new that another change
     might not show in its times."""
     try:
-        found = os.stat(path)
+        return settled(stamp_of(path))
     except OSError:
         return None
-    if time.time_ns() - max(found.st_mtime_ns, found.st_ctime_ns) <= _SETTLED_NS:
-        return None
-    return found.st_mtime_ns, found.st_ctime_ns, found.st_ino, found.st_size
 
 
 def install_document(config: CoordinatorConfig, envelope: bytes) -> Bulletin:

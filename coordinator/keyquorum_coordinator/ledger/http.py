@@ -9,11 +9,9 @@ is optional and only hides what a reader requests.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import gzip
 import socket
 import ssl
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -27,6 +25,7 @@ from keyquorum_coordinator.ledger.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.ledger.tiles import Bundle, parse_path
+from keyquorum_protos.wire.http_listener import EmbeddedServer
 from keyquorum_protos.wire.logs import logger
 from keyquorum_protos.wire.ports import parse_address
 
@@ -114,20 +113,12 @@ def _refusal(error: KeyquorumError) -> Response:
     return PlainTextResponse(f"{error.reason}: {error.message}\n", status, headers)
 
 
-class _Server(uvicorn.Server):
-    """A uvicorn server that leaves signal handling to the coordinator."""
-
-    @contextlib.contextmanager
-    def capture_signals(self) -> Iterator[None]:
-        yield
-
-
 class LedgerReader:
     """Serves :func:`ledger_app` in this event loop."""
 
     def __init__(self, sequencer: Sequencer, cosignatures: Cosignatures | None = None) -> None:
         self._app = ledger_app(sequencer, cosignatures)
-        self._server: _Server | None = None
+        self._server: EmbeddedServer | None = None
         self._task: asyncio.Task[None] | None = None
 
     async def start(self, address: str, certificate: Path | None = None, key: Path | None = None) -> str:
@@ -156,7 +147,7 @@ class LedgerReader:
             raise MalformedError(
                 Reason.MALFORMED, "can't use the ledger's TLS certificate or key", actual=str(error)[:200]
             ) from None
-        self._server = _Server(config)
+        self._server = EmbeddedServer(config)
         self._task = asyncio.create_task(self._server.serve(sockets=[listener]))
         host = address.rpartition(":")[0]
         return f"{'https' if certificate else 'http'}://{host}:{listener.getsockname()[1]}"

@@ -30,11 +30,11 @@ from keyquorum_core.operators.bulletin import (
     peek_bulletin,
     verify_bulletin,
 )
-from keyquorum_custodian.file_stamps import Stamp, settled, stamp_of
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.offload import Work, at_once, on_the_spot
 from keyquorum_custodian.trust.owners import Operators
 from keyquorum_protos.wire import atomic
+from keyquorum_protos.wire.file_stamps import Stamp, settled, stamp_of
 from keyquorum_protos.wire.files import read_bytes
 
 __all__ = ["Accepted", "Bulletins", "replace_file"]

@@ -23,8 +23,8 @@ from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import parse_operators
-from keyquorum_custodian.file_stamps import Stamp, settled, stamp_of
 from keyquorum_protos.wire.atomic import replace_file
+from keyquorum_protos.wire.file_stamps import Stamp, settled, stamp_of
 from keyquorum_protos.wire.files import read_bytes
 from keyquorum_protos.wire.logs import logger
 

@@ -18,7 +18,8 @@
 - ``http_listener``: serves HTTP next to other work
 - ``ports``: parses addresses and chooses free ports
 - ``files``: reads small files, and TOML
-- ``atomic``: writes small files
+- ``atomic``: writes files atomically
+- ``file_stamps``: detects that a file has changed
 - ``data_sets``: decrypts a data set into a file or folder
 - ``timestamps``: times as text
 - ``logs``: structured logs of the services

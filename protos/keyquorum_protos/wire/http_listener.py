@@ -14,13 +14,13 @@ from starlette.types import ASGIApp
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_protos.wire.ports import parse_address
 
-__all__ = ["HttpListener"]
+__all__ = ["EmbeddedServer", "HttpListener"]
 
 _MAX_CONNECTIONS: Final = 64
 _GRACE_SECONDS: Final = 2
 
 
-class _Server(uvicorn.Server):
+class EmbeddedServer(uvicorn.Server):
     """A server that does not handle signals. The process handles them itself."""
 
     @contextlib.contextmanager
@@ -41,7 +41,7 @@ class HttpListener:
             limit_concurrency=_MAX_CONNECTIONS,
             timeout_graceful_shutdown=_GRACE_SECONDS,
         )
-        self._server = _Server(config)
+        self._server = EmbeddedServer(config)
         self._task: asyncio.Task[None] | None = None
 
     async def start(self, address: str) -> str:
