@@ -25,6 +25,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.node import Node, open_node
+from keyquorum_custodian.offload import at_once
 from tests.support.ceremonies import Destroy, Make, derived
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.restoring import all_say, approve, back_up, wreck_and_restore
@@ -232,7 +233,7 @@ def test_newer_documents_are_named_and_brought(committee: Committee) -> None:
         bulletin(REVOCATIONS.name, {"lifted": [], "revoked": []}, cluster=committee.cluster),
         [committee.operator.identity],
     )
-    committee.nodes["fr-1"].withdrawn.accept_now(newer)
+    at_once(committee.nodes["fr-1"].withdrawn.accept(newer))
     nonce, _ = node.restoration.challenge()
     said = all_say(committee, ME, nonce)
     error = refused(lambda: node.restoration.vouch(nonce, said), Reason.RESTORED, "fr-1 knows a newer revocations")

@@ -13,6 +13,7 @@ from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.offload import at_once
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_protos.v1.restoration_pb2_grpc import RestorationStub
 from tests.support.ceremonies import Destroy, Make
@@ -42,7 +43,7 @@ def committee(tmp_path: Path) -> Iterator[Committee]:
     for name in built.ids:
         node = built.open(name)
         if name != ME:
-            node.withdrawn.accept_now(newer)
+            at_once(node.withdrawn.accept(newer))
     approve(built.nodes[ME])
     built.nodes.pop(ME).close()
     yield built

@@ -17,7 +17,7 @@ from typing import Final
 from keyquorum_core.errors import Reason
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocations, changes
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.offload import Work, at_once, on_the_spot
+from keyquorum_custodian.offload import Work, on_the_spot
 from keyquorum_custodian.release.leases import Leases
 from keyquorum_custodian.trust.bulletins import Accepted, Bulletins
 
@@ -63,10 +63,6 @@ class Withdrawn:
         before = self._bulletins.last(REVOCATIONS) or NOTHING
         accepted = await self._bulletins.take(REVOCATIONS, envelope, work)
         return accepted, await work(changes, before, accepted.value)
-
-    def accept_now(self, envelope: bytes) -> tuple[Accepted[Revocations], tuple[str, ...]]:
-        """:meth:`accept` as a normal function, without a separate thread."""
-        return at_once(self.accept(envelope))
 
     def sweep(self) -> Iterator[None]:
         """Revoke the leases and delete the appraisals that new entries name, in steps of a few milliseconds.
