@@ -101,8 +101,8 @@ class Node:
 
     @property
     def offer(self) -> bytes:
-        """The card with a new TLS certificate for the next roster. Empty if the present certificate lasts, or if all
-        keys are being replaced: their files have then taken the place of the offer's."""
+        """The card with a new TLS certificate for the next roster. Empty if the present certificate does not end soon.
+        Also empty while all keys are being replaced, because their files have then replaced those of the offer."""
         return self._offer if self._offer and prepared(self.config, self.keystore) is None else b""
 
     def prepare_offer(self) -> None:

@@ -1,5 +1,5 @@
-"""Runs slow computations in a separate thread, so that releases are not delayed: those of ceremony steps, and the
-verification of large documents.
+"""Runs slow computations in a separate thread, so that releases are not delayed. Ceremony steps and the verification of
+large documents use it.
 
 A step is a coroutine. It passes pure computations, such as signatures, sealed blobs and thousands of seeds, to its
 :class:`Work`. It reads and writes the keystore itself, in the keystore's thread, where no release and no other step

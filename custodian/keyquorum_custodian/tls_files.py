@@ -51,7 +51,7 @@ NEXT: Final = "next"
 _MAX: Final = 64 << 10
 _ADMIN: Final = "the TLS certificate of this custodian's operator"
 _BEFORE: Final = 425 * DAY
-"""New certificates are made so early because rosters last a year: one regular change of the roster comes in time."""
+"""New certificates are made this early because rosters last a year: the next regular roster can then include them."""
 _FILES: Final = (ADMIN_KEY, ADMIN_CERTIFICATE, CARD, TLS_KEY, TLS_CERTIFICATE)
 
 
@@ -113,7 +113,8 @@ def drop_next(config: CustodianConfig) -> None:
 
 
 def make_offer(config: CustodianConfig, entry: RosterCustodian, identity: Identity, now: int) -> bytes:
-    """A card with a new TLS certificate, whose key is in the folder ``next``. Empty if the present one lasts.
+    """A card with a new TLS certificate, whose key is in the folder ``next``. Empty if the present one does not end
+    soon.
 
     ``entry`` is the custodian's entry in the roster. Raises ``STORAGE``.
     """

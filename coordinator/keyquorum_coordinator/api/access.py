@@ -176,7 +176,7 @@ class Desk:
         return job
 
     def waits_for(self, jobs: Sequence[Job]) -> dict[str, str]:
-        """What keeps each job from going on at present. Jobs that run or have ended are left out."""
+        """The reason why each job is waiting. Jobs that run or have ended are left out."""
         out = self.dispatcher.waits_for(jobs)
         for job in jobs:
             if job.state not in FINAL and (trouble := self.artifacts.waits_for(job.job_id)):
@@ -337,11 +337,12 @@ class Desk:
         return await self.certified.handed(job.key_id, job.epoch, self.fanout.roster, always=always)
 
     def newer_roster(self, version: int) -> bytes:
-        """This coordinator's roster for a worker that has an older one. Empty if it has not, or did not say."""
+        """This coordinator's roster for a worker that has an older one. Empty if the worker's roster is not older, or
+        its version is unknown."""
         return self.roster_envelope if 0 < version < self.fanout.roster.version else b""
 
     async def challenge(self, peer: Peer, job_id: str) -> list[bytes]:
-        """The custodians' current window statements. Raises ``NO_QUORUM`` if the custodians that gave one are no
+        """The custodians' current window statements. Raises ``NO_QUORUM`` if the custodians that gave one do not form a
         quorum.
 
         The quorum rule is that of the epoch of job ``job_id``, or the roster's if it is empty."""

@@ -23,7 +23,8 @@ _log = logger()
 
 
 def expiries(config: CoordinatorConfig, roster: Roster, callers: Callers) -> list[Expiry]:
-    """When the roster, its certificates, those for callers, and the one for the ledger's readers end."""
+    """The end dates of the roster, its certificates, the callers' certificates, and the one for the ledger's
+    readers."""
     found = [*roster_expiries(roster), *callers.ending()]
     if config.ledger_tls:
         path = config.ledger_tls[0]
@@ -33,7 +34,7 @@ def expiries(config: CoordinatorConfig, roster: Roster, callers: Callers) -> lis
 
 
 class CertificateWatch:
-    """Looks once a minute. ``gauge`` has the label ``certificate``. ``clock`` returns unix seconds."""
+    """Checks the end dates once a minute. ``gauge`` has the label ``certificate``. ``clock`` returns unix seconds."""
 
     def __init__(
         self, config: CoordinatorConfig, trust: Trust, callers: Callers, gauge: Gauge, clock: Callable[[], float]

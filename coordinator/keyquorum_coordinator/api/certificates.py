@@ -1,4 +1,4 @@
-"""Certificates of this coordinator and its callers: renews them, refuses withdrawn ones, and knows whose will end.
+"""Certificates of this coordinator and its callers: renews them, refuses withdrawn ones, and tracks their ends.
 
 gRPC refuses an expired certificate before this process learns whose it was. So the coordinator remembers the end of
 each certificate that it has seen, in ``callers.json``, and warns its operator by name.
@@ -69,9 +69,9 @@ def refuse_earlier(config: CoordinatorConfig, role: str, name: str, since: int) 
 
 
 def next_certificate(config: CoordinatorConfig, roster: Roster, now: int) -> bytes:
-    """The coordinator's new TLS certificate (PEM) for the next roster. Empty if the present one lasts.
+    """The coordinator's new TLS certificate (PEM) for the next roster. Empty if the present one does not end soon.
 
-    It is made early, because rosters last a year: one regular change of the roster comes in time. When the roster names
+    It is made early, because rosters last a year: the next regular roster can then include it. When the roster names
     only the new certificate, or the old one has ended, the new files take the place of the old ones. Raises ``STORAGE``
     or :class:`MalformedError`.
     """
@@ -149,7 +149,7 @@ class Callers:
         return [*self._authority(), *(self._of_caller(caller, ends) for caller, ends in late.items())]
 
     def save(self) -> None:
-        """Write what was seen since the last call. Raises ``STORAGE``."""
+        """Save the dates of the certificates seen since the last call. Raises ``STORAGE``."""
         if self._changed:
             replace_file(self._config.path(_SEEN), json.dumps(self._seen).encode(), durable=False)
             self._changed = False
@@ -196,7 +196,7 @@ class Callers:
 
 
 def _members(path: Path) -> Fields:
-    """The members of a JSON file; none if there is no file. Raises :class:`MalformedError` or ``STORAGE``."""
+    """The members of a JSON file. Empty if the file is missing. Raises :class:`MalformedError` or ``STORAGE``."""
     data = read_bytes(path, path.name, _MAX_FILE) if path.exists() else b"{}"
     return Fields(loads(data, path.name, max_bytes=_MAX_FILE), str(path))
 

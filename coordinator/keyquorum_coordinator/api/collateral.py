@@ -107,7 +107,7 @@ class CollateralService(CollateralServicer):
         return pb.PublishCollateralResponse()
 
     async def run(self) -> None:
-        """Looks soon after each change, and twice a minute, until it is cancelled."""
+        """Checks the collateral soon after each change, and twice a minute, until it is cancelled."""
         while True:
             await asyncio.sleep(2)
             self._changed.clear()

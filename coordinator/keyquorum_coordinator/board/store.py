@@ -1,4 +1,4 @@
-"""What is on the board, and who may use it. These checks protect the coordinator; members repeat their own."""
+"""Stores the board's items and checks its callers. The checks protect the coordinator; members make their own."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from keyquorum_protos.wire.timestamps import utc
 __all__ = ["Board", "create_board"]
 
 _MAX_STRANGERS: Final = 256
-_NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. Your words stay."
+_NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. You keep your words."
 
 
 def create_board(config: CoordinatorConfig, address: str, listen: str) -> None:
@@ -128,7 +128,7 @@ class Board:
             return self.memory.get(note)
 
     def learn(self, *items: bytes) -> Register:
-        """Adds the items that count, and notices what has expired or was changed by a command."""
+        """Adds the valid items. Also notices expired items, and changes that a command made."""
         with self._lock:
             installed = content_of(self.config.path(self.config.roster))
             found = self.memory.learn(items, installed=installed, strangers=True)

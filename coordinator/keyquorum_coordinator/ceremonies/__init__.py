@@ -1,7 +1,7 @@
 """Drives key ceremonies. Custodians check every step themselves.
 
 - ``manager``: starts, resumes, lists and cancels ceremonies
-- ``driver``: what all kinds have in common
+- ``driver``: the common part of all kinds
 - ``make``: *generate* and *rotate*
 - ``rebuild``: *repair* and *replace*
 - ``destroy``: *destroy*

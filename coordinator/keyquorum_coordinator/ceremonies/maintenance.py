@@ -1,7 +1,7 @@
 """Starts ceremonies without an operator: due rotations, repairs of stale custodians, erasure of retired epochs.
 
 The coordinator does not decide when they are due. The operators signed a policy into the key's plan, and custodians
-refuse what comes too early. A failed attempt is repeated with longer and longer pauses, up to an hour.
+refuse a ceremony that comes too early. A failed attempt is repeated with longer and longer pauses, up to an hour.
 """
 
 from __future__ import annotations
@@ -66,14 +66,14 @@ class Tending:
         self._spared = spared
         self.notices = Notices(database, fanout)
         self._kept: set[tuple[str, int]] = set()
-        """Epochs that stay for their owners' sake, and were logged as such."""
+        """Epochs that are kept because owners depend on them. Each was logged."""
         self._vouching = Vouching(fanout)
         self._wake = asyncio.Event()
         self._certificates: dict[str, Certified] = {}
         self._active: dict[tuple[str, int], float] = {}
         """When this coordinator first knew each active epoch."""
         self._mended: dict[tuple[str, int, str], float] = {}
-        """When each custodian was last repaired. What it reported before that is out of date."""
+        """When each custodian was last repaired. Its earlier reports are out of date."""
         self._pauses: dict[Hashable, tuple[float, float]] = {}
 
     def wake(self) -> None:

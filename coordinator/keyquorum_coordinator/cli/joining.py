@@ -39,7 +39,7 @@ def start(
     board_listen: Annotated[str, typer.Option(help="host:port for the link. Default: port 7444.")] = "",
     ledger_listen: Annotated[str, typer.Option(help="host:port for readers of the ledger. Default: port 7480.")] = "",
     metrics_listen: Annotated[str, typer.Option(help="host:port for Prometheus metrics. Empty: no metrics.")] = "",
-    no_start: Annotated[bool, typer.Option("--no-start", help="End after the link. Run `serve` later.")] = False,
+    no_start: Annotated[bool, typer.Option("--no-start", help="Print the link and exit. Run `serve` later.")] = False,
 ) -> None:
     """Set up a coordinator, print the link with which the others join, and serve.
 
@@ -81,7 +81,7 @@ def link(
     directory: Directory,
     days: Annotated[int, typer.Option(min=1, max=90, help="Days until the link expires.")] = 14,
     replace: Annotated[
-        bool, typer.Option("--replace", help="End all earlier links, and remove the requests that still wait.")
+        bool, typer.Option("--replace", help="Make all earlier links invalid, and remove the waiting requests.")
     ] = False,
     as_json: Json = False,
 ) -> None:
@@ -111,7 +111,7 @@ def trust(
     words: Annotated[str, typer.Argument(help="The 16 words that the cluster's first operator reads to you.")],
     directory: Directory,
 ) -> None:
-    """Say whose first roster this coordinator will serve."""
+    """Trust the cluster's first operator. This coordinator will serve the roster that this operator signs."""
     from keyquorum_coordinator.board.store import Board
     from keyquorum_coordinator.config import load_config
     from keyquorum_core.errors import Reason, StateError

@@ -172,10 +172,10 @@ def continue_(
     checkpoint: Annotated[
         Path | None, typer.Option(help="The old log's newest checkpoint, if you have a newer one than the custodians.")
     ] = None,
-    anyway: Annotated[bool, typer.Option("--anyway", help="Also if the old log has lost no leaves.")] = False,
+    anyway: Annotated[bool, typer.Option("--anyway", help="Continue even if the old log has lost no leaves.")] = False,
     as_json: Json = False,
 ) -> None:
-    """Create a new log that continues this one, after leaves were lost for good. Stop the coordinator first.
+    """Create a new log that continues this one, after leaves were lost permanently. Stop the coordinator first.
 
     The old log's files stay as they are. Custodians accept the new log when the operators have signed a roster that
     names it.

@@ -58,7 +58,7 @@ class Circuit:
         self._trial_since = None
 
     def failed(self, now: float) -> None:
-        """Note a failure: the custodian can't be reached, broke the connection, answered too late, or without sense."""
+        """Note a failure: the custodian can't be reached, broke the connection, or gave a late or invalid answer."""
         self._failures += 1
         if self._open_until is not None:
             if now < self._open_until:

@@ -1,4 +1,4 @@
-"""Owners' data, as far as the coordinator knows it.
+"""Stores owners' encrypted data sets, and tracks which data depends on each epoch.
 
 - ``catalogue``: the names and headers of stored data sets
 - ``blocks``: their ciphertext in the object store

@@ -65,11 +65,12 @@ class Notices:
         ]
 
     def changed(self) -> None:
-        """Forget what the custodians have reported: there are new notices, or an epoch was retired."""
+        """Forget the custodians' reports, because there are new notices or an epoch was retired."""
         self._retired = (0.0, [])
 
     async def dependents(self, key_id: str = "") -> list[pb.Dependent]:
-        """What depends on the epochs of one key, or on all retired epochs: the most that any custodian reports.
+        """The dependents of one key's epochs, or of all retired epochs. The highest values that any custodian reports
+        count.
 
         Raises a custodian's error if none answers."""
         if key_id:

@@ -148,7 +148,7 @@ class _Run(Followed[Event]):
         self.add(Event(self.order.drill_id, moment, self.done, len(self.kinds), report))
 
     def stop(self) -> None:
-        """Stop the drill, because another coordinator has taken it over. What it injected is undone."""
+        """Stop the drill, because another coordinator has taken it over. Its faults are undone."""
         if self.task is not None and not self.ending:
             self.task.cancel()
 

@@ -57,8 +57,8 @@ class Order:
 
 @dataclass(frozen=True, slots=True)
 class Tools:
-    """What a drill works with. ``fanout``, ``witnesses``, ``releases`` and ``prober`` are the drill's own. The rest
-    belongs to the coordinator.
+    """The connections and stores that a drill uses. ``fanout``, ``witnesses``, ``releases`` and ``prober`` are the
+    drill's own. The rest belongs to the coordinator.
 
     ``another`` makes new connections, and ceremonies that use them, as a second coordinator with the same database
     would. ``deadline`` is the limit for the drill's releases, in seconds."""
@@ -78,7 +78,7 @@ class Tools:
 
 
 class LostError(Exception):
-    """A check failed that the rest of this kind depends on. It is in the report."""
+    """A check failed, so this kind of drill cannot continue. The check is in the report."""
 
 
 class Rehearsal:

@@ -1,4 +1,4 @@
-"""A job from admission to its end.
+"""Manages each job from its admission to its end.
 
 - ``admission``: checks a new job
 - ``store``: the table of jobs
@@ -14,7 +14,7 @@
 - ``states``: the states of a job, and the allowed moves
 - ``releases``: passes custodians' answers to owners and workers
 - ``grants``: grants, and the data sets that a job may open
-- ``leaves``: what the ledger records about jobs
+- ``leaves``: the ledger's leaves about jobs
 - ``artifacts``: encrypted uploads and results
 - ``uncommitted``: uncommitted jobs, and the limit of unfinished jobs
 - ``retention``: deletes finished jobs, and expires abandoned submits

@@ -51,7 +51,7 @@ _PARALLEL_READS: Final = 4
 _MAX_KNOWN: Final = 256
 _MAX_TROUBLES: Final = 4096
 _ANSWER_SECONDS: Final = 60.0
-"""How long a caller waits for the object store. What it has asked for may still happen later."""
+"""How long a caller waits for the object store. The store may still carry out the request later."""
 
 T = TypeVar("T")
 
@@ -80,7 +80,7 @@ class ArtifactStore:
         self._troubles: OrderedDict[str, str] = OrderedDict()
 
     async def state(self, job_id: str, kind: str) -> ArtifactState:
-        """What is stored of an artifact. For an artifact without an upload: 0 bytes."""
+        """The stored size and digest of an artifact. The size is 0 if there was no upload."""
         _check_kind(kind)
         return await self.database.read(lambda session: state_of(session, job_id, kind))
 

@@ -92,7 +92,10 @@ def cause_of(
         # Without these custodians there is no quorum, so a smaller number cannot decide.
         if against and not quorum.is_qualified(set(quorum.ids) - set(against)):
             return cause, _naming_all(against, refusals)
-    for cause in (Cause.WORKER, Cause.MISMATCH):  # some refused, others could not be reached: another worker may do
+    for cause in (
+        Cause.WORKER,
+        Cause.MISMATCH,
+    ):  # some refused, others could not be reached: try another worker
         if cause in causes:
             return cause, _naming_all(causes[cause], refusals)
     return Cause.CLUSTER if refusals else _of_report(error, valid, reachable), error

@@ -228,7 +228,7 @@ class Dispatcher:
     # -- for people ---------------------------------------------------------------------------------------------------
 
     def waits_for(self, jobs: Iterable[Job]) -> dict[str, str]:
-        """What the ready ones of these jobs are waiting for, by job."""
+        """For each of these jobs that is ready: the reason why it waits."""
         ready = [job for job in jobs if job.state is JobState.READY]
         outlook = _WaitReasons(self.workers.live() if ready else (), self._held_up, self._clock())
         return {job.job_id: outlook.of(job.job_id, Needs.of(facts_of(job).manifest)).text for job in ready}
@@ -267,7 +267,7 @@ class _WaitReasons:
         self._known: dict[tuple[str, Needs], Lack] = {}
 
     def of(self, job_id: str, needs: Needs) -> Lack:
-        """What this ready job waits for."""
+        """The reason why this ready job waits."""
         held_up = self._held_up.get(job_id)
         if held_up is not None and self._now < held_up.until:
             return Lack(Wait.CUSTODIANS, f"the custodians: {held_up}")

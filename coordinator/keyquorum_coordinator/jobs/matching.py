@@ -1,6 +1,6 @@
 """Decides whether a worker can run a job. Pure functions, without storage or clock.
 
-This only saves time: custodians decide from the worker's evidence. What is unknown therefore excludes nothing.
+This only saves time: custodians decide from the worker's evidence. An unknown property therefore excludes no worker.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ __all__ = ["Lack", "Machine", "Needs", "Room", "Wait", "why_not"]
 
 
 class Wait(StrEnum):
-    """What a ready job can wait for. The values are labels of a metric."""
+    """The reasons why a ready job can wait. The values are labels of a metric."""
 
     FREE_WORKER = "free-worker"
     ANY_WORKER = "any-worker"
@@ -93,7 +93,7 @@ class Room:
 
 
 def why_not(needs: Needs, machine: Machine) -> Lack | None:
-    """Why a worker on this machine cannot run the job. None if nothing speaks against it."""
+    """Why a worker on this machine cannot run the job. None if no reason is known."""
     lacks = {}
     if machine.region is not None and machine.region not in needs.regions:
         lacks[Wait.REGION] = f"is in region {machine.region}, and the job allows {', '.join(needs.regions)}"

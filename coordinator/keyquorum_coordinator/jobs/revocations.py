@@ -296,7 +296,7 @@ class _Search:
 
 @dataclass(frozen=True, slots=True)
 class _Effects:
-    """What the entries change at this coordinator that ``present`` has and ``before`` has not."""
+    """The effects at this coordinator of the entries that are in ``present`` but not in ``before``."""
 
     before: Revocations
     present: Revocations

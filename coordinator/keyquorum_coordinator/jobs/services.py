@@ -26,7 +26,7 @@ _PAGE: Final = 10
 
 
 def add(new: NewJob, name: str, request: pb.CreateServiceRequest, now: int, session: Session) -> pb.StoredService:
-    """Raises ``QUOTA``."""
+    """Store a service. Raises ``QUOTA``."""
     own = ServiceRow.owner == new.owner
     session.execute(delete(ServiceRow).where(own, ServiceRow.revoked, ServiceRow.not_after < now - _KEPT_SECONDS))
     row = session.get(ServiceRow, new.job_id)

@@ -1,4 +1,4 @@
-"""Checks every few seconds whether the database and the artifact store work, also while nobody uses them."""
+"""Checks every few seconds whether the database and the artifact store work, even while they are idle."""
 
 from __future__ import annotations
 

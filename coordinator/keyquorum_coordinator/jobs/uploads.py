@@ -41,8 +41,8 @@ class ArtifactState:
 
 @dataclass(frozen=True, slots=True)
 class WriteRight:
-    """What an upload may do: write at most ``max_bytes`` for the whole artifact, and only while ``check`` raises
-    nothing.
+    """The limits of an upload: it may write at most ``max_bytes`` for the whole artifact, and only while ``check``
+    raises nothing.
 
     ``check`` is called in every transaction that changes the artifact's record.
     """

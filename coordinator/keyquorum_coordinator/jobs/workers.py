@@ -1,7 +1,7 @@
-"""What this coordinator knows about the workers that call it: their machines, their work, and why they get no jobs.
+"""Tracks the workers that call this coordinator: their machines, their work, and why they get no jobs.
 
-It is kept in memory only. After a restart, a worker with a fault is offered a job once more, which costs the job
-nothing.
+The records are kept in memory only. After a restart, a worker with a fault is offered a job once more, which costs the
+job nothing.
 """
 
 from __future__ import annotations
@@ -59,7 +59,8 @@ class WorkerRecord:
     named: bool = False
     """Whether it was started for one job, and takes none from the queue."""
     refused_region: Pause | None = None
-    """The custodians' refusal that names its region. For a while, this counts instead of the worker's own word."""
+    """The custodians' refusal that names its region. For a while, this counts instead of the region that the worker
+    names."""
     draining: bool = False
     fault: Pause | None = None
     """Its latest fault. It stays until the worker has completed a job."""
@@ -79,7 +80,7 @@ class WorkerRecord:
         return self.fault is not None and now < self.fault.until
 
     def refusals(self, job_id: str, quorum: Quorum) -> dict[str, KeyquorumError]:
-        """The refusals because of which the worker has no key, by custodian. Empty if it got one."""
+        """The refusals that left the worker without a key, by custodian. Empty if it got one."""
         answers = self.jobs.get(job_id, {})
         if quorum.is_qualified(name for name, error in answers.items() if error is None):
             return {}

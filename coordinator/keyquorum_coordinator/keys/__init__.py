@@ -1,4 +1,4 @@
-"""What the coordinator knows about the epochs of keys.
+"""The coordinator's records of key epochs.
 
 - ``epochs``: the epochs that exist
 - ``certificates``: their certificates

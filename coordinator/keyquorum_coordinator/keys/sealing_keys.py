@@ -78,7 +78,7 @@ class SealingKeys:
             raise
 
     def wake(self) -> None:
-        """Call this when a ceremony has ended."""
+        """Collect the endorsements of new epochs soon. Call this when a ceremony has ended."""
         self._wanted.set()
 
     async def forever(self) -> None:

@@ -55,7 +55,7 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
     def redirect_request(
         self, req: urllib.request.Request, fp: IO[bytes], code: int, msg: str, headers: Message, newurl: str
     ) -> None:
-        """Follow none: the operator named the server."""
+        """Follow no redirects, because the operator named the server."""
 
 
 def _from_url(url: str) -> Callable[[str, int], bytes]:

@@ -55,7 +55,8 @@ _log = logger()
 
 @dataclass(frozen=True, slots=True)
 class _Known:
-    """What a custodian knows of the log. ``signed`` is its newest checkpoint; None if it has none, or can't prove it.
+    """One custodian's report about the log. ``signed`` is its newest checkpoint; None if it has none, or can't prove
+    it.
 
     ``counts`` is False if the custodian itself was restored, so that its memory can be old."""
 
@@ -107,7 +108,7 @@ class Confirmation:
         return self._sequencer.problem
 
     def report(self) -> LedgerStatus:
-        """What the status of the coordinator says about this."""
+        """This state as it appears in the coordinator's status."""
         latest, newest = self._sequencer.latest, self.newest
         message = LedgerStatus(
             size=latest.checkpoint.size,

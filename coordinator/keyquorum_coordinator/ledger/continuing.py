@@ -1,4 +1,4 @@
-"""Prepares a new log that continues one which lost leaves for good (docs/spec/ledger.md, "Continuations").
+"""Prepares a new log that continues one which lost leaves permanently (docs/spec/ledger.md, "Continuations").
 
 The new log gets its own keys, origin and stores. Its first leaf names the old log's last cosigned checkpoint. The
 submissions and releases that the job database refers to follow, so that jobs under way and results stay provable. The

@@ -58,7 +58,7 @@ _log = logger()
 
 @dataclass(slots=True)
 class _Place:
-    """What one custodian has received over its current stream.
+    """The ledger updates that one custodian has received over its current stream.
 
     ``sent`` has the checkpoint sizes, and ``size`` is the largest of them. ``vouched`` is the newest note with a
     quorum's cosignatures. ``heard`` has the time of the newest cosignature of each custodian and witness."""
@@ -78,8 +78,8 @@ class _Place:
 
 @dataclass(frozen=True, slots=True)
 class _Update:
-    """What one custodian still needs. ``data`` is a serialised ``update`` field, or empty. The other values describe
-    what the custodian has afterwards."""
+    """The ledger update that one custodian still needs. ``data`` is a serialised ``update`` field, or empty. The other
+    values describe what the custodian has afterwards."""
 
     data: bytes
     size: int
@@ -228,7 +228,7 @@ class Witnesses:
     async def _update(
         self, link: Link, target: SignedCheckpoint, *, cosign: bool = False, beside: bool = False
     ) -> _Update:
-        """What this custodian needs to reach ``target``.
+        """The update that this custodian needs to reach ``target``.
 
         A request to cosign has no cosignatures: the custodian must be able to cosign even if it finds them too old.
         With ``beside``, no release waits for this update, so it includes the cosignatures of individual witnesses."""

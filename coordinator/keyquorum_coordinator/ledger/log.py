@@ -99,7 +99,7 @@ class Log:
         self.confirmed = not unconfirmed
         """Whether the log may write."""
         self.gap: StateError | None = None
-        """What is missing in the stores of an unconfirmed log. None if they fit together."""
+        """The error about the missing part in the stores of an unconfirmed log. None if they fit together."""
         self._doubting = unconfirmed
         self._server = ""
         self._edge = Edge(0, {})

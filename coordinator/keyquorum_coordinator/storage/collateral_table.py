@@ -1,4 +1,4 @@
-"""The table of collateral."""
+"""The table of collateral: the hardware vendors' files that workers and custodians need for attestation."""
 
 from __future__ import annotations
 

@@ -5,7 +5,7 @@ changes, each in one transaction. Reads run on other threads at the same time, w
 ``synchronous=FULL`` makes commits survive a power cut, because owners and workers act on the answers. This is not too
 slow: a job needs only about a dozen commits, and a release writes to the database after its answers are sent.
 
-A database that does not answer delays only those who need it, and each of them for a limited time.
+A database that does not answer delays only the callers that need it, and each of them for a limited time.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Connections to SQLite and PostgreSQL, and transactions whose end is always known or said to be unknown.
+"""Connects to SQLite or PostgreSQL, and runs transactions. An error says if the outcome of one is unknown.
 
 On PostgreSQL, all limits and locks belong to one transaction, and statements are not prepared. So nothing is kept in a
 session, and PgBouncer works in session mode and in transaction mode. A read sees one snapshot. Transactions that write

@@ -258,7 +258,7 @@ class Restoration:
     # -- this custodian's knowledge --------------------------------------------------------------------------------
 
     def known(self) -> Known:
-        """What this custodian knows about rosters, epochs, documents and the ledger."""
+        """This custodian's view of rosters, epochs, documents and the ledger."""
         epochs = {
             (row.key_id, row.epoch): KnownEpoch(
                 DESTROYED if (row.key_id, row.epoch) in self._standing.withheld else row.state,

@@ -5,7 +5,7 @@
 - ``make_checks``: reasons to refuse a plan for a new epoch
 - ``rebuild``: *repair* and *replace*
 - ``destroy``: *destroy*
-- ``context``: what all steps share
+- ``context``: the keys, stores and checks that all steps use
 - ``policy``: asks this custodian's own Cedar policies
 - ``preview``: describes a ceremony to the operator who approves it
 """

@@ -1,4 +1,4 @@
-"""What all ceremony steps of a custodian share: its keys and stores, stored answers, and checks of the state.
+"""The shared context of a custodian's ceremony steps: its keys and stores, stored answers, and checks of the state.
 
 Before a custodian sends an answer, it stores the new state, the digest of the request and the answer in one
 transaction. After a crash, a step is therefore either done or not begun. A repeated request gets the stored answer. A

@@ -89,7 +89,7 @@ def backup_deleted(
     backup_ids: Annotated[
         list[str] | None, typer.Argument(metavar="[ID]...", help="IDs of backups whose copies are all deleted.")
     ] = None,
-    up_to: Annotated[int, typer.Option(min=0, help="Also all backups up to this number.")] = 0,
+    up_to: Annotated[int, typer.Option(min=0, help="Also report all backups up to this number as deleted.")] = 0,
     as_json: Json = False,
 ) -> None:
     """Tell the running custodian that you deleted all copies of some backups. It then stops warning about them."""

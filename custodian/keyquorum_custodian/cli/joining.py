@@ -34,7 +34,7 @@ def join(
     listen: Annotated[str, typer.Option(help="host:port to listen on. Default: the port of --address.")] = "",
     metrics_listen: Annotated[str, typer.Option(help="host:port to serve Prometheus metrics on. Default: none.")] = "",
     passphrase_file: PassphraseFile = None,
-    no_start: Annotated[bool, typer.Option("--no-start", help="End after the approval. Run `serve` later.")] = False,
+    no_start: Annotated[bool, typer.Option("--no-start", help="Exit after the approval. Run `serve` later.")] = False,
 ) -> None:
     """Create a custodian, ask the operators to admit it, wait for that, and serve.
 
@@ -95,9 +95,10 @@ def _install(delivery: Delivery) -> str:
 def review(
     directory: Directory,
     digests: Annotated[
-        list[str] | None, typer.Argument(metavar="[DIGEST]...", help="Accept these documents without a question.")
+        list[str] | None,
+        typer.Argument(metavar="[DIGEST]...", help="Accept these documents without a prompt."),
     ] = None,
-    accept: Annotated[Literal["automatic", "review"] | None, typer.Option(help=f"From now on. {_ACCEPT}")] = None,
+    accept: Annotated[Literal["automatic", "review"] | None, typer.Option(help=f"Change the mode. {_ACCEPT}")] = None,
     as_json: Json = False,
 ) -> None:
     """Show the signed documents that wait for you, and accept them.

@@ -151,7 +151,7 @@ def _hand_out(words: Sequence[str], threshold: int, custodian: str, folder: Path
             next_step="Run the command in a terminal, or use --share-dir.",
         )
 
-    def clear() -> None:  # also clears the lines that one could scroll back to
+    def clear() -> None:  # also clears the terminal's scrollback
         sys.stderr.write("\x1b[2J\x1b[3J\x1b[H")
         sys.stderr.flush()
 

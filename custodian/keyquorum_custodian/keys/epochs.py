@@ -86,7 +86,7 @@ class HeldEpoch:
         self.sealing_keys: Mapping[int, RecipientKey] = {}
         """The key pairs for data sets, once one was opened."""
         self.opened_parts: dict[bytes, Mapping[int, bytes]] = {}
-        """What these key pairs opened recently, by the header's exact bytes."""
+        """The parts that these key pairs opened recently, by the header's exact bytes."""
         self._keyed: dict[int, HMAC] = {}
         self._kept: dict[int, TokenSeed] = {}
         self._load: Callable[[], Mapping[int, Seed]] | None = None

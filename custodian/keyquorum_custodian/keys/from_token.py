@@ -14,7 +14,7 @@ from keyquorum_custodian.keys.epochs import CONTRIBUTION_LABEL, HeldEpoch
 __all__ = ["Computed", "TokenNeeded", "contributions"]
 
 Computed = Mapping[bytes, Mapping[int, bytes]]
-"""What the module has computed: contributions by seed index, by context."""
+"""The module's results: for each context, the contributions by seed index."""
 
 
 class TokenNeeded(Exception):  # noqa: N818 - not an error

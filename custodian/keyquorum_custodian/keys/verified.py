@@ -25,7 +25,7 @@ _TABLE: Final = "verified_epochs"
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What an epoch's verified certificate says. ``indices`` are those of this custodian's seeds."""
+    """The facts from an epoch's verified certificate. ``indices`` are those of this custodian's seeds."""
 
     key_id: str
     epoch: int

@@ -4,7 +4,7 @@
 - ``database``: the SQLite file, in which every secret is encrypted
 - ``schema``: the tables, and the migration of older files
 - ``records``: ceremonies, epochs and approvals
-- ``locked``: what can be read before the keystore is unlocked
+- ``locked``: the values that can be read before the keystore is unlocked
 - ``restore_state``: whether a restored custodian may act already
 - ``rekey``: replaces the key that encrypts the secrets
 - ``sealing``: the ways to unlock a keystore

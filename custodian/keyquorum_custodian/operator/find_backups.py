@@ -1,7 +1,7 @@
 """Finds backup files, and which epochs' seeds are in them.
 
-The statement at the end of a backup says that in clear text, so that no recipient's key is needed. What a file says is
-not verified here: ``keyquorum-custodian backup verify`` does that.
+The statement at the end of a backup says that in clear text, so that no recipient's key is needed. The statement is not
+verified here: ``keyquorum-custodian backup verify`` does that.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ def read_data(signed: Manifest | KeyRequest, inputs: Sequence[DataInput]) -> tup
         _require(Reason.POLICY, "classification", asked, (about.classification, about.export_control))
         return ((header, None),)
     sets: list[tuple[Header, Grant | None]] = []
-    # None stands for the sealed key of a packed job.
+    # None means the sealed key of a packed job.
     digests = [None] * bool(signed.options.sealed_key) + list(signed.options.data_sets)
     for digest, each in zip(digests, inputs, strict=True):
         header, grant = Header.open(each.header), None

@@ -50,7 +50,7 @@ class LeaseCount:
             self._total += 1
 
     def remove(self, until: int) -> None:
-        """Do not count a lease any more that was revoked and would have ended at ``until``."""
+        """Stop counting a revoked lease that would have ended at ``until``."""
         if self._ends is not None and until > self._now:
             self._ends[until] -= 1
             self._total -= 1

@@ -203,7 +203,7 @@ class Leases:
         """Revoke all leases of these jobs, workers, hardware and measurements, named as in :attr:`Revocation.name`, so
         that they cannot be renewed even if the worker is trusted again later.
 
-        :meth:`sweep` does it. The caller must refuse all requests of what is named from now on.
+        :meth:`sweep` does it. From now on, the caller must refuse all requests that match these names.
         """
         self._ending |= dict.fromkeys(named, str(reason))
 

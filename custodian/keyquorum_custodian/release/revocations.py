@@ -6,7 +6,8 @@ revoked. If the bulletin has expired, or if the present operators did not sign i
 accepted.
 
 The gate compares every request with the accepted document, so a revocation is in force at once, however many entries
-and leases there are. The stored leases of what a version adds are revoked afterwards (:meth:`Withdrawn.sweep`).
+and leases there are. The stored leases that match a version's new entries are revoked afterwards
+(:meth:`Withdrawn.sweep`).
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@
 - ``collateral``: takes the vendors' newest revocations
 - ``data_sets``: endorses sealing keys, and revokes grants
 - ``release_stream``: answers the messages of a release stream
-- ``ledger_copies``: what this custodian knows of the ledger, for coordinators that lost leaves
+- ``ledger_copies``: this custodian's checkpoint and copies of leaves, for coordinators that lost leaves
 - ``restore``: backups, and checks after a restore
 - ``renewal``: makes new keys for a running custodian
 - ``operator_recovery``: replaces operators who lost their keys

@@ -1,4 +1,4 @@
-"""An open release stream: its requests, and the answers that come later than those to the requests after them.
+"""Tracks an open release stream, on which a slow answer may be sent after the answers to later requests.
 
 Answers are late if a hardware module computes them, or if a drill delays them. Coordinators match them by request id.
 """
@@ -29,7 +29,7 @@ class ReleaseStream:
         self._late: set[asyncio.Task[pb.ReleaseAnswer | None]] = set()
 
     def later(self, answer: Coroutine[Any, Any, pb.ReleaseAnswer | None]) -> None:
-        """Send this answer when it is there, unless it is None. ``answer`` must not raise. If too many others are late
+        """Send this answer when it is ready, unless it is None. ``answer`` must not raise. If too many others are late
         already, it is dropped, and the coordinator's deadline ends the request."""
         if len(self._late) < _MAX_LATE:
             self._late.add(asyncio.create_task(answer))
@@ -44,7 +44,7 @@ class ReleaseStream:
                 yield answer
 
     def due(self) -> Iterator[pb.ReleaseAnswer]:
-        """The late answers that are there."""
+        """The late answers that are ready."""
         for task in [task for task in self._late if task.done()]:
             self._late.discard(task)
             answer = task.result()

@@ -235,7 +235,7 @@ class CustodianServer:
             self._log.error("appraisals could not be saved", **error.as_dict())
 
     async def _revoke_leases(self) -> None:
-        """Revoke the leases of what was revoked or quarantined. Releases run between two steps."""
+        """Revoke the leases that a revocation or quarantine affects. Releases run between two steps."""
         with contextlib.suppress(KeyquorumError):  # each refused release and `status` report the problem
             self._node.withdrawn.current()
         try:

@@ -1,4 +1,4 @@
-"""This custodian's bundle of collateral: the vendors' newest revocations, whatever a worker's host shows."""
+"""Keeps this custodian's own copy of the vendors' newest revocations, so that a worker's host cannot hide them."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ class KeptCollateral:
         return bundle
 
     def take(self, envelope: bytes) -> None:
-        """Verifies and stores a newer bundle, or raises the reason. One other thread can call this."""
+        """Verifies and stores a newer bundle, or raises the reason. It may run in another thread, one call at a
+        time."""
         bundle = self._open(envelope, int(self._clock()))
         replace_file(self._path, envelope)
         self.bundle, self.digest, self._problem = bundle, hashlib.sha256(envelope).digest(), ""

@@ -1,4 +1,4 @@
-"""What owners registered under key epochs: the data files that depend on them, and dates before which they must stay.
+"""Stores owners' notices: the data files that depend on each key epoch, and dates until which an epoch must be kept.
 
 While an epoch has such dependents, this custodian takes no part in its destruction by the key's own policy. Operators
 can still order it; they and this custodian's operator are told first. Rules: docs/spec/data-notice.md.
@@ -173,7 +173,7 @@ class DataNotices:
 
 
 def dependents(keystore: Keystore, key_id: str = "", epoch: int = 0) -> tuple[Dependent, ...]:
-    """What owners registered: under one epoch, under all epochs of a key, or under every retired epoch."""
+    """The registered dependents of one epoch, of all epochs of a key, or of every retired epoch."""
     if key_id:
         where, values = "key_id = ?" + " AND epoch = ?" * bool(epoch), (key_id, epoch)[: 1 + bool(epoch)]
     else:

@@ -64,7 +64,7 @@ class CollateralServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ListNeeds(self, request, context):
-        """What workers said in the last week, in pages, ordered by name. Caller role: operator.
+        """The workers' reports of the last week, in pages, ordered by name. Caller role: operator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -36,7 +36,7 @@ class CollateralStub:
     Exchange: _grpc.UnaryUnaryMultiCallable[_collateral_pb2.ExchangeCollateralRequest, _collateral_pb2.CollateralBundle]
     """A worker says what hardware it has, and gets its bundle. Caller role: worker."""
     ListNeeds: _grpc.UnaryUnaryMultiCallable[_collateral_pb2.ListCollateralNeedsRequest, _collateral_pb2.ListCollateralNeedsResponse]
-    """What workers said in the last week, in pages, ordered by name. Caller role: operator."""
+    """The workers' reports of the last week, in pages, ordered by name. Caller role: operator."""
     Publish: _grpc.UnaryUnaryMultiCallable[_collateral_pb2.CollateralBundle, _collateral_pb2.PublishCollateralResponse]
     """Verifies and stores a bundle. Idempotent. Caller role: operator."""
 
@@ -48,7 +48,7 @@ class CollateralAsyncStub(CollateralStub):
     Exchange: _aio.UnaryUnaryMultiCallable[_collateral_pb2.ExchangeCollateralRequest, _collateral_pb2.CollateralBundle]  # type: ignore[assignment]
     """A worker says what hardware it has, and gets its bundle. Caller role: worker."""
     ListNeeds: _aio.UnaryUnaryMultiCallable[_collateral_pb2.ListCollateralNeedsRequest, _collateral_pb2.ListCollateralNeedsResponse]  # type: ignore[assignment]
-    """What workers said in the last week, in pages, ordered by name. Caller role: operator."""
+    """The workers' reports of the last week, in pages, ordered by name. Caller role: operator."""
     Publish: _aio.UnaryUnaryMultiCallable[_collateral_pb2.CollateralBundle, _collateral_pb2.PublishCollateralResponse]  # type: ignore[assignment]
     """Verifies and stores a bundle. Idempotent. Caller role: operator."""
 
@@ -69,7 +69,7 @@ class CollateralServicer(metaclass=_abc_1.ABCMeta):
         request: _collateral_pb2.ListCollateralNeedsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_collateral_pb2.ListCollateralNeedsResponse, _abc.Awaitable[_collateral_pb2.ListCollateralNeedsResponse]]:
-        """What workers said in the last week, in pages, ordered by name. Caller role: operator."""
+        """The workers' reports of the last week, in pages, ordered by name. Caller role: operator."""
 
     @_abc_1.abstractmethod
     def Publish(

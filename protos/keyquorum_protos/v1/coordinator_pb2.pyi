@@ -1040,7 +1040,7 @@ class Job(_message.Message):
     committee or quorum rule is not that of the current roster.
     """
     waits_for: _builtins.str
-    """What a job that does not run is waiting for. Only in the answers to Jobs.Get and Jobs.List."""
+    """The reason why the job is waiting. Only in the answers to Jobs.Get and Jobs.List."""
     priority: _builtins.int
     @_builtins.property
     def error(self) -> _status_pb2.Status: ...
@@ -1851,7 +1851,7 @@ class ClaimRequest(_message.Message):
     """The version of the worker's roster."""
     @_builtins.property
     def machine(self) -> Global___Machine:
-        """What the worker's machine has. If it is absent, the worker may get any job."""
+        """A description of the worker's machine. If it is absent, the worker may get any job."""
 
     @_builtins.property
     def room(self) -> Global___Room:
@@ -1884,7 +1884,7 @@ class Room(_message.Message):
     CPUS_FIELD_NUMBER: _builtins.int
     MEMORY_MIB_FIELD_NUMBER: _builtins.int
     gpus: _builtins.int
-    """What these jobs leave free."""
+    """The resources that these jobs leave free."""
     cpus: _builtins.int
     memory_mib: _builtins.int
     @_builtins.property

@@ -787,7 +787,7 @@ class JobsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetOutcome(self, request, context):
-        """What the owner needs to verify the result: the release to the worker, and the worker's signed statement.
+        """The data with which the owner verifies the result: the release to the worker, and the worker's signed statement.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

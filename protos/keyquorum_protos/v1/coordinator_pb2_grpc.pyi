@@ -274,7 +274,7 @@ class JobsStub:
     Delete: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetJobRequest, _coordinator_pb2.DeleteJobResponse]
     """Deletes a job that has ended, with its artifacts and history. Idempotent."""
     GetOutcome: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]
-    """What the owner needs to verify the result: the release to the worker, and the worker's signed statement."""
+    """The data with which the owner verifies the result: the release to the worker, and the worker's signed statement."""
     GetRelease: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]
     """The latest release to a worker, as an Outcome without a statement. It is available before the job has ended."""
     GetTelemetry: _grpc.UnaryStreamMultiCallable[_coordinator_pb2.GetTelemetryRequest, _coordinator_pb2.TelemetryBatch]
@@ -306,7 +306,7 @@ class JobsAsyncStub(JobsStub):
     Delete: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetJobRequest, _coordinator_pb2.DeleteJobResponse]  # type: ignore[assignment]
     """Deletes a job that has ended, with its artifacts and history. Idempotent."""
     GetOutcome: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]  # type: ignore[assignment]
-    """What the owner needs to verify the result: the release to the worker, and the worker's signed statement."""
+    """The data with which the owner verifies the result: the release to the worker, and the worker's signed statement."""
     GetRelease: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetOutcomeRequest, _coordinator_pb2.Outcome]  # type: ignore[assignment]
     """The latest release to a worker, as an Outcome without a statement. It is available before the job has ended."""
     GetTelemetry: _aio.UnaryStreamMultiCallable[_coordinator_pb2.GetTelemetryRequest, _coordinator_pb2.TelemetryBatch]  # type: ignore[assignment]
@@ -389,7 +389,7 @@ class JobsServicer(metaclass=_abc_1.ABCMeta):
         request: _coordinator_pb2.GetOutcomeRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.Outcome, _abc.Awaitable[_coordinator_pb2.Outcome]]:
-        """What the owner needs to verify the result: the release to the worker, and the worker's signed statement."""
+        """The data with which the owner verifies the result: the release to the worker, and the worker's signed statement."""
 
     @_abc_1.abstractmethod
     def GetRelease(

@@ -504,7 +504,7 @@ class DescribeResponse(_message.Message):
     """Only if restored: why the custodian does not serve yet, in words."""
     card: _builtins.bytes
     """DSSE envelope of the custodian's enrolment card with a new TLS certificate, for the next roster. Empty if the
-    present certificate lasts.
+    present certificate does not end soon.
     """
     keys_digest: _builtins.str
     """Changes whenever keys does. Empty in earlier releases."""
@@ -1580,7 +1580,7 @@ Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
 
 @_typing.final
 class SealState(_message.Message):
-    """What is still needed to unseal a custodian. It gives the number of shares entered, but not who entered them."""
+    """The progress of unsealing a custodian. It gives the number of shares entered, but not who entered them."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

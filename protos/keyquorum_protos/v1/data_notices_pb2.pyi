@@ -166,7 +166,7 @@ Global___ListDependentsResponse: _TypeAlias = ListDependentsResponse  # noqa: Y0
 
 @_typing.final
 class Dependent(_message.Message):
-    """What one owner has registered under one epoch."""
+    """One owner's registrations under one epoch."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -61,7 +61,7 @@ class DataNoticesServicer:
         raise NotImplementedError('Method not implemented!')
 
     def List(self, request, context):
-        """What owners registered, as the custodians report it. For people and alarms.
+        """The owners' registrations, as the custodians report it. For people and alarms.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -38,7 +38,7 @@ class DataNoticesStub:
     Record: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.RecordNoticeRequest, _data_notices_pb2.RecordNoticeResponse]
     """Passes a notice to every custodian. The owner verifies the receipts."""
     List: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.ListDependentsRequest, _data_notices_pb2.ListDependentsResponse]
-    """What owners registered, as the custodians report it. For people and alarms."""
+    """The owners' registrations, as the custodians report it. For people and alarms."""
 
 @_typing.type_check_only
 class DataNoticesAsyncStub(DataNoticesStub):
@@ -50,7 +50,7 @@ class DataNoticesAsyncStub(DataNoticesStub):
     Record: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.RecordNoticeRequest, _data_notices_pb2.RecordNoticeResponse]  # type: ignore[assignment]
     """Passes a notice to every custodian. The owner verifies the receipts."""
     List: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.ListDependentsRequest, _data_notices_pb2.ListDependentsResponse]  # type: ignore[assignment]
-    """What owners registered, as the custodians report it. For people and alarms."""
+    """The owners' registrations, as the custodians report it. For people and alarms."""
 
 class DataNoticesServicer(metaclass=_abc_1.ABCMeta):
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
@@ -71,7 +71,7 @@ class DataNoticesServicer(metaclass=_abc_1.ABCMeta):
         request: _data_notices_pb2.ListDependentsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_data_notices_pb2.ListDependentsResponse, _abc.Awaitable[_data_notices_pb2.ListDependentsResponse]]:
-        """What owners registered, as the custodians report it. For people and alarms."""
+        """The owners' registrations, as the custodians report it. For people and alarms."""
 
 def add_DataNoticesServicer_to_server(servicer: DataNoticesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class LedgerCopiesStub:
-    """What a custodian remembers of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 
@@ -54,7 +54,7 @@ class LedgerCopiesStub:
 
 
 class LedgerCopiesServicer:
-    """What a custodian remembers of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 
@@ -106,7 +106,7 @@ def add_LedgerCopiesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LedgerCopies:
-    """What a custodian remembers of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 

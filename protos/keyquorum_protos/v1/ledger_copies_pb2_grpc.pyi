@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class LedgerCopiesStub:
-    """What a custodian remembers of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 
@@ -44,7 +44,7 @@ class LedgerCopiesStub:
 
 @_typing.type_check_only
 class LedgerCopiesAsyncStub(LedgerCopiesStub):
-    """What a custodian remembers of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 
@@ -57,7 +57,7 @@ class LedgerCopiesAsyncStub(LedgerCopiesStub):
     """Returns copies of leaves, at most 1 MiB or one leaf."""
 
 class LedgerCopiesServicer(metaclass=_abc_1.ABCMeta):
-    """What a custodian remembers of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 

@@ -31,7 +31,7 @@ class CreateServiceRequest(_message.Message):
     bundle: _builtins.bytes
     """The encrypted files and secrets."""
     replicas: _builtins.int
-    """Without it, there is no limit."""
+    """If it is absent, there is no limit."""
     def __init__(
         self,
         *,

@@ -1,4 +1,4 @@
-"""What every role needs to communicate and to handle its files.
+"""Shared code with which every role communicates and handles its files.
 
 - ``errors``: sends errors over gRPC, and reads them
 - ``guard``: checks which roles may call each RPC

@@ -76,7 +76,7 @@ class TlsIdentity:
     key: bytes = field(repr=False)
 
     def current(self) -> TlsIdentity:
-        """Itself: a :class:`TlsSource` that never changes."""
+        """Returns this identity, so that it can serve as a :class:`TlsSource` that never changes."""
         return self
 
 

@@ -124,7 +124,7 @@ def _size_of_message(text: str) -> int:
 
 def _cut(text: str, room: int, size: Callable[[str], int]) -> str:
     """The text, or its beginning and "…" if its ``size`` is more than ``room``."""
-    text = text[:_MAX_TEXT].encode("utf-8", "replace").decode()  # a file name can contain bytes that are no text
+    text = text[:_MAX_TEXT].encode("utf-8", "replace").decode()  # a file name can contain bytes that are not text
     if size(text) <= room:
         return text
     return text[: bisect_right(range(len(text)), room, key=lambda end: size(text[:end] + "…")) - 1] + "…"

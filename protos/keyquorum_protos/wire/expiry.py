@@ -1,4 +1,4 @@
-"""Says when certificates and rosters end: nothing before their last 60 days, then the days left and what to do."""
+"""Warns in the last 60 days of a certificate or roster. A warning gives the days left and how to renew it."""
 
 from __future__ import annotations
 

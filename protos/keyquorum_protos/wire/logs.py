@@ -74,8 +74,8 @@ class _Lines(structlog.WriteLogger):
 
 
 class _Libraries(logging.Handler):
-    """Passes on what libraries log through :mod:`logging`. With an exception, their text is left out: that of asyncio
-    contains the exception's."""
+    """Passes on what libraries log through :mod:`logging`. With an exception, the library's message is left out,
+    because asyncio puts the exception's text into it."""
 
     def emit(self, record: logging.LogRecord) -> None:
         error = record.exc_info[1] if record.exc_info else None

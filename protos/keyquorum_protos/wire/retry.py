@@ -1,8 +1,8 @@
 """Repeats calls while a peer is restarting: which errors are worth another attempt, and how long to wait before it.
 
 Use it only for idempotent calls. If the connection failed, any call can be repeated. An error with our ErrorInfo is the
-answer of the peer itself. It is worth another attempt only if it may pass (:func:`may_pass`), and only if a person or a
-job's result can wait that long.
+answer of the peer itself. It is worth another attempt only if it is temporary (:func:`may_pass`), and only if a person
+or a job's result can wait that long.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ def may_pass(error: KeyquorumError) -> bool:
 class Backoff:
     """Waits between attempts until ``seconds`` have passed without success.
 
-    With ``until``, it also waits until that unix time, and only :meth:`reset` counts as a success. Without it, a long
-    time without a failure does, too.
+    With ``until``, it also waits until that unix time, and only :meth:`reset` counts as a success. Without ``until``, a
+    long time without a failure also counts as a success.
 
     The first wait is 0.1 s. It then doubles up to ``longest`` seconds. Each wait varies at random, so that callers do
     not all come back at the same time.
@@ -86,7 +86,8 @@ class Backoff:
 
 
 async def insist(attempt: Callable[[], Awaitable[T]], backoff: Backoff, waits: Callable[[KeyquorumError], None]) -> T:
-    """Repeat ``attempt`` while its error may pass and ``backoff`` allows it. ``waits`` gets each of these errors."""
+    """Repeat ``attempt`` while its error is temporary and ``backoff`` allows it. ``waits`` gets each of these
+    errors."""
     while True:
         try:
             return await attempt()

@@ -1,4 +1,4 @@
-"""When a roster and the certificates in it end, and which command renews them."""
+"""Lists the end dates of a roster and its certificates, with the command that renews them."""
 
 from __future__ import annotations
 

@@ -8,7 +8,6 @@ The wrapped key is the *sealing record*, which is stored in the same keystore.
 - ``schemes``: wraps and unwraps the key
 - ``shares``: officers' shares
 - ``token``: keys in a PKCS#11 token
-- ``token_session``, ``module_thread``: the login to a token, and the thread that calls its library
 - ``token_seeds``: seeds that are keys in a token
 - ``token_session``: a login to a token that is renewed when it is lost
 - ``module_thread``: calls PKCS#11 libraries, which may hang

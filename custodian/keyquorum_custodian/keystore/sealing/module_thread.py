@@ -1,4 +1,4 @@
-"""Makes the calls into PKCS#11 libraries, so that one that does not answer delays only its own callers.
+"""Calls each PKCS#11 library in a separate thread, so that a library that hangs delays only its own callers.
 
 Each library has one thread, because not all libraries allow calls from several. A call has a deadline. A thread cannot
 be stopped, so a call that takes longer continues in it. Until that call ends, all others are refused at once.

@@ -1,4 +1,4 @@
-"""The keys in a PKCS#11 token (OASIS PKCS #11 v2.40), which computes with them. The keys never leave it.
+"""Creates and uses keys in a PKCS#11 token (OASIS PKCS #11 v2.40). The keys never leave the token.
 
 All keys are created as sensitive and not extractable. A token that does not support this is refused. Only HMAC-SHA-256
 is needed for sealing: modules differ too much in AES-GCM, where some choose the nonce themselves.

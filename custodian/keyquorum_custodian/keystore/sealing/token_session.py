@@ -1,4 +1,5 @@
-"""A login to a PKCS#11 token that is renewed when it is lost: after the token was away, or its module was restarted.
+"""A login to a PKCS#11 token that is renewed when it is lost: after the token was disconnected, or its module was
+restarted.
 
 For this, the PIN stays in memory while the keystore is open. A PIN that the token has refused is not tried again,
 because tokens lock after a few wrong ones.
@@ -23,7 +24,7 @@ from keyquorum_custodian.keystore.sealing.module_thread import ANSWER_SECONDS, B
 __all__ = ["TokenSession", "lost"]
 
 _PAUSE_SECONDS: Final = 2.0
-"""Between two attempts to log in to a token that is away."""
+"""Seconds between two attempts to log in to a token that is not available."""
 
 _LOST: Final = frozenset(
     {

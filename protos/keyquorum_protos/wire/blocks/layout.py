@@ -1,4 +1,4 @@
-"""How the body of a data set is divided into the objects of a store."""
+"""Divides the body of a data set into blocks, and names their objects in a store."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Reads and writes the blocks of one data set, several at a time.
 
 A block goes directly to or from the object store if the coordinator signs a URL for it. If it does not, or if that way
-fails, the block goes through the coordinator. So only the coordinator has to tell a lost block from a store that is
-away, and machines without a route to the store work too.
+fails, the block goes through the coordinator. So only the coordinator has to distinguish a lost block from a store that
+cannot be reached, and machines without a route to the store work too.
 """
 
 from __future__ import annotations
@@ -103,7 +103,8 @@ class Transfer:
             await asyncio.gather(*lanes, return_exceptions=True)
 
     async def write(self, index: int, digest: bytes, data: bytes) -> None:
-        """Store a block. Raises the coordinator's refusal, or the last error when the patience ends."""
+        """Store a block. Raises the coordinator's refusal, or the last error when ``patience`` allows no more
+        attempts."""
         block = self._block(index, digest)
 
         async def pieces() -> AsyncIterator[pb.BlockPiece]:

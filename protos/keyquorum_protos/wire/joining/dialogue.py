@@ -1,4 +1,5 @@
-"""The telephone call and the wait for approval, as every ``join`` command shows them on standard error."""
+"""The prompts of every ``join`` command, on standard error: the words to compare by telephone, and the wait for
+approval."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a document changes, as lines for people: ``-`` for what disappears and ``+`` for what is new.
+"""Describes a document's changes as lines for people: ``-`` marks a removed value and ``+`` a new one.
 
 The lines are made from the signed bytes on the reader's own machine, and leave out no change.
 """

@@ -1,4 +1,5 @@
-"""Writes what a member has verified to the files that its role reads. Each function can be repeated after a crash."""
+"""Writes a member's verified documents to the files that its role reads. Each function can be repeated after a
+crash."""
 
 from __future__ import annotations
 

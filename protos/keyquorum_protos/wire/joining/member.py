@@ -89,5 +89,6 @@ class Member:
         return self.shown
 
     def learn(self, installed: bytes = b"") -> Register:
-        """What this member believes after its last look. ``installed`` is the roster that it uses."""
+        """The verified documents after this member's last look at the board. ``installed`` is the roster that it
+        uses."""
         return self.memory.learn(self.shown, installed=installed)
