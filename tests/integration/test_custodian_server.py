@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import json
 import os
@@ -27,6 +28,7 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.release.protocol import Answer, Leaf, open_share, open_window, verify_answer
 from keyquorum_custodian.ceremonies.make import Shared
 from keyquorum_custodian.server.release_stream import MAX_GROUP
+from keyquorum_custodian.server.sealed_node import open_sealed
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
@@ -564,3 +566,30 @@ def test_quarantine_is_listed_and_lifted_by_the_operator(tmp_path: Path) -> None
         assert json.loads(command("status", "--dir", folder, "--json").stdout)["quarantined"] == 0
     finally:
         running.stop()
+
+
+def test_a_broken_owner_file_is_reported_in_status_log_and_metrics(tmp_path: Path) -> None:
+    built = build_committee(tmp_path, metrics=True)
+    built.close()
+    folder = built.directory(NAME)
+    (folder / "owners" / "bob.json").write_bytes(b"")
+    started = start_custodian_process(folder)
+    try:
+        warnings = json.loads(command("status", "--dir", str(folder), "--json").stdout)["warnings"]
+        with urllib.request.urlopen(f"http://{started.metrics_address}/metrics", timeout=5) as response:
+            metrics = response.read().decode()
+    finally:
+        assert started.stop() == 0
+    assert any(each.startswith("owner file bob.json is skipped") for each in warnings)
+    assert "keyquorum_custodian_owner_files_skipped 1.0" in metrics
+    events = [json.loads(line) for line in started.log.read_text().splitlines()]
+    assert {each["file"] for each in events if each["event"].startswith("owner file skipped")} == {"bob.json"}
+
+
+def test_a_sealed_custodian_names_the_page_about_unsealing(tmp_path: Path) -> None:
+    built = build_committee(tmp_path)
+    built.close()
+    with contextlib.closing(open_sealed(built.directory(NAME), clock=built.clock)) as sealed:
+        page = sealed.warnings()[0].rpartition("see ")[2]
+    assert "keyquorum-custodian unseal" in (Path(__file__).parents[2] / page).read_text()
+    assert page == "docs/sealing.md"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import os
 import time
 from pathlib import Path
 
@@ -220,6 +221,13 @@ def test_a_broken_owner_file_concerns_its_own_owner_only(tmp_path: Path, content
     (tmp_path / "bob.json").unlink()
     assert owners.identity("alice") == ALICE.public
     assert not owners.broken
+
+
+def test_an_owner_file_is_synced_with_its_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    synced = []
+    monkeypatch.setattr(os, "fsync", lambda file: synced.append(os.fstat(file).st_ino))
+    add_owner(tmp_path, public_file())
+    assert synced == [(tmp_path / "alice.json").stat().st_ino, tmp_path.stat().st_ino]
 
 
 @pytest.mark.parametrize("threshold", [0, 2])

@@ -1,24 +1,30 @@
-"""Configuration files with every member that the first release knew are still read: unknown members are refused."""
+"""Every configuration key and entry point of the first release (6fa53a4) is still accepted.
+
+The parsers refuse unknown keys, so a file that has all keys of that release pins them. The release's own profile.toml
+has all of its keys, and ``tests/integration/test_release_1.py`` opens it.
+"""
 
 from __future__ import annotations
 
+from importlib.metadata import entry_points
 from pathlib import Path
 
-from keyquorum.jobs.folder import read_folder
-from keyquorum.prepare.pipeline import parse_pipeline
-from keyquorum_admission.config import parse_config as parse_admission
-from keyquorum_coordinator.config import load_config as load_coordinator
-from keyquorum_custodian.config import load_config as load_custodian
-from keyquorum_gpu_worker.config import load_config as load_worker
+import pytest
+
+from keyquorum.jobs.settings import read_settings
+from keyquorum_admission import config as admission
+from keyquorum_coordinator import config as coordinator
+from keyquorum_custodian import config as custodian
+from keyquorum_gpu_worker import config as worker
 
 CUSTODIAN = """
 id = "ch-1"
 jurisdiction = "CH"
 cluster = "demo"
-listen = "127.0.0.1:7401"
-admin_listen = "127.0.0.1:7402"
-metrics_listen = "127.0.0.1:7403"
-witness_listen = "127.0.0.1:7404"
+listen = "127.0.0.1:7001"
+admin_listen = "127.0.0.1:7002"
+metrics_listen = "127.0.0.1:7003"
+witness_listen = "127.0.0.1:7004"
 roster = "a"
 operators = "b"
 owners = "c"
@@ -26,183 +32,131 @@ bulletins = "d"
 policy_signers = "e"
 rosters = "f"
 bulletin_threshold = 2
-auto_approve = ["generate", "rotate", "repair", "retire"]
-releases_per_owner_per_hour = 10
-max_cosignature_age = 300
-shutdown_grace = 5
-pkcs11_module = "/usr/lib/softhsm/libsofthsm2.so"
+auto_approve = ["rotate"]
+releases_per_owner_per_hour = 5
+max_cosignature_age = 60
+shutdown_grace = 3
+pkcs11_module = "/usr/lib/token.so"
 """
 COORDINATOR = """
 name = "main"
 cluster = "demo"
-listen = "127.0.0.1:7400"
-metrics_listen = "127.0.0.1:7405"
-ledger_listen = "127.0.0.1:7406"
-ledger_tls_certificate = "a"
-ledger_tls_key = "b"
-database = "c"
-store = "d"
-roster = "e"
-operators = "f"
-bulletins = "g"
-policy_signers = "h"
-tls_certificate = "i"
-tls_key = "j"
-clients_ca = "k"
-clients_ca_key = "l"
-log_key = "m"
-ledger_database = "n"
-ledger_checkpoint = "o"
-ledger_tiles = "p"
-worker_timeout = 20
-release_deadline = 9
-max_releases = 100
-max_open_jobs_per_owner = 7
-max_artifact_mib = 10
-shutdown_grace = 5
+listen = "127.0.0.1:7001"
+metrics_listen = "127.0.0.1:7002"
+ledger_listen = "127.0.0.1:7003"
+database = "a"
+store = "b"
+roster = "c"
+operators = "d"
+bulletins = "e"
+policy_signers = "f"
+tls_certificate = "g"
+tls_key = "h"
+clients_ca = "i"
+clients_ca_key = "j"
+log_key = "k"
+ledger_database = "l"
+ledger_checkpoint = "m"
+ledger_tiles = "n"
+ledger_tls_certificate = "o"
+ledger_tls_key = "p"
 ledger_batch_ms = 1
-cosign_interval = 30
-
-[drills]
-key = "canary"
-classification = "public"
-
-[drills.schedule]
-rotation = "7d"
-full = "30d"
+cosign_interval = 2
+worker_timeout = 3
+release_deadline = 4
+max_releases = 5
+max_open_jobs_per_owner = 6
+max_artifact_mib = 7
+shutdown_grace = 8
+drills = { key = "canary", classification = "public", schedule = { rotation = "12h", full = "7d" } }
 """
 WORKER = """
 name = "gpu-1"
 cluster = "demo"
-coordinator = "127.0.0.1:7400"
+coordinator = "127.0.0.1:7001"
 coordinator_name = "main"
 roster = "a"
 operators = "b"
 tls_certificate = "c"
 tls_key = "d"
-scratch = "/mnt/job-memory"
-
-[sev-snp]
-report_dir = "e"
-device = "f"
-endorsements = "g"
-vmpl = 2
-
-[tdx]
-report_dir = "h"
-device = "i"
-collateral = "j"
-quoting_port = 4050
-event_log = "k"
-
-[tpm2]
-tcti = "device:/dev/tpmrm0"
-bank = "sha256"
-pcrs = [0, 7]
-ak_handle = "0x81010001"
-event_log = "m"
-
-[nitro]
-device = "n"
-
-[nvidia-gpu]
-endorsements = "o"
+scratch = "e"
 """
-ADMISSION = f"""
-listen = "0.0.0.0:8443"
-tls_certificate = "tls.crt"
-tls_key = "tls.key"
-reload_seconds = 20
-grace_seconds = 5
-runtime_classes = ["kata-cc"]
-runtime_annotations = ["io.katacontainers.config.hypervisor.cc_init_data"]
-other_images = "pinned"
-key_names = ["^KEY$"]
-[node_selector]
-"example.com/confidential" = "true"
-[worker]
-image = "registry.example/worker@sha256:{"0" * 64}"
-digests = ["sha256:{"0" * 64}"]
-memory = "512Mi"
-config_map = "worker"
-tls_secret = "worker-tls"
-run_as_user = 1000
-[worker.limits]
-"nvidia.com/gpu" = "1"
-[worker.requests]
-cpu = "1"
-"""
+EVIDENCE = [
+    'development = { dir = "a" }',
+    'sev-snp = { report_dir = "a", device = "b", endorsements = "c", vmpl = 0 }',
+    'tdx = { report_dir = "a", device = "b", collateral = "c", quoting_port = 4050, event_log = "d" }',
+    'tpm2 = { tcti = "device:/dev/tpmrm0", ak_handle = "0x81010002", bank = "sha256", pcrs = [0, 7], event_log = "a" }',
+    'nitro = { device = "a" }',
+    'nvidia-gpu = { endorsements = "a" }',
+]
 JOB = """
 entrypoint = ["python", "main.py"]
-classification = "research"
+classification = "public"
 export_control = "EAR99"
 regions = ["eu"]
 evidence = ["sev-snp"]
-purposes = ["cohort-study"]
-[resources]
-cpus = 2
-memory_mib = 1024
-gpus = 1
-wall_seconds = 60
-output_mib = 8
+purposes = ["research"]
+resources = { cpus = 1, memory_mib = 512, gpus = 0, wall_seconds = 60, output_mib = 1 }
 """
-PIPELINE = """
-name = "cohort"
-dataset = "clinic"
-[keys]
-key = "demo"
-classification = "research"
-export_control = "EAR99"
-epoch = 2
-key_check = "00112233445566778899aabbccddeeff"
-[columns.patient]
-do = "tokenize"
-domain = "people"
-[columns.name]
-do = "drop"
-[columns.code]
-do = "mask"
-keep_first = 1
-keep_last = 1
-character = "x"
-[columns.age]
-do = "generalise"
-bins = [18, 65]
-[columns.born]
-do = "generalise"
-date = "year"
-[columns.postcode]
-do = "generalise"
-prefix = 2
-[columns.illness]
-do = "generalise"
-other = "other"
-[columns.illness.categories]
-flu = "infection"
-[types]
-age = "int64"
+DIGEST = "sha256:" + "5a" * 32
+ADMISSION = f"""
+listen = "127.0.0.1:8443"
+tls_certificate = "a"
+tls_key = "b"
+reload_seconds = 1
+grace_seconds = 2
+runtime_classes = ["kata"]
+runtime_annotations = ["example.org/a"]
+key_names = ["secret"]
+other_images = "pinned"
+node_selector = {{ confidential = "true" }}
+
+[worker]
+image = "registry.example/worker@{DIGEST}"
+digests = ["{DIGEST}"]
+config_map = "c"
+tls_secret = "d"
+memory = "4Gi"
+run_as_user = 65532
+limits = {{ cpu = "8" }}
+requests = {{ cpu = "4" }}
 """
 
 
-def _file(folder: Path, name: str, text: str) -> Path:
-    (folder / name).write_text(text)
-    return folder
+def test_custodian_toml(tmp_path: Path) -> None:
+    assert custodian.parse_config(CUSTODIAN.encode(), tmp_path).shutdown_grace == 3
 
 
-def test_custodian_and_coordinator(tmp_path: Path) -> None:
-    custodian = load_custodian(_file(tmp_path, "custodian.toml", CUSTODIAN))
-    assert (custodian.bulletin_threshold, custodian.max_cosignature_age, custodian.rosters) == (2, 300, "f")
-    coordinator = load_coordinator(_file(tmp_path, "coordinator.toml", COORDINATOR))
-    assert (coordinator.ledger_tiles, coordinator.cosign_interval, coordinator.drills.key) == ("p", 30, "canary")
+def test_coordinator_toml(tmp_path: Path) -> None:
+    (tmp_path / "coordinator.toml").write_text(COORDINATOR)
+    assert coordinator.load_config(tmp_path).drills.schedule == {"rotation": 12 * 3600, "full": 7 * 86400}
 
 
-def test_worker_and_admission(tmp_path: Path) -> None:
-    assert len(load_worker(_file(tmp_path, "worker.toml", WORKER)).sources) == 5
-    parse_admission(ADMISSION.encode(), tmp_path)
+@pytest.mark.parametrize("evidence", EVIDENCE, ids=lambda line: line.split()[0])
+def test_worker_toml(tmp_path: Path, evidence: str) -> None:
+    (tmp_path / "worker.toml").write_text(WORKER + evidence)
+    assert len(worker.load_config(tmp_path).sources) == 1
 
 
-def test_job_and_pipeline(tmp_path: Path) -> None:
-    _file(tmp_path, "main.py", "print()")
-    settings = read_folder(_file(tmp_path, "job.toml", JOB)).settings
-    assert (settings.purposes, settings.resources.gpus) == (("cohort-study",), 1)
-    assert len(parse_pipeline(PIPELINE.encode()).columns) == 7
+def test_job_toml(tmp_path: Path) -> None:
+    (tmp_path / "job.toml").write_text(JOB)
+    assert read_settings(tmp_path).entrypoint == ("python", "main.py")
+
+
+def test_admission_toml(tmp_path: Path) -> None:
+    assert admission.parse_config(ADMISSION.encode(), tmp_path)[0].grace_seconds == 2
+
+
+@pytest.mark.parametrize(
+    ("group", "name"),
+    [
+        ("console_scripts", "keyquorum"),
+        ("console_scripts", "keyquorum-admission"),
+        ("console_scripts", "keyquorum-coordinator"),
+        ("console_scripts", "keyquorum-custodian"),
+        ("console_scripts", "keyquorum-worker"),
+        ("keyquorum.commands", "local"),
+    ],
+)
+def test_entry_points(group: str, name: str) -> None:
+    assert callable(entry_points(group=group)[name].load())
