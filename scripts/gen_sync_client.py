@@ -15,7 +15,7 @@ from pathlib import Path
 CLIENT = Path(__file__).resolve().parent.parent / "client" / "keyquorum"
 SOURCES = {
     "_operator_methods.py": "ClusterClient",
-    "data/keeping.py": "KeepingClient",
+    "data/storage_methods.py": "StorageClient",
     "data/methods.py": "DataClient",
     "data/sealed/methods.py": "SealingClient",
     "data/services/methods.py": "ServiceClient",

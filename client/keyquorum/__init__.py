@@ -13,6 +13,31 @@
 
 :mod:`keyquorum.aio` is the same client for asyncio. The names in ``keyquorum.__all__`` are the public API;
 docs/client.md explains them.
+
+- ``cli``: the ``keyquorum`` command
+- ``console``: the web console
+- ``functions``: runs Python functions as jobs
+- ``prepare``: removes or protects sensitive data before a job uses it
+- ``renewal``: replaces a custodian's keys
+- ``sync``: the synchronous client
+- ``_sync_methods``: its methods, generated from the asynchronous ones
+- ``aio``: the asynchronous client
+- ``data``: encrypts data, seals data sets, and creates services
+- ``_operator_methods``: the client's base class, with the methods for operators
+- ``inbox``: joins a cluster, and signs its documents
+- ``status``: the status of a cluster
+- ``operators``: the operators' tasks: keys, ceremonies, rosters and drills
+- ``audit``: monitors the ledger, and writes reports
+- ``collateral``: fetches the vendors' certificates and lists
+- ``jobs``: submits jobs, and verifies their results
+- ``connection``: the connection to the coordinator
+- ``ledger``: reads and verifies the ledger
+- ``profile``: the client's configuration file
+- ``arguments``: converts the arguments of the client's methods
+- ``files``: reads and writes files on the user's machine
+- ``opened``: coroutines that are also context managers
+- ``policy_sets``: the sets of controls that come with keyquorum
+- ``progress``: progress reports of long operations
 """
 
 from __future__ import annotations

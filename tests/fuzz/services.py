@@ -8,7 +8,7 @@ from keyquorum.data.services.folder import read_service
 from keyquorum_core.encoding.members import read_given
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.job.options import JobOptions
-from keyquorum_gpu_worker.agent.resources import Resources
+from keyquorum_gpu_worker.agent.http_interface import Resources
 from keyquorum_gpu_worker.agent.settings import parse_settings
 from make_service_vectors import case
 from tests.fuzz.target import Target

@@ -12,7 +12,7 @@ from keyquorum_core.attestation.registers import measurements
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.service import Service
 from keyquorum_gpu_worker.agent.folder import Folder
-from keyquorum_gpu_worker.agent.resources import Resources
+from keyquorum_gpu_worker.agent.http_interface import Resources
 from keyquorum_gpu_worker.agent.settings import parse_settings
 from tests.support import azure, genuine
 from tests.support.admission import APP_IMAGE, ask, completed, review, rules

@@ -13,7 +13,7 @@ import pytest
 from keyquorum_core.attestation.tdx import verify
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
-from keyquorum_gpu_worker.evidence.quoting import QuotingService
+from keyquorum_gpu_worker.evidence.quote_service import QuotingService
 from keyquorum_gpu_worker.evidence.tdx import Tdx, TdxDevice, cut_quote
 from keyquorum_gpu_worker.evidence.tsm import TsmReports
 from tests.support.bindings import BINDING

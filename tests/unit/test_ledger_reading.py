@@ -15,7 +15,7 @@ import pytest
 
 from keyquorum.ledger.export import export
 from keyquorum.ledger.http import HttpSource
-from keyquorum.ledger.jobs import belongs_to, prove_job
+from keyquorum.ledger.job_proofs import belongs_to, prove_job
 from keyquorum.ledger.proving import LoggedLeaf, prove
 from keyquorum.ledger.source import DirectorySource, LogSource
 from keyquorum.ledger.verification import latest_checkpoint, verify_log

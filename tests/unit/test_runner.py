@@ -15,7 +15,7 @@ import pytest
 
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.environment.shelf import Shelf
+from keyquorum_gpu_worker.environment.software_cache import Shelf
 from keyquorum_gpu_worker.jail import scratch
 from keyquorum_gpu_worker.jail.processes import children_of
 from keyquorum_gpu_worker.jail.runner import JobRun, probe, run_job

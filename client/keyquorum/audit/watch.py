@@ -18,7 +18,7 @@ from typing import Final
 from keyquorum.audit.events import Event, Kind
 from keyquorum.audit.watch_state import Remembered, WatchState
 from keyquorum.ledger.decision import Decision, look_for_decision
-from keyquorum.ledger.saved import Saved
+from keyquorum.ledger.saved_checkpoints import Saved
 from keyquorum.ledger.source import LogSource, read_checkpoint
 from keyquorum.ledger.verification import QUORUM_SECONDS, verify_since
 from keyquorum.progress import ProgressCallback, silent

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from keyquorum.files.locking import exclusive
-from keyquorum.ledger.saved import Saved, open_saved
+from keyquorum.ledger.saved_checkpoints import Saved, open_saved
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import LogTrust

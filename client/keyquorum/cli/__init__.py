@@ -3,6 +3,41 @@
 Other distributions add commands through the entry point group ``keyquorum.commands``. Each entry point is a callable
 ``register(app: typer.Typer) -> None``. Exit status: 0 for success, 1 for an error (with a reason code), 2 for wrong
 usage.
+
+- ``attest``: verifies hardware evidence
+- ``enrol``: ``attest enrol``, which enrols a TPM
+- ``measure``: ``attest measure``, which computes an image's measurements
+- ``audit``: monitors the ledger, and writes reports
+- ``cluster``: shows the cluster's status
+- ``cluster_plan``: ``cluster plan`` and ``cluster apply``
+- ``collateral``: fetches the vendors' certificates and lists
+- ``console``: serves the web console
+- ``data``: encrypts and decrypts files
+- ``data_notices``: ``data register``, ``deregister`` and ``postpone``
+- ``data_store``: ``data push``, ``list``, ``pull`` and ``remove``
+- ``drill``: rehearses failures
+- ``grant``: lets other owners' jobs open data sets
+- ``identity``: creates key files
+- ``inbox``: ``join`` and ``sign``
+- ``job``: submits jobs, and fetches their results
+- ``job_packed``: ``job pack``, ``verify``, ``fetch`` and ``unpack``
+- ``key``: creates, lists and shows keys
+- ``ceremony``: ``key rotate``, ``repair`` and ``destroy``, and their ceremonies
+- ``ledger``: verifies the ledger
+- ``operator``: signs bulletins and orders
+- ``policy``: checks, tests and signs policies
+- ``prepare``: runs pipelines that prepare data
+- ``quorum``: explains a quorum rule
+- ``renew``: replaces a custodian's keys
+- ``revoke``: revokes jobs, owners, workers and other subjects
+- ``roster``: creates and shows rosters
+- ``roster_change``: ``roster change``, ``sign``, ``merge`` and ``follow``
+- ``seal``: ``seal`` and ``key export``
+- ``service``: creates and revokes services
+- ``version``: prints the version
+- ``witness``: runs an independent witness
+- ``worker``: shows the cluster's workers
+- ``ui``: options and output that several commands share
 """
 
 from __future__ import annotations

@@ -117,7 +117,7 @@ def verify(
     Hashes every entry (leaf), computes the log's hash tree again, and compares its root with the cosigned checkpoint.
     With --proof, verifies single leaves offline.
     """
-    from keyquorum.ledger.saved import open_saved
+    from keyquorum.ledger.saved_checkpoints import open_saved
     from keyquorum.ledger.verification import verify_log
     from keyquorum_core.ledger.notes import MAX_NOTE
     from keyquorum_protos.wire.atomic import replace_file
@@ -226,7 +226,7 @@ def prove(
     Verifies the whole log first. Each proof file (C2SP tlog-proof) proves one leaf, and 'ledger verify --proof'
     verifies it offline.
     """
-    from keyquorum.ledger.jobs import prove_job
+    from keyquorum.ledger.job_proofs import prove_job
     from keyquorum_core.encoding.names import JOB_ID, check
 
     check(JOB_ID, job, "job id")

@@ -7,7 +7,7 @@ The client library does all verification. The browser gets finished HTML, and ne
 - ``views``: the pages about the cluster and its jobs
 - ``signing``: the pages of the inbox, and an operator's decisions
 - ``reports``: audit and drill reports
-- ``following``: collects a job's events and log in the background
+- ``followed_jobs``: collects a job's events and log in the background
 - ``caller``: the caller's keys and connections
 - ``rendering``: fills the templates, and escapes every value
 """

@@ -14,7 +14,7 @@ from starlette.responses import FileResponse, Response
 from starlette.routing import Route, Router
 
 from keyquorum.console.caller import Caller
-from keyquorum.console.following import Following
+from keyquorum.console.followed_jobs import Following
 from keyquorum.console.guard import Guard
 from keyquorum.console.rendering import render
 from keyquorum.console.reports import Reports

@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from keyquorum.console.caller import Caller
-from keyquorum.console.following import Following
+from keyquorum.console.followed_jobs import Following
 from keyquorum.console.rendering import render
 from keyquorum_protos.wire.roster_expiry import roster_expiries
 

@@ -4,8 +4,8 @@
 - ``keys``: a data key, and the files that it encrypts and decrypts
 - ``sealed``: data sets that are sealed to a quorum
 - ``services``: long-running services with sealed secrets and data
-- ``sessions``: requests the key that a file needs
-- ``keeping``: the client's methods that keep data available
+- ``encryption``: encrypts and decrypts files, and requests the keys that they need
+- ``storage_methods``: the client's methods that keep data available
 - ``store``: data sets in the coordinator's store
 - ``push_pull``: uploads and downloads data sets
 - ``notices``: tells the custodians which files depend on an epoch

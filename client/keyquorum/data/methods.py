@@ -6,10 +6,10 @@ import os
 from functools import partial
 from pathlib import Path
 
-from keyquorum.data import key_requests, notices, sessions
-from keyquorum.data.keeping import KeepingClient
+from keyquorum.data import encryption, key_requests, notices
 from keyquorum.data.keys import DEFAULT_NAME, DataFile, DataKey, DataSink, DataSource
 from keyquorum.data.services.methods import ServiceClient
+from keyquorum.data.storage_methods import StorageClient
 from keyquorum.opened import opens
 from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.derivation import DerivedKey
@@ -17,7 +17,7 @@ from keyquorum_core.derivation import DerivedKey
 __all__ = ["DataClient"]
 
 
-class DataClient(KeepingClient, ServiceClient):
+class DataClient(StorageClient, ServiceClient):
     """The client without the methods for jobs."""
 
     async def derive_key(
@@ -80,7 +80,7 @@ class DataClient(KeepingClient, ServiceClient):
         Raises :class:`StateError` (``KEY_STATE``) if the epoch was destroyed, and :class:`UnavailableError`
         (``NO_QUORUM``) if too few custodians answer.
         """
-        return await sessions.open_key(
+        return await encryption.open_key(
             self,
             key,
             classification=classification,
@@ -109,7 +109,7 @@ class DataClient(KeepingClient, ServiceClient):
         """
         about = {"classification": classification, "export_control": export_control, "name": name}
         return await notices.tracked(
-            self, lambda: sessions.encrypt(self, key, source, sink, progress or silent, **about)
+            self, lambda: encryption.encrypt(self, key, source, sink, progress or silent, **about)
         )
 
     async def decrypt(
@@ -120,7 +120,7 @@ class DataClient(KeepingClient, ServiceClient):
         If ``source`` is an open file, it must be seekable. Raises the errors of :meth:`data_key` and
         :meth:`DataKey.decrypt`.
         """
-        return await sessions.decrypt(self, source, sink, progress or silent)
+        return await encryption.decrypt(self, source, sink, progress or silent)
 
     async def rewrap(
         self, path: str | os.PathLike[str], *, to_epoch: int | None = None, progress: ProgressCallback | None = None
@@ -131,7 +131,7 @@ class DataClient(KeepingClient, ServiceClient):
         errors of :meth:`data_key` and :meth:`DataKey.rewrap`.
         """
         file = Path(path)
-        return await notices.tracked(self, lambda: sessions.rewrap(self, file, to_epoch, progress or silent), file)
+        return await notices.tracked(self, lambda: encryption.rewrap(self, file, to_epoch, progress or silent), file)
 
     async def confirm(self, path: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> DataFile:
         """Move a data file from an unconfirmed key to the confirmed key of the same epoch.
@@ -141,4 +141,4 @@ class DataClient(KeepingClient, ServiceClient):
         if the custodians no longer release the unconfirmed key; then encrypt the data again from the original.
         """
         file = Path(path)
-        return await notices.tracked(self, lambda: sessions.confirm(self, file, progress or silent), file)
+        return await notices.tracked(self, lambda: encryption.confirm(self, file, progress or silent), file)

@@ -4,10 +4,10 @@
 - ``source``: reads the ledger's files, from a folder or another source
 - ``http``: reads the ledger's files over HTTP
 - ``verification``: verifies the whole ledger, or what was added to it
-- ``saved``: checkpoints of earlier verifications, also of a log that the current one continues
+- ``saved_checkpoints``: checkpoints of earlier verifications, also of a log that the current one continues
 - ``decision``: checks that there is no other history of the ledger
 - ``proving``: makes and verifies proofs of single leaves
-- ``jobs``: writes proofs of all leaves about one job
+- ``job_proofs``: writes proofs of all leaves about one job
 - ``export``: copies the ledger to a folder, for verification offline
 - ``own_witness``: an independent witness, which cosigns checkpoints
 

@@ -19,8 +19,8 @@ from keyquorum_gpu_worker.agent.confinement import INSIDE, Command
 from keyquorum_gpu_worker.agent.contents import Contents, open_bundle, placements, write_code, write_files
 from keyquorum_gpu_worker.agent.folder import Folder
 from keyquorum_gpu_worker.agent.footprint import return_memory
+from keyquorum_gpu_worker.agent.http_interface import Resources
 from keyquorum_gpu_worker.agent.leasing import Leasing
-from keyquorum_gpu_worker.agent.resources import Resources
 from keyquorum_gpu_worker.agent.settings import Access, Settings
 from keyquorum_gpu_worker.config import WorkerConfig
 from keyquorum_gpu_worker.jail.specification import PATH, choose_user, device_groups, gpu_devices, interpreter_folders

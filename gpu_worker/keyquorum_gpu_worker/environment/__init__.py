@@ -2,7 +2,7 @@
 
 - ``provider``: what this worker can provide, and the environment of one job
 - ``software``: installs packages and images in the jail
-- ``shelf``: keeps them for the next job
+- ``software_cache``: keeps them for the next job
 - ``install_wheels``: the program that makes a virtual environment
 - ``unpack_layers``: the program that unpacks an image
 - ``driver``: finds the GPU driver's files for an image

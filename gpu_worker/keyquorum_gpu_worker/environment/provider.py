@@ -18,8 +18,8 @@ from keyquorum_core.job.attachments import IMAGE_CONFIG, MAX_DOCUMENT, SECRETS, 
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.environment.driver import CDI_FOLDERS, LIBRARIES, PROGRAMS, Driver, find_driver
 from keyquorum_gpu_worker.environment.egress import Networks, Note, Relay
-from keyquorum_gpu_worker.environment.shelf import Shelf
 from keyquorum_gpu_worker.environment.software import install
+from keyquorum_gpu_worker.environment.software_cache import Shelf
 from keyquorum_gpu_worker.jail.runner import probe
 from keyquorum_gpu_worker.jail.scratch import JobFolder, protection_of, remove_tree
 from keyquorum_gpu_worker.jail.specification import PATH, Setup

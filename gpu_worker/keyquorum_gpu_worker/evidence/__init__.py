@@ -9,7 +9,7 @@ here. Each custodian decides whether it accepts the evidence.
 - ``inspection``: makes evidence and describes it, for ``keyquorum-worker attest``
 - ``sev_snp``: AMD SEV-SNP
 - ``tdx``: Intel TDX
-- ``quoting``: Intel's quoting service, which signs TDX reports
+- ``quote_service``: Intel's quoting service, which signs TDX reports
 - ``azure``: Azure's confidential machines
 - ``nitro``: AWS Nitro Enclaves
 - ``nvidia``: NVIDIA GPUs
@@ -20,7 +20,7 @@ here. Each custodian decides whether it accepts the evidence.
 - ``device``: calls to the kernel's guest devices
 - ``tsm``: the kernel's configfs-tsm interface
 - ``tss``: sessions with the TPM
-- ``outside``: asks a program or an HTTP service for a part of the evidence
+- ``external``: asks a program or an HTTP service for a part of the evidence
 """
 
 from keyquorum_gpu_worker.evidence.collection import Collection

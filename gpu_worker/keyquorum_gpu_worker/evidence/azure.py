@@ -20,7 +20,7 @@ from keyquorum_core.attestation.formats import base64url
 from keyquorum_core.attestation.tpm2.verify import qualifying_data
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.evidence.outside import ask, read_url
+from keyquorum_gpu_worker.evidence.external import ask, read_url
 from keyquorum_gpu_worker.evidence.sev_snp import endorsements_for
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 from keyquorum_gpu_worker.evidence.tdx import cut_quote, read_collateral

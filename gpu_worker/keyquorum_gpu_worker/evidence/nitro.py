@@ -21,7 +21,7 @@ from keyquorum_core.attestation.nitro.document import parse_document
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioctl
-from keyquorum_gpu_worker.evidence.outside import run
+from keyquorum_gpu_worker.evidence.external import run
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
 
 __all__ = ["Nitro", "NitroTpm", "attestation_request"]

@@ -22,7 +22,7 @@ from keyquorum_core.attestation.naming import hardware_item
 from keyquorum_core.attestation.services import MAX_SERVICES, MAX_TOKEN, TYPES, Token
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_gpu_worker.evidence.outside import ask, read_url, run
+from keyquorum_gpu_worker.evidence.external import ask, read_url, run
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded
 from keyquorum_protos.wire.logs import logger
 

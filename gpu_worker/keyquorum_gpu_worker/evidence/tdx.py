@@ -2,7 +2,7 @@
 
 The device returns a TDREPORT. Only the CPU that made it can check its MAC. Intel's quoting enclave on the host turns it
 into a quote, which others can check. configfs-tsm requests the quote through the hypervisor. Without configfs-tsm, the
-worker asks a quote generation service over vsock (:mod:`.quoting`).
+worker asks a quote generation service over vsock (:mod:`.quote_service`).
 
 Intel's collateral comes from a file, because the worker has no network access to Intel's services. The machine's
 operator must keep it up to date: its parts are signed and valid for 30 days.
@@ -21,7 +21,7 @@ from keyquorum_core.attestation.tdx.runtime_log import MAX_AREA_BYTES, joined_lo
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_gpu_worker.evidence.device import Device, Ioctl, iowr, kernel_ioctl
-from keyquorum_gpu_worker.evidence.quoting import QuotingService
+from keyquorum_gpu_worker.evidence.quote_service import QuotingService
 from keyquorum_gpu_worker.evidence.source import Binding, read_bounded, unavailable
 from keyquorum_gpu_worker.evidence.tsm import TsmReports
 

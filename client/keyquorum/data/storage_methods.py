@@ -16,10 +16,10 @@ from keyquorum.progress import ProgressCallback, silent
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_protos.wire.blocks.transfer import CONNECTIONS
 
-__all__ = ["KeepingClient"]
+__all__ = ["StorageClient"]
 
 
-class KeepingClient(ClusterClient):
+class StorageClient(ClusterClient):
     """A part of :class:`keyquorum.aio.AsyncClient`."""
 
     async def data_push(
