@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum.jobs.settings import read_settings
+from keyquorum.prepare.pipeline import parse_pipeline
 from keyquorum_admission import config as admission
 from keyquorum_coordinator import config as coordinator
 from keyquorum_custodian import config as custodian
@@ -121,6 +122,32 @@ run_as_user = 65532
 limits = {{ cpu = "8" }}
 requests = {{ cpu = "4" }}
 """
+ROWS = """
+name = "cohort"
+keys = {key = "demo", classification = "personal", epoch = 1, key_check = "00112233445566778899aabbccddeeff"}
+types = {a = "string", b = "int64", c = "date", d = "timestamp", e = "bool", x = "float64"}
+project = [{name = "gene", columns = ["x", "y"], dimensions = 1, missing = 0}]
+
+[columns]
+a = {do = "tokenize", domain = "person"}
+b = {do = "generalise", bins = [0, 18]}
+c = {do = "generalise", date = "month"}
+d = {do = "keep"}
+e = {do = "drop"}
+f = {do = "generalise", prefix = 3}
+g = {do = "generalise", categories = {Bern = "CH"}, other = "elsewhere"}
+h = {do = "mask", keep_first = 1, keep_last = 2, character = "#"}
+"""
+AGGREGATES = """
+name = "ages"
+dataset = "clinic"
+aggregate = [
+    {name = "a", what = "count", epsilon = 0.5, group_by = "ward", groups = ["a", "b"]},
+    {name = "b", what = "sum", epsilon = 0.5, column = "age", bounds = [0, 120], step = 1, missing = 40},
+    {name = "c", what = "mean", epsilon = 0.5, column = "age", bounds = [0, 120]},
+    {name = "d", what = "histogram", epsilon = 0.5, column = "age", edges = [0, 18, 65]},
+]
+"""
 
 
 def test_custodian_toml(tmp_path: Path) -> None:
@@ -141,6 +168,11 @@ def test_worker_toml(tmp_path: Path, evidence: str) -> None:
 def test_job_toml(tmp_path: Path) -> None:
     (tmp_path / "job.toml").write_text(JOB)
     assert read_settings(tmp_path).entrypoint == ("python", "main.py")
+
+
+def test_pipelines():
+    assert len(parse_pipeline(ROWS.encode()).columns) == 8
+    assert len(parse_pipeline(AGGREGATES.encode()).aggregates) == 4
 
 
 def test_admission_toml(tmp_path: Path) -> None:
