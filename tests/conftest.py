@@ -1,7 +1,11 @@
-"""For every test: gRPC's C core says nothing by itself on standard error, as in every process of ours; and logs that a
-command of ours set up inside a test do not outlive it (they would go on to a stream that is closed by then). And each
-of the processes that run tests chooses its ports in turn, from a part of the range of its own: committees are made
-once, copied often and served later, so that a port chosen at random could be another committee's by then."""
+"""Settings that apply to every test.
+
+- gRPC's C core writes no messages of its own to standard error, as in all keyquorum processes.
+- If a command configures logging inside a test, that is reset afterwards. Otherwise later logs would go to a closed
+  stream.
+- Each test process takes ports in sequence from its own part of the port range. Committees are built once, copied often
+  and served later, so a random port could belong to another committee by then.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from keyquorum_protos.wire import ports
 from tests.support.distribution import ByCluster
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
-# The same examples and the same outcome in every run, however busy the machine is.
+# Every run uses the same examples and has the same outcome, however busy the machine is.
 settings.register_profile("suite", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("suite")
 
@@ -27,7 +31,7 @@ settings.load_profile("suite")
 def _ports_in_turn() -> Callable[[int], int]:
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    turns = count(secrets.randbelow(1 << 16))  # another run of the tests may be under way
+    turns = count(secrets.randbelow(1 << 16))  # start at random: another test run may be in progress
 
     def draw(below: int) -> int:
         share = below // workers
@@ -44,7 +48,7 @@ def pytest_xdist_make_scheduler(config, log):
 
 
 def pytest_collection_finish() -> None:
-    """What was collected stays to the end: the garbage collector need not go through it again and again."""
+    """Freeze the collected tests. They live until the end, so the garbage collector need not scan them again."""
     gc.collect()
     gc.freeze()
 

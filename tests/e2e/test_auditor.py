@@ -1,6 +1,7 @@
-"""An auditor of a real cluster, with its roster's files and its read side only: no key, no certificate, no login.
+"""Tests auditing a real cluster with only its roster files and the ledger's read side.
 
-Guarantee G3 from outside: what was released is in the log, for anybody to verify.
+The auditor has no key, certificate or login. This checks guarantee G3 from outside: every release is in the log, and
+anyone can verify that.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from tests.support.cluster import KEY, Running
 
 
 class AtTheDesk:
-    """The command in a process of its own, which knows two files."""
+    """Runs the auditor's command in a separate process that has only the roster and the operators' public keys."""
 
     def __init__(self, running: Running, folder: Path) -> None:
         source = running.layout.profile.parent
@@ -29,12 +30,12 @@ class AtTheDesk:
         self.operators.write_bytes((source / "operators.json").read_bytes())
 
     def lines(self, *line: str) -> tuple[int, list[dict[str, Any]]]:
-        """Exit status and events, one a line."""
+        """Return the exit status and the printed events, one per line."""
         status, text = self._run(*line)
         return status, [json.loads(each) for each in text.splitlines()]
 
     def __call__(self, *line: str) -> tuple[int, dict[str, Any]]:
-        """Exit status and the one object printed."""
+        """Return the exit status and the printed JSON object."""
         status, text = self._run(*line)
         found: dict[str, Any] = json.loads(text)
         return status, found

@@ -1,4 +1,4 @@
-"""A custodian of a real cluster is backed up while it serves, wrecked, restored, and brought back by a coordinator."""
+"""Tests backup on a real cluster: a running custodian is backed up, destroyed, restored and put back in service."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def test_a_wrecked_custodian_comes_back_from_its_backup_and_its_twin_does_not(
     assert done.returncode == 1
     assert "identity on disk is not the one in the roster" in done.stderr
 
-    # With it, and without two others: it is needed, and derives what it derived before.
+    # Stop two others, so that the restored custodian is needed. It must derive the same key as before.
     for name in ("ch-2", "jp-1"):
         cluster.custodians[name].stop()
     shutil.rmtree(layout.root / "state", ignore_errors=True)  # the owner asks the custodians again

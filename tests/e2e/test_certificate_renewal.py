@@ -1,4 +1,6 @@
-"""TLS certificates of real processes: they renew, are replaced, are announced, and are named when they have expired."""
+"""Tests TLS certificates of real processes: renewal, replacement, expiry warnings, and errors that name expired
+ones.
+"""
 
 from __future__ import annotations
 

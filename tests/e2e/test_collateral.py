@@ -75,7 +75,7 @@ def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd,
             finally:
                 service.terminate()
 
-        # The owner and the worker's operator learn who refused which check, with both values.
+        # The owner and the worker's operator learn which custodian refused on which check, with both values.
         submitted = client.submit(job, key=KEY, regions=[running.region])
         told = next(each.error.message for each in client.watch(submitted.id) if each.error)
         refusal = (

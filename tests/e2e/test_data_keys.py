@@ -1,4 +1,4 @@
-"""Data that stays home, across a rotation, on real custodians and by the real command."""
+"""Tests data keys (for data that stays with its owner) across a rotation, with real custodians and commands."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Data sets go to the store and back, whatever is interrupted, lost or changed on the way."""
+"""Tests uploading and downloading data sets, also when transfers are interrupted or blocks are lost or changed."""
 
 import asyncio
 import io

@@ -1,4 +1,4 @@
-"""A full drill on the local cluster, by the command, as an operator runs it: signed, proven in the ledger, readable."""
+"""Tests a full drill, run by command on the local cluster. Its report is signed, proven in the ledger and readable."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What breaks, and what still works: custodians down or slow, and every role killed in the middle of its work."""
+"""Tests what still works when custodians are down or slow, and when each role is killed in the middle of its work."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.cluster import Running, eventually
 
 @contextmanager
 def down(running: Running, *names: str) -> Iterator[None]:
-    """These custodians are killed, and started again at the end."""
+    """Kill these custodians, and start them again at the end."""
     processes = [running.cluster.custodians[name] for name in names]
     for process in processes:
         process.kill()
@@ -30,7 +30,7 @@ def down(running: Running, *names: str) -> Iterator[None]:
 
 @contextmanager
 def stalled(running: Running, name: str) -> Iterator[None]:
-    """This custodian's process is stopped: its connections stay open, and nothing answers."""
+    """Suspend this custodian's process. Its connections stay open, but it does not answer."""
     pid = running.cluster.custodians[name].pid
     os.kill(pid, signal.SIGSTOP)
     try:
@@ -59,7 +59,7 @@ def test_g6_two_custodians_down_of_five_still_make_a_quorum(running: Running, jo
 
 
 def test_g8_three_custodians_down_is_a_clear_refusal_that_names_them(running: Running, job: Path) -> None:
-    """G8: fails closed, says which check failed, and leaves the state as it was."""
+    """G8: the request fails closed, says which check failed, and leaves the state unchanged."""
     with running.connect() as client, down(running, "ch-2", "de-1", "jp-1"):
         with pytest.raises(KeyquorumError) as caught:
             client.submit(job, key=running.key, regions=[running.region])

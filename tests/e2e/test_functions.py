@@ -1,4 +1,4 @@
-"""``@keyquorum.job``."""
+"""Tests ``@keyquorum.job``, which runs a Python function as a job, on a real cluster."""
 
 import threading
 from fractions import Fraction

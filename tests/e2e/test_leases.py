@@ -29,10 +29,10 @@ def folders() -> list[Path]:
 
 
 def plaintext(marker: str) -> list[Path]:
-    """Where the job's input lies in the clear."""
+    """Return the files that contain the job's input as plaintext."""
     found = []
     for folder in folders():
-        with contextlib.suppress(OSError):  # somebody's job that ends just now
+        with contextlib.suppress(OSError):  # another job may be ending right now
             found += [path for path in folder.rglob("input.json") if marker in path.read_text()]
     return found
 
@@ -77,7 +77,7 @@ def test_g5_without_a_coordinator_the_job_stops_and_its_plaintext_goes(leased: R
             eventually(lambda: plaintext("wiped at the deadline") == [], "the plaintext is gone", 60)
         finally:
             leased.cluster.start([coordinator])
-        # The worker is still there and says so, now that it can: the job has ended, by its own signed word.
+        # The worker is still running and can reach the coordinator again. It reports, signed, that the job has ended.
         eventually(lambda: client.job(submitted.id).state in ("failed", "ready"), "the job is the worker's no more", 60)
         if client.job(submitted.id).state == "ready":
             client.cancel(submitted.id)

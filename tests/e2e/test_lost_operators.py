@@ -54,7 +54,7 @@ def test_a_job_runs_on_an_old_key_after_new_operators_were_installed(
     layout, cluster = running.layout, running.cluster
     running.client("key", "create", "k1")
     ops, per = map(str, running.operator_keys)
-    Path(per).unlink()  # with his laptop; the roster asks for both
+    Path(per).unlink()  # the key is lost with his laptop; the roster requires both operators
     passphrase = layout.owner_passphrase.read_text()
     create_keys(layout.root, "eva", "operator", passphrase)
     eva = str(layout.root / "eva.key.json")
@@ -66,7 +66,7 @@ def test_a_job_runs_on_an_old_key_after_new_operators_were_installed(
     refused = running.client("roster", "follow", str(new), status=1)["error"]
     assert refused["reason"] == "SIGNATURE_MISSING"
 
-    # Custodians announce it, for everybody to see.
+    # Custodians announce the new roster publicly.
     for name in DECIDING:
         said = operators(running, name, "announce", new, "--yes")
         assert any("operator eva, fingerprint" in line for line in said["differences"])

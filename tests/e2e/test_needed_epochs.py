@@ -1,4 +1,4 @@
-"""An epoch that owners still need is not erased on schedule, and everyone is told."""
+"""Tests that an epoch which owners still need is not erased on schedule, and that everyone is told."""
 
 import asyncio
 import time
@@ -29,7 +29,7 @@ def test_an_epoch_stays_until_its_last_file_is_rewrapped(running, tmp_path, caps
         return "".join(capsys.readouterr())
 
     async def erase_on_schedule(order):
-        """What a coordinator that ignores the notices would ask of the custodians."""
+        """Ask the custodians to erase the epoch, like a coordinator that ignores the notices."""
         plan = unsigned_plan(replace(peek_order(order), ordered_by=OrderedBy.POLICY))
         async with connect(running) as client:
             call = client._connection("operator").keys.RunCeremony(pb.RunCeremonyRequest(plan=plan))

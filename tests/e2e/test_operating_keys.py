@@ -1,4 +1,4 @@
-"""Operators' commands on a real cluster: rotate, repair, replace, destroy, approve; rosters that follow one another."""
+"""Tests operators' commands on a real cluster: rotate, repair, replace, destroy, approve, and roster changes."""
 
 from __future__ import annotations
 
@@ -164,7 +164,7 @@ def test_one_operator_s_no_stops_it_and_is_told_with_its_name(running: Operated)
         assert sealed.healthy
         assert all(each.lacking == {"ch-2": "sealed"} for each in sealed.keys if each.active)
     running.custodian("ch-2", "unseal", "--passphrase-file", str(running.layout.passphrase("ch-2")))
-    # One that waits is cancelled, with the reason told to whoever ordered it.
+    # A waiting ceremony is cancelled. The operator who ordered it is told the reason.
     ordered = running.later("key", "rotate", "k3", "--renew", status=1)
     running.wait_asked("ch-2")
     live = next(each for each in running.client("key", "ceremonies", "k3")["ceremonies"] if each["step"] == "propose")
@@ -187,7 +187,7 @@ def test_a_custodian_s_own_policy_stops_what_operators_ordered_and_is_named(runn
         assert error["reason"] == "POLICY"
         assert all(each in error["message"] for each in ("ch-1", "propose", "swiss.freeze"))
         assert epochs(running, "k5") == {1: "active"}
-        assert running.client("key", "rotate", "k6")["epoch"] == 2  # what it says nothing of goes on
+        assert running.client("key", "rotate", "k6")["epoch"] == 2  # other keys are not affected
     assert running.client("key", "rotate", "k5")["epoch"] == 2
 
 
@@ -198,7 +198,7 @@ def test_a_lost_custodian_is_replaced_under_its_id_and_a_job_outlives_another_ru
     ops = load_keys(running.operator_keys[0].read_bytes(), layout.owner_passphrase.read_text()).identity
     running.client("key", "create", "k4")
 
-    # de-1 is lost, and set up anew on another disk: another identity under the same id.
+    # de-1 is lost and set up again on another disk. It has the same id, but a new identity.
     cluster.custodians["de-1"].kill()
     shutil.move(layout.custodian("de-1"), tmp_path / "lost")
     card = running.enrol("de-1", "DE", "ch-1", ops)
@@ -234,7 +234,7 @@ def test_a_lost_custodian_is_replaced_under_its_id_and_a_job_outlives_another_ru
     rule.write_text("at_least: 4\njurisdictions: 3\n")
     signed = running.change_roster("--card", str(card), "--quorum", str(rule))
     running.install_roster(signed, "se-1")
-    # It never served under another roster: the chain before it is its operators' word.
+    # se-1 never served under another roster, so it trusts its operators about the earlier rosters.
     cluster.custodians["se-1"] = cluster._custodian("se-1")
     running.restart(*cluster.custodians.values(), cluster.coordinator)
     assert running.client("roster", "follow", str(signed))["version"] == 3
@@ -246,7 +246,7 @@ def test_a_lost_custodian_is_replaced_under_its_id_and_a_job_outlives_another_ru
     status = {(each["key_id"], each["epoch"]): each for each in running.client("cluster", "status")["keys"]}
     assert status["k4", 3]["survival"]["losses"] == 2
     assert status["k4", 2]["survival"]["losses"] == 2
-    # Three of the old committee and the newcomer are a quorum of the roster; of the job's epoch only three hold shares.
+    # Three old custodians and the new one are a quorum of the roster. Only the three hold shares of the job's epoch.
     for name in ("ch-2", "jp-1"):
         cluster.custodians[name].stop()
     cluster.start([cluster.worker])

@@ -1,4 +1,4 @@
-"""Policies across a whole cluster: each custodian its own, changed while it runs, and what a quorum makes of them."""
+"""Tests policies on a cluster: each custodian has its own, they change while it runs, and the quorum decides."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_without_a_quorum_of_permits_nobody_gets_the_key(running: Running, opera
         for name in ("ch-1", "de-1", "is-1"):
             assert "own.nobody" in caught.value.details[name]
         assert "ch-2" not in caught.value.details
-    with running.connect() as client:  # their next bundles are back to normal, and so are they, without a restart
+    with running.connect() as client:  # the next bundles permit jobs again, without a restart
         submitted = submit(client, running, job)
         eventually(lambda: client.job(submitted.id).final, "the job is over", 60)
         assert client.result(submitted.id).exit_code == 0

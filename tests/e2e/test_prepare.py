@@ -1,4 +1,8 @@
-"""From a table at home to a job abroad: prepared under a key of the custodians', demanded by them, and turned back."""
+"""Tests ``keyquorum prepare`` from a local table to a job abroad.
+
+The table is prepared with a key from the custodians, the custodians require the preparation, and it is reversed
+afterwards.
+"""
 
 from __future__ import annotations
 

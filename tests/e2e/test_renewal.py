@@ -75,13 +75,13 @@ def test_a_stolen_folder_is_worthless_after_one_command_and_work_goes_on(
     shutil.copytree(layout.custodian(VICTIM), copy)
     cluster.start([cluster.custodians[VICTIM]])
 
-    # Its operator: new keys, while it serves.
+    # The custodian's operator makes new keys while it is running.
     made = running.custodian(VICTIM, "renew")
     assert (made["custodian"], made["made"]) == (VICTIM, True)
     assert running.custodian(VICTIM, "renew") == {**made, "made": False}
     card = str(shutil.copy(made["card"], tmp_path / "card.json"))
 
-    # The cluster's operators, one after the other.
+    # The cluster's operators sign, one after the other.
     unseen = running.client("renew", card, status=1)["error"]
     assert (unseen["reason"], VICTIM in unseen["next_step"]) == ("APPROVAL", True)
     first = running.client("renew", card, "--yes")
@@ -121,7 +121,7 @@ def test_a_stolen_folder_is_worthless_after_one_command_and_work_goes_on(
     ]
     assert second()["keys"] == done["keys"], "asked again, it rotates nothing"
 
-    # Jobs and data go on: what ended before, what had begun, what begins now.
+    # Data still opens, and jobs still work: finished ones, started ones and new ones.
     cluster.start([cluster.worker])
     with running.connect() as client:
         after = client.submit(job, key="k1", regions=[running.region])
@@ -131,7 +131,7 @@ def test_a_stolen_folder_is_worthless_after_one_command_and_work_goes_on(
     assert running.client("data", "decrypt", str(sealed), str(tmp_path / "again"))["epoch"] == 1
     assert (tmp_path / "again").read_text() == plain.read_text()
 
-    # The copy: under the new roster it does not start; under the old one nobody talks to it.
+    # The stolen copy does not start under the new roster. Under the old roster, no other service talks to it.
     passphrase = ["--passphrase-file", str(copy / layout.passphrase(VICTIM).name)]
     old = (copy / "roster.json").read_bytes()
     shutil.copy(roster, copy / "roster.json")

@@ -1,4 +1,4 @@
-"""Operators revoke, and the whole cluster goes by it: what runs stops, the ledger shows it, and lifting undoes it."""
+"""Tests revocation on a cluster: running jobs stop, the ledger records it, and lifting it restores service."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def operator(running: Running, capfd: pytest.CaptureFixture[str], *arguments: st
 
 
 def hardware_of(layout: Layout) -> str:
-    """The only machine there is, as the inventory names it."""
+    """Return the name of the cluster's only machine in the inventory."""
     custodian = layout.custodian(layout.custodians[0][0])
     envelope = (custodian / "bulletins" / "inventory.json").read_bytes()
     body: dict[str, Any] = dict(peek_bulletin(envelope).body)
@@ -48,7 +48,7 @@ def test_a_machine_revoked_in_the_middle_of_a_job_stops_and_serves_again_once_li
         try:
             assert made["jobs"] == [submitted.id]
             assert {each["version"] for each in made["custodians"]} == {made["version"]}
-            # The worker stops and wipes; its job waits, and the machine gets none.
+            # The worker stops the job and wipes its files. The job waits, and the revoked machine gets no jobs.
             eventually(lambda: client.job(submitted.id).state == "ready", "the job waits for another worker")
             eventually(lambda: _said(running, "job lost"), "the worker stopped the job")
             assert operator(running, capfd, "revoke", "list")["revoked"][0]["subject"] == hardware
@@ -72,14 +72,14 @@ def test_a_revoked_job_is_over_for_everybody(running: Running, job: Path, capfd:
         with pytest.raises(KeyquorumError) as caught:
             client.result(submitted.id)
         assert caught.value.reason in (Reason.REVOKED, Reason.STATE, Reason.JOB_FAILED)
-        # What others run is untouched.
+        # Other jobs are not affected.
         (job / "input.json").write_text('{"text": "another one"}')
         other = client.submit(job, key=running.key, regions=[running.region])
         assert json.loads(client.result(other.id).files["result.json"]) == {"echo": "another one"}
 
 
 def _in_ledger(running: Running, subject: str) -> int:
-    """Leaves in the log's own database about the subject."""
+    """Count the leaves about the subject in the ledger's database."""
     digest = hashlib.sha256(subject.encode()).hexdigest()
     with contextlib.closing(sqlite3.connect(running.layout.coordinator / "ledger.db")) as database:
         rows = database.execute("SELECT leaf FROM ledger_leaves").fetchall()

@@ -1,4 +1,4 @@
-"""G1: the job key exists only at the owner and in the enclave. Somebody who owns the coordinator looks everywhere."""
+"""G1: the job key exists only at the owner and in the enclave. An attacker searches the whole coordinator for it."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ KEY = "g1"
 
 @pytest.fixture
 def recorded(tmp_path: Path) -> Iterator[tuple[Layout, Cluster, list[Recorder]]]:
-    """A cluster in which every connection to a custodian and to the coordinator runs through a relay that keeps all."""
+    """A cluster in which a relay records every connection to the custodians and to the coordinator."""
     layout = create(tmp_path / "cluster")
     relays = []
     for config in [layout.custodian(name) / "custodian.toml" for name, _ in layout.custodians] + [
@@ -69,8 +69,10 @@ def secrets_of(layout: Layout, signed: Manifest) -> dict[str, bytes]:
 def test_g1_the_coordinator_never_holds_the_job_key_or_a_contribution(
     recorded: tuple[Layout, Cluster, list[Recorder]], job: Path
 ) -> None:
-    """G1: neither its database and store, nor its memory, nor the traffic of all its connections hold one; nor does
-    any log. (What the traffic holds before TLS hides it: tests/adversarial/test_what_custodians_say.py.)"""
+    """G1: no such secret is in the coordinator's database, store, memory or network traffic, or in any log.
+
+    tests/adversarial/test_what_custodians_say.py checks the messages before TLS encrypts them.
+    """
     layout, cluster, relays = recorded
     with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
         client.key_create(KEY)
@@ -78,9 +80,9 @@ def test_g1_the_coordinator_never_holds_the_job_key_or_a_contribution(
         client.result(submitted.id)
         manifest = client.job(submitted.id).manifest
     pid = cluster.coordinator.pid
-    readable = can_read_memory(pid)  # not where ptrace is restricted: that part is left out there
+    readable = can_read_memory(pid)  # the memory search is skipped where ptrace is restricted
 
-    # What the coordinator does hold: a search that finds nothing would prove nothing.
+    # First search for a value that the coordinator does hold, to prove that the search works.
     known = {"job id": submitted.id.encode()}
     assert not readable or "job id" in find_in_memory(pid, known)
     assert "job id" in find_in_files(layout.coordinator, known)

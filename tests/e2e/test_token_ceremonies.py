@@ -1,5 +1,4 @@
-"""A custodian whose seeds are a PKCS#11 module's own keys, as a process of its own, in ceremonies that a coordinator
-drives."""
+"""Tests ceremonies with a custodian process whose seeds are keys inside a PKCS#11 module. A coordinator runs them."""
 
 from __future__ import annotations
 
@@ -29,7 +28,7 @@ ME = "ch-1"
 
 
 class Scene(CeremonyScene):
-    """With ``ME`` as a process."""
+    """A ceremony scene in which ``ME`` runs as a separate process."""
 
     process: CustodianProcess | None = None
 
@@ -64,7 +63,7 @@ def command(scene: Scene, *arguments: str) -> dict[str, object]:
 
 async def test_it_generates_rotates_is_repaired_and_destroys(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def never(self: Tending) -> None:
-        """What is due, the test orders."""
+        """Do nothing: the test itself orders the ceremonies that are due."""
 
     monkeypatch.setattr(Tending, "forever", never)
     soft = a_token()

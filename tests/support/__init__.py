@@ -1,1 +1,1 @@
-"""What tests share: fixtures that are plain functions, importable as ``tests.support``."""
+"""Shared test fixtures, as plain functions that tests import from ``tests.support``."""

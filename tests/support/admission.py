@@ -74,7 +74,7 @@ def settings(text: str = CONFIG) -> Settings:
 
 
 def pod(marked: bool = True, **spec: Any) -> dict[str, Any]:
-    """A pod with one container of its own, as it reaches a webhook on CREATE; ``spec`` replaces members of its spec."""
+    """Return a pod with one container, as a webhook receives it on CREATE. ``spec`` replaces members of its spec."""
     return {
         "apiVersion": "v1",
         "kind": "Pod",
@@ -135,7 +135,7 @@ def ask(seat: Seat, of: dict[str, Any] | bytes, with_settings: Settings | None =
 
 
 def rules(given: Answer) -> set[str]:
-    """The codes of a refusal; none for an answer that allows."""
+    """Return the codes of a refusal. There are none if the answer allows the request."""
     assert given.document["response"]["allowed"] is (not given.findings and given.error is None)
     return {str(each.rule) for each in given.findings}
 
@@ -157,7 +157,10 @@ def completed(of: dict[str, Any], by_namespace: bool = False) -> dict[str, Any]:
 
 
 def apply_patch(document: dict[str, Any], operations: list[dict[str, Any]]) -> dict[str, Any]:
-    """RFC 6902 for ``add``, written from the RFC and not from the product: a parent that is missing is an error."""
+    """Apply the ``add`` operations of RFC 6902.
+
+    A missing parent is an error. This is written from the RFC, independently of the product.
+    """
     out: Any = copy.deepcopy(document)
     for operation in operations:
         assert set(operation) == {"op", "path", "value"}

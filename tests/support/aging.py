@@ -53,7 +53,7 @@ class MovedClock:
 
 
 class Aging:
-    """The cluster of ``layout``, with what its operators and its owner do."""
+    """The cluster of ``layout``, with methods for the actions of its operators and its owner."""
 
     def __init__(self, layout: Layout) -> None:
         self.layout = layout

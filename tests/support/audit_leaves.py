@@ -1,4 +1,4 @@
-"""A month in the life of a cluster, as its leaves: every type, most often what is ordinary."""
+"""The ledger leaves of one month of a cluster. Every type occurs, and ordinary events occur most often."""
 
 from __future__ import annotations
 
@@ -114,7 +114,7 @@ def _job(dice: random.Random, number: int, when: int, policy: dict[str, Any]) ->
 
 
 def _middle(when: int) -> list[bytes]:
-    """What happens about once a month."""
+    """Return the leaves of events that happen about once a month."""
     return [
         *(
             Drill(drill=name, passed=ms < 9999, report_sha256=digest(name), duration_ms=ms, time=when).to_bytes()

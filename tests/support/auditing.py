@@ -1,4 +1,4 @@
-"""An auditor's surroundings: a real signed roster, its operators, and a log that the roster's keys signed."""
+"""Fixtures for audit tests: a real signed roster, its operators, and a log signed with the roster's keys."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ class Desk:
         return ["--roster", str(files / "roster.json"), "--operators", str(files / "operators.json")]
 
     def publish(self, leaves: Iterable[bytes] = (), age: int = 0, by: Iterable[str] = DECIDERS) -> None:
-        """Show more leaves, cosigned ``age`` seconds ago, to whoever reads the folder or the server."""
+        """Publish more leaves, cosigned ``age`` seconds ago, in the folder and on the server."""
         self.log.publish(leaves, int(time.time()) - age, tuple(by))
         self.log.write(self.folder / "log")
 
     @property
     def offline(self) -> list[str]:
-        """The same and the log as a folder."""
+        """Return the same arguments, plus the log as a folder."""
         return [*self.options, "--log", str(self.folder / "log")]
 
 

@@ -1,4 +1,4 @@
-"""One of each document that backups and restored custodians go by, with fixed values."""
+"""One sample of each document that backups and restored custodians use, with fixed values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A binding for collectors: keys and a challenge that are only bytes."""
+"""A binding for tests of evidence collectors. Its keys and its challenge are arbitrary bytes."""
 
 from __future__ import annotations
 

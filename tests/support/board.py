@@ -41,7 +41,7 @@ class LyingBoard(Board):
 
 
 def command(app, *arguments):
-    """What the command showed, with its error if it failed."""
+    """Run a command and return its output, with its error if it failed."""
     result = CliRunner().invoke(app, [str(each) for each in arguments], env={"KEYQUORUM_PASSPHRASE": PASSPHRASE})
     if isinstance(result.exception, KeyquorumError):
         return result.output + result.exception.for_people()

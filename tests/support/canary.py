@@ -1,4 +1,4 @@
-"""A committee with a real key and a canary, an owner for each, and what a drill's coordinator would do to them."""
+"""A committee with a real key and a canary key, an owner for each, and the requests that a drill would send."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ DRILL = "0d" * 16
 
 @dataclass
 class CanaryScene:
-    """``drill`` is the owner for drills; its name is known with ``--canary`` everywhere."""
+    """The committee and its owners. ``drill`` is the drill owner, whom every custodian knows with ``--canary``."""
 
     committee: Committee
     clock: Any
@@ -48,7 +48,7 @@ class CanaryScene:
         return cls(committee, clock, drill)
 
     def request(self, key_id: str = CANARY, owner: LoadedKeys | None = None, epoch: int = 1) -> ReleaseRequest:
-        """The owner asks for a new job's key; by default the one whom the key is for."""
+        """Return an owner's request for a new job's key. The default is the owner that ``key_id`` is meant for."""
         asks = owner or (self.drill if key_id == CANARY else self.committee.owner)
         signed = self.committee.manifest(
             key_id,
@@ -75,7 +75,7 @@ class CanaryScene:
     def release(
         self, request: ReleaseRequest, key_id: str = CANARY, epoch: int = 1
     ) -> tuple[derivation.Combination, dict[str, KeyquorumError]]:
-        """What the owner combines from everybody's answers, and who refused."""
+        """Ask all custodians. Return what the owner combines from their answers, and the refusals by custodian."""
         asks = self.drill if key_id == CANARY else self.committee.owner
         leaf = Leaf.parse(request.leaf)
         payload = manifests.open_manifest(request.manifest, asks.identity.public)[1]

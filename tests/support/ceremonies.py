@@ -1,6 +1,6 @@
-"""Whole ceremonies among custodians in this process, step by step, as an honest coordinator would drive them.
+"""Runs whole ceremonies among custodians in this process, step by step, like an honest coordinator.
 
-Every step is a method of its own, so that a test can stop, repeat, twist or restart between any two of them.
+Each step is a separate method. Between any two steps, a test can stop, repeat a step, alter a message or restart.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ CONTEXT = b"c" * 32
 
 
 def order(committee: Committee, plan: CeremonyPlan) -> bytes:
-    """The plan's envelope: signed by as many operators as there are, or by nobody when the policy orders it."""
+    """Return the plan's envelope, signed by all operators. It is unsigned if the key's policy orders the ceremony."""
     if plan.ordered_by is OrderedBy.POLICY:
         return unsigned_plan(plan)
     return sign_many([each.identity for each in committee.operators], PLAN_TYPE, plan.to_payload())
@@ -54,7 +54,7 @@ def addressed(shared: Iterable[Shared], to: str) -> list[SealedPart]:
 
 
 def certificate_of(committee: Committee, key_id: str, epoch: int) -> tuple[bytes, EpochCertificate]:
-    """An epoch's certificate, from whoever of the open custodians has it."""
+    """Return an epoch's certificate from any open custodian that has it."""
     for node in committee.nodes.values():
         row = node.keystore.epoch(key_id, epoch)
         if row is not None:
@@ -69,7 +69,10 @@ def free_epoch(committee: Committee, key_id: str) -> int:
 
 
 class Make:
-    """*generate*, or *rotate* for a later epoch. ``present``: who takes part; by default all that are open."""
+    """A *generate* ceremony, or *rotate* for a later epoch.
+
+    ``present`` names the participants; the default is all open custodians.
+    """
 
     def __init__(
         self, committee: Committee, plan: CeremonyPlan | None = None, *, present: Sequence[str] | None = None
@@ -157,7 +160,7 @@ class Make:
         return self.signed[name]
 
     def activate(self) -> bytes:
-        """To the end; returns the certificate."""
+        """Run the ceremony to its end and return the certificate."""
         self.confirm()
         for name in self.present:
             self.activate_one(name)
@@ -172,7 +175,10 @@ class Make:
 
 
 def leave_behind(committee: Committee, name: str, key_id: str = "key-1") -> Make:
-    """A rotation that all signed the certificate of, and one was told to cancel: ``name`` lacks the epoch."""
+    """Rotate the key, but leave ``name`` without the new epoch.
+
+    All custodians sign the certificate, then ``name`` is told to cancel.
+    """
     make = Make.rotate(committee, key_id).confirm()
     for other in make.present:
         if other != name:
@@ -182,7 +188,7 @@ def leave_behind(committee: Committee, name: str, key_id: str = "key-1") -> Make
 
 
 class Rebuild:
-    """*repair* of ``target``, or *replace* with that kind in the plan."""
+    """A *repair* ceremony for ``target``, or a *replace* ceremony if the plan has that kind."""
 
     def __init__(self, committee: Committee, key_id: str, epoch: int, target: str, **changes: object) -> None:
         self.committee = committee
@@ -228,7 +234,7 @@ class Rebuild:
         return statement, SealedPart(name, self.target, sealed)
 
     def restore(self) -> bytes:
-        """To the end; returns the receipt."""
+        """Run the ceremony to its end and return the receipt."""
         self.give()
         return self.restore_one()
 
@@ -268,7 +274,7 @@ class Destroy:
         self.consents[name] = self.committee.open(name).ceremonies.propose(self.envelope).statement
 
     def erase(self) -> dict[str, bytes]:
-        """To the end; returns the receipts."""
+        """Run the ceremony to its end and return the receipts."""
         self.propose()
         return {name: self.erase_one(name) for name in self.committee.ids}
 
@@ -277,7 +283,7 @@ class Destroy:
 
 
 def approve(committee: Committee, name: str, envelope: bytes, certificate: bytes = b"") -> None:
-    """Have a custodian asked for something, and its operator agree to it."""
+    """Propose a ceremony to a custodian, and approve it as its operator."""
     from keyquorum_core.errors import Reason, StateError
 
     ceremonies = committee.open(name).ceremonies
@@ -292,12 +298,12 @@ def approve(committee: Committee, name: str, envelope: bytes, certificate: bytes
 
 
 def twisted(shared: Shared, **changes: Any) -> Shared:
-    """Shared parts with some of it replaced."""
+    """Return a copy of ``shared`` with some fields replaced."""
     return replace(shared, **changes)
 
 
 def derived(committee: Committee, epoch: int, key_id: str = "key-1") -> bytes:
-    """The key that everyone derives together; holders of a seed have to agree."""
+    """Return the key that all custodians derive together. Asserts that the holders of each seed agree."""
     together: dict[int, bytes] = {}
     for name in committee.ids:
         for index, value in committee.open(name).epochs.active(key_id, epoch).contributions(CONTEXT).items():
@@ -306,7 +312,7 @@ def derived(committee: Committee, epoch: int, key_id: str = "key-1") -> bytes:
 
 
 def derived_by_holders(committee: Committee, epoch: int, key_id: str = "key-1") -> bytes:
-    """As :func:`derived`, of those that have the epoch in use."""
+    """Like :func:`derived`, but uses only the custodians at which the epoch is active."""
     together: dict[int, bytes] = {}
     for name in committee.ids:
         try:
@@ -320,7 +326,7 @@ def derived_by_holders(committee: Committee, epoch: int, key_id: str = "key-1") 
 
 
 def refused(reason: Reason, call: Callable[..., Any], *arguments: Any) -> KeyquorumError:
-    """The error by which a call was refused, which has to be for this reason."""
+    """Assert that the call is refused for this reason, and return the error."""
     with pytest.raises(KeyquorumError) as caught:
         call(*arguments)
     assert caught.value.reason is reason, caught.value

@@ -1,4 +1,4 @@
-"""One ceremony of each kind, about to be ordered: what there is before, the plan, and a coordinator to drive it."""
+"""The setup for one ceremony of each kind: the state before it, its plan, and a coordinator to run it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.support.direct import DirectLink, MortalDatabase, open_database
 __all__ = ["LOST", "STAGES", "ApprovingLink", "Ordered", "Stage", "coordinator_database"]
 
 LOST = "no-1"
-"""Who is rebuilt."""
+"""The custodian whose seeds are rebuilt."""
 _FIRST_ROSTER = "first-roster.json"
 _POLICY = KeyPolicy(retain_seconds=0)
 Ordered = Make | Rebuild | Destroy
@@ -29,8 +29,11 @@ Ordered = Make | Rebuild | Destroy
 
 @dataclass(frozen=True)
 class Stage:
-    """``prepare`` a committee on disk once; ``order`` the ceremony as often as it is copied. ``epochs`` of key-1 derive
-    before it, and as they did after it."""
+    """The setup for one kind of ceremony.
+
+    ``prepare`` sets up a committee on disk, once. ``order`` creates the ceremony for each copy of that committee.
+    ``epochs`` are the epochs of key-1 that must derive the same keys before and after the ceremony.
+    """
 
     prepare: Callable[[Committee], None]
     order: Callable[[Committee], Ordered]
@@ -80,7 +83,7 @@ STAGES = {
 
 
 class ApprovingLink(DirectLink):
-    """The operator of whoever waits for one approves, right after it was asked."""
+    """A link that approves as the custodian's operator, as soon as the custodian asks for approval."""
 
     async def call(self, method: str, request: Any) -> Any:
         try:
@@ -94,7 +97,7 @@ class ApprovingLink(DirectLink):
 
 
 def coordinator_database(committee: Committee, file: Path) -> MortalDatabase:
-    """The coordinator's database; it was there when the roster before this one was in force."""
+    """Open the coordinator's database. If there was an earlier roster, the database knows it."""
     database = open_database(file)
     earlier = committee.folder / _FIRST_ROSTER
     if earlier.exists():

@@ -1,5 +1,7 @@
-"""The lies of custodians in ceremonies: for each phase of each kind one for each way of lying there, or why there is
-none."""
+"""The lies that custodians tell in ceremonies.
+
+For each kind of ceremony, each phase and each way of lying, there is either a lie or the reason why none is possible.
+"""
 
 from __future__ import annotations
 
@@ -296,7 +298,7 @@ def _nothing_to_say(kind: Kind, step: Step, *, target: bool) -> dict[Behaviour, 
 IMPOSSIBLE: dict[Phase, dict[Behaviour, str]] = {
     phase: _nothing_to_say(phase.kind, phase.step, target=phase.target) for phase in LIES
 }
-"""Where a phase leaves nothing to lie about in that way, and why."""
+"""The ways of lying that are impossible in a phase, each with the reason."""
 
 
 def cells(phase: Phase) -> dict[str, tuple[Behaviour, Lie]]:

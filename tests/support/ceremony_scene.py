@@ -28,7 +28,7 @@ __all__ = ["CeremonyScene", "open_scene", "refusal"]
 
 
 class CeremonyScene:
-    """``clock`` is everybody's."""
+    """The custodians' servers and a coordinator. They all use the same ``clock``."""
 
     def __init__(self, committee: Committee, folder: Path) -> None:
         self.committee = committee
@@ -44,7 +44,7 @@ class CeremonyScene:
         self.operator = self.running.caller("operator", "olga")
 
     async def up(self, name: str) -> None:
-        """Serve a custodian, where the roster says it is."""
+        """Serve a custodian at its address in the roster."""
         server = CustodianServer(self.committee.open(name))
         await server.start()
         self.servers[name] = server
@@ -54,7 +54,7 @@ class CeremonyScene:
         self.committee.nodes.pop(name).close()
 
     async def another_coordinator(self) -> None:
-        """The first one is gone, with everything it stored."""
+        """Replace the coordinator with a new one that has none of its data."""
         await self.running.stop()
         folder = self.folder.with_name(f"{self.folder.name}-b")
         self.running = await Running.start(folder, self.committee, clock=self.committee.clock)
@@ -84,7 +84,7 @@ class CeremonyScene:
         return list((await self.operator.keys.ListCeremonies(pb.ListCeremoniesRequest(key_id=key_id))).ceremonies)
 
     async def plan(self, kind: Kind, key_id: str = "key-1", epoch: int = 0, **changes: Any) -> CeremonyPlan:
-        """A plan about an epoch of the key, by its certificate; the newest by default."""
+        """Return a plan for an epoch of the key, based on the epoch's certificate. The default is the newest epoch."""
         found = next(each for each in await self.epochs(key_id) if epoch in (0, each.epoch))
         certificate = EpochCertificate.parse(peek_payload(found.certificate, CERTIFICATE_TYPE, "certificate"))
         before = certificate.plan
@@ -98,14 +98,17 @@ class CeremonyScene:
         return self.committee.plan(key_id, number, before.suite, **{**members, **changes})
 
     def approve(self, *names: str) -> None:
-        """The operators of these custodians, or of all, approve whatever waits."""
+        """Approve all pending requests at these custodians (default: at all)."""
         for name in names or self.committee.ids:
             approvals = self.committee.nodes[name].ceremonies.approvals
             for row in approvals.pending():
                 approvals.decide(row.request_id, row.subject, approve=True)
 
     def root(self, epoch: int, *names: str, key_id: str = "key-1") -> bytes:
-        """What these custodians, or all, derive together; they agree on every seed."""
+        """Return the key that these custodians (default: all) derive together.
+
+        Asserts that they agree on every seed.
+        """
         together: dict[int, bytes] = {}
         for name in names or self.committee.ids:
             held = self.committee.nodes[name].epochs.active(key_id, epoch)

@@ -1,5 +1,8 @@
-"""Custodians that lie in ceremonies. A twin is one custodian, with its own identity and keystore, that answers one
-method otherwise than it should: with one of the lies in :mod:`tests.support.ceremony_lies`."""
+"""Custodians that lie in ceremonies.
+
+A twin is one custodian, with its own identity and keystore. It answers one method wrongly, with one of the lies in
+:mod:`tests.support.ceremony_lies`.
+"""
 
 from __future__ import annotations
 
@@ -55,17 +58,17 @@ __all__ = [
 
 LIAR, VICTIM = "is-1", "ch-1"
 Lie = Callable[["Twin", Any], Any]
-"""What a twin makes of its honest answer."""
+"""A function that turns a twin's honest answer into a false one."""
 
 
 class Behaviour(StrEnum):
     EQUIVOCATING = "equivocating"
     SILENT = "silent"
-    """It hears nothing and does nothing."""
+    """The custodian receives nothing and does nothing."""
     LATE = "late"
-    """It does what it is asked; its answer comes when nobody waits any more."""
+    """The custodian does the step, but answers after the caller has stopped waiting."""
     REPLAYING = "replaying"
-    """What it answers is of an earlier ceremony."""
+    """The custodian sends an answer from an earlier ceremony."""
     WRONG_EPOCH = "wrong epoch"
     SHORT_LIST = "short list"
     LONG_LIST = "long list"
@@ -74,7 +77,10 @@ class Behaviour(StrEnum):
 
 @dataclass(frozen=True)
 class Phase:
-    """A step of a kind, and whose part in it is played wrongly: in rebuilding, the target's or a co-holder's."""
+    """A step of one kind of ceremony, and which custodian lies in it.
+
+    In a rebuild, that is the target or a co-holder.
+    """
 
     kind: Kind
     step: Step
@@ -103,7 +109,7 @@ class Twin:
         self.request: Any = None
 
     async def answer(self, request: Any, honest: Callable[[], Awaitable[Any]]) -> Any:
-        """Instead of the honest one, which it makes first unless it is one of :data:`UNHEARING`."""
+        """Return the false answer. The honest answer is computed first, unless the lie is in :data:`UNHEARING`."""
         self.request = request
         return self.lie(self, None if self.lie in UNHEARING else await honest())
 
@@ -113,30 +119,30 @@ class Twin:
     # -- making --------------------------------------------------------------------------------------------------------
 
     def proposes(self, answer: pb.ProposeResponse, **changes: Any) -> pb.ProposeResponse:
-        """Its key for the ceremony, but for ``changes``."""
+        """Answer with the twin's ceremony key, with ``changes`` applied."""
         payload = replace(_ceremony_key(answer.statement), **changes).to_payload()
         return pb.ProposeResponse(statement=self.signed(CEREMONY_KEY_TYPE, payload), ceremony_keys=True)
 
     @property
     def keys(self) -> dict[str, CeremonyKey]:
-        """What it is to seal parts to."""
+        """The ceremony keys that the twin must seal its parts to."""
         found = [_ceremony_key(envelope) for envelope in self.request.keys]
         return {each.custodian: each for each in found}
 
     def header(self, parts: tuple[SealedPart, ...], **changes: Any) -> pb.ShareResponse:
-        """These parts, under a header that fits them but for ``changes``."""
+        """Answer with these parts and a matching header, with ``changes`` applied to the header."""
         made = replace(parts_header(self.plan, self.me, self.keys, parts), **changes)
         wire = [pb.SealedParts(**{"from": part.sender}, to=part.to, sealed=part.sealed) for part in parts]
         return pb.ShareResponse(header=self.signed(PARTS_TYPE, made.to_payload()), parts=wire)
 
     def parts(self, plan: CeremonyPlan | None = None) -> dict[str, SealedPart]:
-        """Fresh parts, by whom they are for."""
+        """Return fresh parts, by recipient."""
         plan = plan or self.plan
         drawn = make.new_parts(plan.quorum, self.me)
         return {part.to: part for part in seal_parts(plan, self.me, drawn, self.keys)}
 
     def instead(self, plaintext: bytes) -> pb.ShareResponse:
-        """Fresh parts, but this for :data:`VICTIM`."""
+        """Answer with fresh parts, but send ``plaintext`` to :data:`VICTIM`."""
         public = self.keys[VICTIM].hpke
         info = parts_info(self.plan.ceremony_id, self.me, VICTIM, public)
         blob = SealedPart(self.me, VICTIM, seal(public, plaintext, info))
@@ -163,7 +169,7 @@ class Twin:
         return dict(self.store.seeds(row))
 
     def shared(self) -> dict[int, bytes]:
-        """The right seeds that it shares with the target."""
+        """The correct seeds that the twin shares with the target."""
         seeds = self.seeds(self.plan.epoch)
         return {index: seeds[index] for index in shared_indices(self.plan.quorum, self.me, self.plan.target)}
 
@@ -184,7 +190,7 @@ class Twin:
         return self.gives(Gift(self.plan.digest, self.me, target, hashlib.sha256(sealed).hexdigest()), sealed)
 
     def requests(self, answer: pb.ProposeResponse, by: Identity | None = None, **changes: Any) -> pb.ProposeResponse:
-        """Its request, but for ``changes``."""
+        """Answer with the twin's rebuild request, with ``changes`` applied."""
         honest = RebuildRequest.parse(peek_payload(answer.statement, REBUILD_REQUEST_TYPE, "request"))
         payload = replace(honest, **changes).to_payload()
         return pb.ProposeResponse(statement=self.signed(REBUILD_REQUEST_TYPE, payload, by), ceremony_keys=True)
@@ -207,7 +213,7 @@ class Twin:
 
     @property
     def earlier(self) -> CeremonyPlan:
-        """As it was ordered before and given up."""
+        """The same plan with another id, as if it had been ordered earlier and abandoned."""
         return replace(self.plan, ceremony_id=new_ceremony_id())
 
     @property
@@ -231,7 +237,7 @@ def is_late(twin: Twin, answer: Any) -> Any:
 
 
 def pretends(twin: Twin, answer: Any) -> Any:
-    """Says that it activated the epoch, and did not."""
+    """Claim to have activated the epoch without doing so."""
     return pb.ActivateResponse()
 
 
@@ -242,7 +248,7 @@ UNHEARING = (is_silent, pretends)
 
 
 def links_with(twin: Twin | None) -> type[ApprovingLink]:
-    """Links to custodians of which ``twin`` is one."""
+    """Return a class of links in which ``twin`` answers for its custodian."""
 
     class Link(ApprovingLink):
         async def call(self, method: str, request: Any) -> Any:

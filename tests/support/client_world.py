@@ -1,6 +1,7 @@
-"""The client's surroundings: five custodians with real seeds and signatures, an owner, an operator, and their files.
+"""Fixtures for client tests: five custodians with real seeds and signatures, an owner, an operator, and their files.
 
-No processes and no network: custodians answer as functions. Rule: any three of five, so all five confirm a new key.
+There are no processes and no network: the custodians answer through function calls. The rule is any three of five, so
+all five must confirm a new key.
 """
 
 from __future__ import annotations
@@ -58,8 +59,11 @@ def custodian_key() -> Ed25519PrivateKey:
 
 @dataclass
 class FakeCustodian:
-    """One custodian: answers anybody, honestly unless ``lies`` (wrong contributions, well signed). Contributions that
-    ``twisted`` names, by epoch, are wrong in the same way each time, and at every custodian."""
+    """A custodian that answers any caller.
+
+    With ``lies``, its contributions are wrong but correctly signed. ``twisted`` names contributions, by epoch, that are
+    wrong in the same way each time and at every custodian.
+    """
 
     id: str
     identity: Identity
@@ -163,7 +167,7 @@ class World:
 
 @functools.cache
 def the_world() -> World:
-    """Made once per run: tests that corrupt custodians take :meth:`World.honest`."""
+    """Return the world, which is made once per run. Tests that corrupt custodians must use :meth:`World.honest`."""
     now = int(time.time())
     quorum = Quorum(RULE, (Custodian(name, where) for name, where in COMMITTEE))
     seeds = [secrets.token_bytes(32) for _ in range(quorum.seed_count)]

@@ -1,4 +1,4 @@
-"""Workers in clouds: what accepts their evidence, the tokens of attestation services, and a service on loopback."""
+"""Fixtures for workers in clouds: appraisal of their evidence, attestation tokens, and a service on loopback."""
 
 import json
 import threading

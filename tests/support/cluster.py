@@ -33,7 +33,7 @@ class Running:
 
 
 def eventually(check: Callable[[], bool], what: str, seconds: float = 30.0) -> None:
-    """Wait until ``check`` holds; fails naming ``what``."""
+    """Wait until ``check`` is true. On timeout, fail with a message that names ``what``."""
     deadline = time.monotonic() + seconds
     while not check():
         assert time.monotonic() < deadline, f"not within {seconds:.0f} s: {what}"
@@ -48,7 +48,7 @@ def operator_of(running: Running) -> Identity:
 
 @contextmanager
 def deciding(running: Running, operator: Identity, text: str, *names: str) -> Iterator[None]:
-    """These custodians decide by ``text`` on top of the cluster's controls; afterwards by the controls alone again."""
+    """Add the policy ``text`` to the cluster's controls at these custodians, and remove it at the end."""
 
     def put(extra: dict[str, str]) -> None:
         for name in names:

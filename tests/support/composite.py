@@ -1,7 +1,7 @@
-"""Workers of several pieces of hardware: documents of any set of the five types, and what accepts all of them.
+"""Evidence documents with any combination of the five hardware types, and reference values that accept them all.
 
-One machine (``zrh-1``) has a development SEV-SNP chip, a TDX platform, a TPM, two GPUs and a Nitro instance; nobody
-builds such a thing, and every check sees it.
+One machine (``zrh-1``) has a development SEV-SNP chip, a TDX platform, a TPM, two GPUs and a Nitro instance. No real
+machine is built like this, but it exercises every check.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def reference_body(**changes: Any) -> dict[str, Any]:
 
 
 def hardware() -> dict[str, list[str]]:
-    """What the one machine is known by."""
+    """Return the machine's hardware ids, by type."""
     return {
         "sev-snp": [vendor.development_chip().chip_id.hex()],
         "tdx": [intel_vendor.PPID.hex()],
@@ -55,7 +55,7 @@ def hardware() -> dict[str, list[str]]:
 
 
 def inventory_body(*machines: Mapping[str, Any]) -> dict[str, Any]:
-    """The machine, and further ones: ``hardware`` of theirs is taken from it."""
+    """Return an inventory of the machine and of ``machines``. Their ``hardware`` is removed from the first machine."""
     own = hardware()
     for each in machines:
         for kind, ids in each["hardware"].items():
@@ -76,8 +76,11 @@ def worker_document(
     quote: Mapping[str, Any] | None = None,
     bound: bytes | None = None,
 ) -> bytes:
-    """A document of ``types``; GPUs as one item for each of ``gpus``. ``change`` alters each item once all is bound;
-    ``quote`` are fields of the TPM's; ``bound`` replaces what everything but the GPUs is bound to."""
+    """Return an evidence document of ``types``, with one GPU item for each entry of ``gpus``.
+
+    ``change`` alters each item after all are bound. ``quote`` sets fields of the TPM's quote. ``bound`` replaces the
+    value that all items except the GPUs are bound to.
+    """
     asked = challenge({name: nonce for name, (_, nonce) in nonces.items()})
     items = []
     if NVIDIA in types:

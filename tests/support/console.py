@@ -32,7 +32,7 @@ expect.set_options(timeout=60_000)
 class Console:
     said: list[str]
     http: httpx.AsyncClient
-    """It has the token."""
+    """An HTTP client that has the console's token."""
 
     @property
     def link(self):

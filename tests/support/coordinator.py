@@ -1,4 +1,4 @@
-"""A coordinator for tests, in this process or as one of its own, with callers and documents for it."""
+"""A coordinator for tests, in this process or in a separate one, with callers and documents for it."""
 
 from __future__ import annotations
 
@@ -117,7 +117,7 @@ class Worker:
 
 
 def new_job(job: str = "a" * 26, manifest: bytes = b"manifest", not_after: int = 1 << 40) -> NewJob:
-    """What admission makes of a manifest, without one."""
+    """Return a job as admission would create it, without needing a real manifest."""
     leaf = JobSubmitted(
         **NO_POLICY.members(),  # type: ignore[arg-type]
         job_id=job,
@@ -149,7 +149,7 @@ def plan_envelope(committee: FakeCommittee, key_id: str = "k2", **changes: Any) 
 
 
 def make_folder(directory: Path, committee: FakeCommittee | Committee, **changes: Any) -> CoordinatorConfig:
-    """A folder as ``init`` makes it, with the committee's roster; the coordinator has the identity that it names."""
+    """Create a folder like ``init`` does, with the committee's roster and the coordinator identity that it names."""
     if isinstance(committee, FakeCommittee):
         tls, operator = committee.coordinator, committee.operator
     else:
@@ -269,7 +269,7 @@ class Running:
 
 
 class Process:
-    """``keyquorum-coordinator serve`` as a process of its own, which can be killed."""
+    """``keyquorum-coordinator serve`` as a separate process, which a test can kill."""
 
     def __init__(self, config: CoordinatorConfig) -> None:
         self.config = config
@@ -277,7 +277,7 @@ class Process:
         self._process: asyncio.subprocess.Process | None = None
 
     async def start(self) -> dict[str, Any]:
-        """Returns what it announces."""
+        """Start the process and return its announcement."""
         environment = {**os.environ, "GRPC_VERBOSITY": "NONE"}
         with (self.config.directory / "stderr.log").open("ab") as log:
             self._process = await asyncio.create_subprocess_exec(
@@ -300,7 +300,7 @@ class Process:
         return await self._end(signal.SIGTERM)
 
     async def ended(self) -> int:
-        """Once it has, by itself: how."""
+        """Wait until the process ends by itself, and return its exit status."""
         assert self._process is not None
         return await self._process.wait()
 
@@ -319,7 +319,7 @@ class Process:
 
 
 async def run_job(owner: Owner, as_owner: Caller, bundle: bytes = b"bundle" * 1000, **changes: Any) -> str:
-    """Submit, open, upload and commit a job: it is ready."""
+    """Submit, open, upload and commit a job, so that it is ready."""
     job, manifest = owner.manifest(**changes)
     await as_owner.jobs.Submit(pb.SubmitRequest(manifest=manifest))
     await as_owner.open(job)

@@ -1,9 +1,11 @@
-"""A committee of real custodians on disk, for whoever needs custodians in a test or a benchmark.
+"""A committee of real custodians on disk, for tests and benchmarks.
 
-:func:`build_committee` makes the folders as ``keyquorum-custodian init`` does, a roster signed by an operator, an owner
-``alice`` whom all of them know, and reference values and an inventory that accept the development chip. Custodians are
-then opened in this process (:attr:`Committee.nodes`) or started as real ones (:func:`start_custodian_process`); a
-keystore is open in one place at a time.
+:func:`build_committee` creates the folders like ``keyquorum-custodian init`` does. It also creates a roster signed by
+an operator, an owner ``alice`` whom all custodians know, and reference values and an inventory that accept the
+development chip.
+
+A test then opens the custodians in this process (:attr:`Committee.nodes`) or starts them as real processes
+(:func:`start_custodian_process`). A keystore can be open in only one place at a time.
 """
 
 from __future__ import annotations
@@ -96,7 +98,10 @@ def save_keys(folder: Path, name: str, role: str) -> LoadedKeys:
 
 @dataclass(repr=False)
 class Committee:
-    """Custodians, and everybody around them. ``folder/ID`` is a custodian's; ``clock`` is what open nodes go by."""
+    """The custodians, with their operators, owner and ledger.
+
+    Each custodian's folder is ``folder/ID``. Open nodes use ``clock``.
+    """
 
     folder: Path
     roster: Roster
@@ -112,10 +117,10 @@ class Committee:
 
     further_operators: list[LoadedKeys] = field(default_factory=list)
     keystore: type[Keystore] = Keystore
-    """What nodes are opened with: a twin that dies, say."""
+    """The keystore class for opening nodes, for example a twin that dies."""
 
     secrets: dict[str, str] = field(default_factory=dict)
-    """What opens a custodian's keystore, where that is another than the passphrase."""
+    """The secret that opens a custodian's keystore, if it is not the usual passphrase."""
 
     @property
     def log(self) -> LogSigner:
@@ -138,7 +143,7 @@ class Committee:
         return self.folder / custodian_id
 
     def open(self, custodian_id: str, *, shown: bool = True) -> Node:
-        """The custodian in this process; opened when it was not, and told of the ledger as it is."""
+        """Return the custodian in this process. If it is not open yet, open it and show it the current ledger."""
         if custodian_id not in self.nodes:
             self.nodes[custodian_id] = open_node(
                 self.directory(custodian_id),
@@ -155,7 +160,7 @@ class Committee:
         return {custodian_id: self.open(custodian_id) for custodian_id in self.ids}
 
     def copy(self, folder: Path, clock: Callable[[], float] | None = None) -> Committee:
-        """The same custodians on disk once more, for a test that changes them; none may be open."""
+        """Copy the custodians' folders, for a test that changes them. No custodian may be open."""
         assert not self.nodes
         shutil.copytree(self.folder, folder, dirs_exist_ok=True)
         return dataclasses.replace(
@@ -174,7 +179,7 @@ class Committee:
         self.nodes.clear()
 
     def channel(self, custodian_id: str, address: str, identity: tls.TlsIdentity | None = None) -> grpc.aio.Channel:
-        """A channel to a custodian that listens at ``address``; as the coordinator, unless ``identity`` says other."""
+        """Open a channel to the custodian at ``address``. The caller is ``identity``, by default the coordinator."""
         certificate = self.roster.custodian(custodian_id).tls_certificate.encode()
         name = tls.dns_name(self.cluster, "custodian", custodian_id)
         return tls.open_channel(address, identity or self.coordinator_tls, [certificate], name)
@@ -214,7 +219,7 @@ class Committee:
     # -- releases --------------------------------------------------------------------------------------------------
 
     def manifest(self, key_id: str = "key-1", epoch: int = 1, **changes: object) -> manifest.Manifest:
-        """A manifest of the owner's that every custodian accepts, unless ``changes`` say otherwise."""
+        """Return a manifest of the owner that every custodian accepts, unless ``changes`` make it unacceptable."""
         now = int(self.clock())
         members: dict[str, object] = {
             "subjects": (manifest.Subject("main.py", hashlib.sha256(b"print()").hexdigest()),),
@@ -237,21 +242,21 @@ class Committee:
         return manifest.Manifest(**{**members, **changes})  # type: ignore[arg-type]
 
     def owner_request(self, envelope: bytes | None = None, **leaf: object) -> ReleaseRequest:
-        """The owner asks; ``leaf`` replaces members of the leaf."""
+        """Return a release request of the owner. ``leaf`` replaces members of the leaf."""
         envelope = envelope or manifest.sign_manifest(self.manifest(), self.owner.identity)
         return self.logged(ReleaseRequest(envelope, b"", self.leaf(envelope, b"", **leaf).to_bytes()))
 
     def worker_request(
         self, evidence: bytes, envelope: bytes | None = None, worker: Identity | None = None, **leaf: object
     ) -> ReleaseRequest:
-        """A worker asks, on an evidence document; ``worker`` signs that it hands it in."""
+        """Return a worker's release request with this evidence document. ``worker`` signs the presentation."""
         envelope = envelope or manifest.sign_manifest(self.manifest(), self.owner.identity)
         said = self.leaf(envelope, evidence, **leaf)
         presentation = sign_presentation(worker, said.job_id, said.evidence_sha256) if worker is not None else b""
         return self.logged(ReleaseRequest(envelope, evidence, said.to_bytes(), presentation=presentation))
 
     def logged(self, request: ReleaseRequest) -> ReleaseRequest:
-        """The request with its leaf in the ledger, whose newest checkpoint all nodes open here have then seen."""
+        """Add the request's leaf to the ledger, show all open nodes the new checkpoint, and return the request."""
         inclusion = self.ledger.append(request.leaf)
         self.ledger.bring(*(node.witness for node in self.nodes.values()))
         self.reached |= dict.fromkeys(self.nodes, self.ledger.size)
@@ -259,7 +264,7 @@ class Committee:
 
     def message(self, to: str, request: ReleaseRequest, request_id: str = "r") -> pb.ReleaseRequest:
         """The request as it goes over the wire to one custodian, with the checkpoint it may not have seen."""
-        others = [name for name in self.ledger.witnesses if name != to]  # it cosigns nothing that it was not shown
+        others = [name for name in self.ledger.witnesses if name != to]  # it cosigns only what it was shown
         update = self.ledger.update(self.reached.get(to, 0), cosigned=self.ledger.cosigned(by=others))
         self.reached[to] = self.ledger.size
         return pb.ReleaseRequest(
@@ -275,7 +280,7 @@ class Committee:
         )
 
     def leaf(self, envelope: bytes, evidence: bytes, **changes: object) -> Leaf:
-        """The leaf that fits a manifest envelope and an evidence document (empty: the owner asks)."""
+        """Return the leaf for a manifest envelope and an evidence document. Empty evidence means the owner asks."""
         opened, payload = manifest.open_manifest(envelope, self.owner.identity.public)
         recipient = base64.b64decode(json.loads(evidence)["hpke_key"]) if evidence else opened.owner_hpke
         members: dict[str, object] = {
@@ -330,12 +335,13 @@ def build_committee(
     metrics: bool = False,
     with_log: bool = True,
 ) -> Committee:
-    """Make the folders of ``custodians`` ((id, jurisdiction) pairs) under ``folder``, ready to be served.
+    """Create the folders of ``custodians`` ((id, jurisdiction) pairs) under ``folder``, ready to be served.
 
-    Beside them: ``roster.json``, ``operators.json``, ``coordinator-{cert,key}.pem``, and the key files of the owner and
-    of the operator ``olga`` under :data:`PASSPHRASE`. Ports are free ones on 127.0.0.1.
+    ``folder`` also gets ``roster.json``, ``operators.json``, ``coordinator-{cert,key}.pem``, and the key files of the
+    owner and of the operator ``olga``, encrypted with :data:`PASSPHRASE`. The ports are free ones on 127.0.0.1.
 
-    Keys take most of the time, so that committees made alike in one process are copies with the same keys.
+    Generating keys takes most of the time. Committees with the same settings in one process are therefore copies with
+    the same keys.
     """
     settings = (tuple(custodians), rule, cluster, owner_name, reference, inventory, quota, metrics, with_log)
     made_at = "today" if clock is time.time else int(clock())
@@ -421,7 +427,7 @@ def _build(
 
 
 def pinned(operators: Iterable[LoadedKeys]) -> bytes:
-    """The operators whom a custodian's own operator accepts, of whom one is enough."""
+    """Return an ``operators.json`` that trusts these operators. One signature is enough."""
     named = {each.name: base64.b64encode(each.identity.public.to_bytes()).decode() for each in operators}
     return json.dumps({"threshold": 1, "operators": named}).encode()
 
@@ -448,7 +454,7 @@ def _make_custodian(
 
 
 def equip(folder: Path, custodian_id: str, owner: str) -> None:
-    """What a custodian's operator puts beside it, copied from ``folder``."""
+    """Copy the roster, operators, bulletins and owner from ``folder`` to a custodian, as its operator would."""
     for name in ("roster.json", "operators.json"):
         (folder / custodian_id / name).write_bytes((folder / name).read_bytes())
     for name in ("policy.json", "reference-values.json", "inventory.json"):
@@ -467,9 +473,12 @@ def new_roster(
     witnesses: tuple[IndependentWitness, ...] = (),
     log_key: LogKeys | None = None,
 ) -> None:
-    """The next version of the roster, in everybody's folder, with a new custodian in the place of ``replace``, with one
-    more, one less, another rule or log, or independent ``witnesses``, of which more than half are needed, and with all
-    of the committee's operators. Custodians open in this process must be closed before."""
+    """Write the next version of the roster, with all of the committee's operators, to every folder.
+
+    The arguments can ``replace`` a custodian with a new one, add or remove one, change the rule or the log, or name
+    independent ``witnesses``, of which more than half are required. First close the custodians that are open in this
+    process.
+    """
     old, now = committee.roster, int(committee.clock())
     entries = {custodian.id: custodian for custodian in old.custodians if custodian.id != remove}
     fresh = [(replace, entries[replace].jurisdiction)] if replace else [add] if add else []
@@ -513,7 +522,7 @@ class CustodianProcess:
         return self.process.pid
 
     def stop(self, timeout: float = 15) -> int:
-        """SIGTERM, and wait; returns the exit status."""
+        """Send SIGTERM, wait, and return the exit status."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGTERM)
         try:
@@ -522,7 +531,7 @@ class CustodianProcess:
             self._close()
 
     def kill(self) -> None:
-        """SIGKILL, as a machine that loses power."""
+        """Send SIGKILL, which is like a power failure."""
         if self.process.poll() is None:
             self.process.kill()
         self.process.wait(10)

@@ -7,7 +7,7 @@ import keyquorum
 
 
 def sealed_file(layout, client, key, path, source):
-    """Seal a file, or so many random bytes. The data set is named after the sealed file."""
+    """Seal a file, or the given number of random bytes. The data set is named after the sealed file."""
     return keyquorum.seal(
         io.BytesIO(os.urandom(source)) if isinstance(source, int) else source,
         path,

@@ -35,7 +35,7 @@ async def reason_of_submitting_to(coordinator: FakeCoordinator, tmp_path: Path) 
 
 
 async def reason_of_believing(coordinator: FakeCoordinator, tmp_path: Path) -> Reason:
-    """The job is submitted and runs; its result is then refused."""
+    """Submit and run a job, and return the reason for which the owner refuses its result."""
     async with deceived(coordinator, tmp_path) as client:
         job = await submit(client, tmp_path)
         with pytest.raises(KeyquorumError) as caught:

@@ -1,4 +1,4 @@
-"""A coordinator's ceremonies wired straight to custodians in this process: the same services, the same messages."""
+"""Connects a coordinator's ceremonies directly to custodians in this process, with the real services and messages."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class _Calls:
 
 
 class DirectLink:
-    """What a :class:`Link` is to the engine."""
+    """Replaces :class:`Link` for the ceremony engine."""
 
     def __init__(self, committee: Committee, custodian: str) -> None:
         self.id = custodian
@@ -52,7 +52,7 @@ class DirectLink:
 
 
 class DirectFanout:
-    """What a :class:`Fanout` is to the engine."""
+    """Replaces :class:`Fanout` for the ceremony engine."""
 
     def __init__(self, committee: Committee, link: type[DirectLink] = DirectLink) -> None:
         self.roster = committee.roster
@@ -81,6 +81,6 @@ def open_database(path: Path) -> MortalDatabase:
 
 
 async def end_of(ceremonies: Ceremonies, plan: bytes) -> Progress:
-    """See a ceremony through; its last report."""
+    """Run a ceremony to its end and return its last progress report."""
     events = [event async for event in ceremonies.run(plan)]
     return events[-1]

@@ -1,4 +1,4 @@
-"""Real custodians, a coordinator with a drill identity, a canary key and a real one: what drills are run on."""
+"""The setup for drill tests: real custodians, a coordinator with a drill identity, a canary key and a real key."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class DrillScene(CeremonyScene):
         return keys
 
     async def equip(self) -> None:
-        """The drill owner is known everywhere, for canaries only; there is one of each key."""
+        """Add the drill owner to every custodian, for canary keys only. Create one canary key and one real key."""
         public = (self.running.config.directory / DRILL_PUBLIC).read_bytes()
         for name in self.committee.ids:
             add_owner(self.committee.directory(name) / "owners", public, canary=True)
@@ -49,7 +49,7 @@ class DrillScene(CeremonyScene):
         self.approve()
 
     async def drill(self, kind: str, key_id: str = CANARY, documents: tuple[bytes, bytes] = (b"", b"")) -> DrillReport:
-        """Run one to its end."""
+        """Run a drill to its end and return its report."""
         events = await self.follow(Order(secrets.token_hex(16), kind, key_id, *documents))
         return open_report(events[-1].report, self.keys.identity.public)
 
@@ -59,7 +59,7 @@ class DrillScene(CeremonyScene):
 
 
 def drill_documents(committee: Committee, keys: LoadedKeys, version: int = 1) -> tuple[bytes, bytes]:
-    """What operators sign for a *revocation*: the drill's owner revoked, and lifted again."""
+    """Return the two signed documents of a *revocation* drill: one revokes the drill owner, the other lifts that."""
     now = int(time.time())
     entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "a drill", "at": now}
 

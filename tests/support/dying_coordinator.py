@@ -1,10 +1,16 @@
 """A coordinator that is killed at a chosen moment of a drill: ``python -m tests.support.dying_coordinator …``.
 
-It is the real code, which sends SIGKILL to its own process just before, or just after, the n-th of these: a write that
-moves a drill or one of its ceremonies, a fault injected, shown or lifted at a custodian, a document of the operators'
-taken. Nothing in the product knows of it. What a dead coordinator left is taken at once, since there is no other here.
+It runs the real code, which has no hooks for this. The process sends itself SIGKILL just before or just after the n-th
+of these events:
 
-Arguments: DIR, PHASE, N, WHEN. PHASE ``drill`` counts from the order of one, ``undo`` from finding one that was left.
+- a write that advances a drill or one of its ceremonies;
+- a call that injects, shows or lifts a fault at a custodian;
+- accepting a document from the operators.
+
+It takes over a dead coordinator's work immediately, because no other coordinator runs here.
+
+Arguments: DIR, PHASE, N, WHEN. With PHASE ``drill``, counting starts when a drill is ordered. With ``undo``, it starts
+when an abandoned drill is found.
 """
 
 from __future__ import annotations
@@ -33,7 +39,7 @@ _MARKED = "a write of these is counted"
 
 
 class Fate:
-    """``number`` 0: it lives."""
+    """Decides at which event the process dies. If ``number`` is 0, it never dies."""
 
     def __init__(self, phase: str, number: int, when: str) -> None:
         self.first = {"drill": "begin", "undo": "take"}[phase]
@@ -42,7 +48,7 @@ class Fate:
         self.count = 0
 
     def counted(self, name: str) -> bool:
-        """Whether this one is it. The first of its phase arms it."""
+        """Count an event, and return whether it is the fatal one. Counting starts at the phase's first event."""
         self.armed |= name == self.first
         self.count += self.armed
         return self.armed and self.count == self.number
@@ -62,7 +68,7 @@ class Fate:
 
 
 def _mark(owner: Any, name: str) -> None:
-    """Have a transaction in which this is called counted, under its name."""
+    """Count each transaction that calls this function, under the function's name."""
     real = getattr(owner, name)
 
     @functools.wraps(real)
@@ -88,7 +94,7 @@ class _Canary:
 
 
 def _lay(fate: Fate) -> None:
-    """Have every one of these counted."""
+    """Patch the coordinator so that ``fate`` counts each of the events."""
     for name in ("begin", "take", "end", "mark_undone"):
         _mark(store, name)
     _mark(Driver, "move")

@@ -1,14 +1,16 @@
 """A custodian that is killed at a chosen moment: ``python -m tests.support.dying_custodian COMMAND …``.
 
-It is the real code with a keystore that sends SIGKILL to its own process just before, or just after, the n-th commit
-counted from when it is armed. Nothing in the product knows of it.
+It runs the real code, which has no hooks for this. Its keystore sends the process SIGKILL just before or just after the
+n-th commit. The command decides what is counted:
 
-- ``init DIR N WHEN``: make a custodian; armed from the start. Files that are written count like commits.
-- ``restore DIR N WHEN``: restore a custodian from ``backup``, ``recipient`` and ``operators.json`` beside DIR; as init.
-- ``hold DIR N WHEN``: serve a custodian; armed once its folder is open, counting the commits that move a ceremony.
-- ``prove DIR N WHEN``: the same, counting those by which a restored one accepts a document or ceases to be one.
-- ``serve DIR N WHEN``: serve a custodian; armed once its folder is open. WHEN ``record``: at the n-th release, between
-  recording it and answering.
+- ``init DIR N WHEN``: create a custodian. Counting starts immediately, and written files count as commits.
+- ``restore DIR N WHEN``: restore a custodian from ``backup``, ``recipient`` and ``operators.json`` next to DIR. Counts
+  like ``init``.
+- ``hold DIR N WHEN``: serve a custodian. Once its folder is open, count the commits that advance a ceremony.
+- ``prove DIR N WHEN``: like ``hold``, but count the commits in which a restored custodian accepts a document or leaves
+  the restored state.
+- ``serve DIR N WHEN``: serve a custodian. Counting starts once its folder is open. If WHEN is ``record``, it dies at
+  the n-th release, after recording it and before answering.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ def _die() -> None:
 
 
 def _step(write: object, *arguments: object) -> None:
-    """``write(*arguments)``, with death before or after it when its turn has come."""
+    """Call ``write(*arguments)``. If this is the chosen write, die before or after it."""
     global _left
     _left -= _when != "record"
     if _left == 0 and _when == "before":

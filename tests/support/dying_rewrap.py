@@ -1,8 +1,8 @@
-"""Rewraps that are killed: ``python -m tests.support.dying_rewrap FOLDER``.
+"""Kills a rewrap at each of its writes in turn: ``python -m tests.support.dying_rewrap FOLDER``.
 
-In ``FOLDER/N-before`` and ``FOLDER/N-after`` a process of its own rewraps a data file and sends itself SIGKILL before
-or after its n-th call that changes a file, for every n there is. In ``FOLDER/done-…`` nobody dies. The calls are the
-real ones, looked up where the product looks them up.
+For every n, a separate process rewraps a data file in ``FOLDER/N-before`` or ``FOLDER/N-after``. It sends itself
+SIGKILL before or after its n-th call that changes a file. The processes in ``FOLDER/done-…`` finish normally. The calls
+are the real ones, wrapped at the place where the product looks them up.
 """
 
 from __future__ import annotations

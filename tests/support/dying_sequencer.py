@@ -1,10 +1,11 @@
-"""A log that is killed at every durable write in turn: ``python -m tests.support.dying_sequencer FOLDER``.
+"""Kills a log at each durable write in turn: ``python -m tests.support.dying_sequencer FOLDER``.
 
-It is the real code; nothing in the product knows of this. Every commit of a database, and every rename that puts an
-object or a key in its place, is a write point. For n = 1, 2, … a forked process makes a log, appends, seals and
-witnesses, and sends SIGKILL to itself just before, or just after, its n-th write point; the last one of each kind comes
-to its end. What it handed out it has written down first, in ``handed-out``, a line a
-batch: the first leaf's number, which is its index too, how many leaves, the checkpoint.
+It runs the real code, which has no hooks for this. A write point is a database commit, or a rename that puts an object
+or a key in place. For n = 1, 2, … a forked process creates a log, appends, seals and witnesses. It sends itself SIGKILL
+just before or just after its n-th write point. The last process of each kind finishes normally.
+
+Each process first records in ``handed-out`` what it hands out. A line describes one batch: the first leaf's number
+(which is also its index), the number of leaves, and the checkpoint.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ LEAVES = sum(BATCHES)
 
 
 class Death:
-    """Counts write points, and strikes at one of them."""
+    """Counts write points, and kills the process at one of them."""
 
     def __init__(self, number: int, when: str) -> None:
         self.left = number

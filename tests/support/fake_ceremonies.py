@@ -1,5 +1,7 @@
-"""The custodian's side of the generate ceremony for the coordinator's tests: real messages and signatures, seeds that
-anybody could compute, misbehaviour on demand."""
+"""A fake custodian's side of the generate ceremony, for the coordinator's tests.
+
+Messages and signatures are real, the seeds are predictable, and a test can make it misbehave.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +26,13 @@ from tests.support.fake_custodian import FakeCommittee, FakeCustodian
 
 @dataclass
 class FakeCeremonies(rpc.CeremoniesServicer):
-    """``errors``: what to raise at a step, that many times. ``lie``: commit to other seeds than everybody else.
-    ``hold``: wait for the event before answering a step. ``old``: it is of the first release, which makes no keys for
-    ceremonies."""
+    """The ceremony service of a fake custodian.
+
+    - ``errors``: the errors to raise at a step, one per call.
+    - ``lie``: commit to different seeds than the other custodians.
+    - ``hold``: wait for the event before answering a step.
+    - ``old``: behave like the first release, which makes no ceremony keys.
+    """
 
     custodian: FakeCustodian
     roster: Roster | None = None

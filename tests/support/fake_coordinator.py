@@ -1,4 +1,4 @@
-"""A coordinator in memory, over real TLS: the real services, an owner's and a worker's side of them, nothing stored.
+"""A fake coordinator that serves the real owner and worker services over real TLS, and keeps everything in memory.
 
 It is honest. Malicious ones are subclasses that override one of the methods named in "what a liar can change". Jobs run
 inside :meth:`Jobs.Commit`, on a worker that is a function; custodians are those of :mod:`tests.support.client_world`.
@@ -45,7 +45,7 @@ from tests.support.ledger import MemoryLog
 
 Files = dict[str, bytes]
 Runner = Callable[[Files], tuple[int, Files, bytes]]
-"""What the worker runs: bundle files in; exit code, result files and log out."""
+"""The job that the worker runs. It takes the bundle's files, and returns the exit code, result files and log."""
 
 ROLES = {
     "/keyquorum.v1.Cluster/": ANY_ROLE,
@@ -94,7 +94,7 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         self.certificates = dict(world.certificates)
         self.ceremonies: list[pb.Ceremony] = []
         self.down: dict[str, KeyquorumError] = {}
-        """Custodians that refuse or can't be reached, with what they say."""
+        """The custodians that refuse or can't be reached, each with its error."""
         self.silent: set[str] = set()
         self.opens = 0
         self.asked = asyncio.Event()
@@ -104,7 +104,7 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         self.workers: list[Worker] = []
         """Every worker that ran a job, in order."""
         self.seen: list[bytes] = []
-        """Everything that passed through: what a coordinator could have kept."""
+        """All data that passed through, and that a coordinator could therefore have kept."""
 
     # -- what a liar can change ---------------------------------------------------------------------------------------
 
@@ -112,7 +112,7 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         return self.world.roster_envelope
 
     def key_message(self, key_id: str, epoch: int = 0) -> pb.Key:
-        """The newest epoch, which is the only one, or this one."""
+        """Return the key's message for ``epoch``. The default is the newest epoch, which is also the only one."""
         if key_id not in self.certificates:
             raise StateError(Reason.UNKNOWN_KEY, f"there is no key {key_id}")
         if epoch not in (0, 1):
@@ -208,7 +208,7 @@ class FakeCoordinator(rpc.ClusterServicer, rpc.KeysServicer, rpc.JobsServicer, r
         return [self.told(batch) for batch in job.telemetry]
 
     def told(self, batch: pb.TelemetryBatch, **changes: Any) -> pb.TelemetryBatch:
-        """``batch`` with a leaf about it; ``changes`` are lies in it."""
+        """Return ``batch`` with its leaf. ``changes`` falsify members of the leaf."""
         parsed = Batch.parse(peek_payload(batch.statement, TELEMETRY_TYPE, "telemetry batch"))
         members: dict[str, Any] = {
             "job_id": parsed.job_id,

@@ -1,7 +1,7 @@
-"""A custodian of the coordinator's tests: the real services over real gRPC and TLS, with seeds and gate left out.
+"""A fake custodian for the coordinator's tests: the real services over gRPC and TLS, without seeds or gate.
 
-Its window statements are real; its shares are random bytes, since the coordinator cannot look into them. How it
-behaves is set on :class:`Behaviour` while it runs.
+Its window statements are real. Its shares are random bytes, because the coordinator cannot read them anyway. A test can
+change its :class:`Behaviour` while it runs.
 """
 
 from __future__ import annotations
@@ -40,11 +40,18 @@ RULE = {"at_least": 3, "jurisdictions": 2}
 
 @dataclass
 class Behaviour:
-    """``delay``: seconds before each answer. ``refusal``: what to answer instead of a share. ``name``: in whose name.
-    ``break_after``: end the stream with an error after so many requests. ``stall``: never answer on the first stream
-    that carried a request. ``holding``: answers wait until it is set. ``reverse``: hold this many requests, then answer
-    them last first. ``sealed``: size of a share. ``group``: how
-    many requests it says that it takes in one message; those in a group all get what it otherwise answers."""
+    """How a fake custodian answers.
+
+    - ``delay``: seconds to wait before each answer.
+    - ``refusal``: the error to send instead of a share.
+    - ``name``: the custodian name to put in answers.
+    - ``break_after``: end the stream with an error after this many requests.
+    - ``stall``: never answer on the first stream that carried a request.
+    - ``holding``: answers wait until this event is set.
+    - ``reverse``: collect this many requests, then answer them in reverse order.
+    - ``sealed``: the size of a share.
+    - ``group``: how many requests it claims to accept in one message. Each request of a group gets the usual answer.
+    """
 
     delay: float = 0.0
     refusal: KeyquorumError | None = None
@@ -74,7 +81,7 @@ class FakeCustodian(rpc.CustodianServicer):
         self.versions_received = []
         self.revocations = 0, ""
         self.requests: list[pb.ReleaseRequest] = []
-        self.updates: list[pb.CheckpointUpdate] = []  # that came without a request
+        self.updates: list[pb.CheckpointUpdate] = []  # updates that came without a request
         self.groups: list[int] = []
         self.streams = 0
         self.asked: dict[int, list[str]] = {}  # request ids by stream, streams numbered from 1 as they were opened
@@ -158,7 +165,7 @@ class FakeCustodian(rpc.CustodianServicer):
             yield self._answer(request)
 
     def cosign(self, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
-        """As a witness that believes everything."""
+        """Cosign like a witness that checks nothing."""
         self.updates.append(request.update)
         answer = pb.ReleaseAnswer(request_id=request.request_id, custodian=self.id, cosignatures=b"")
         if request.update.cosign:

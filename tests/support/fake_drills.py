@@ -1,4 +1,4 @@
-"""A coordinator's drills without custodians: what it says while one runs and what it signs are the test's to choose."""
+"""A fake drill service without custodians. The test chooses its progress events and the report that it signs."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ RAN = "ab" * 16
 
 
 def report_of(drill_id: str, kind: str, *, failed: str = "", cluster: str = CLUSTER) -> DrillReport:
-    """A drill of a second for each part, in which the part ``failed`` did."""
+    """Return the report of a drill whose parts take one second each. ``failed`` names the part that failed."""
     kinds = KINDS if kind == FULL else (kind,)
     parts, timeline = [], []
     for number, each in enumerate(kinds):
@@ -51,8 +51,11 @@ def report_of(drill_id: str, kind: str, *, failed: str = "", cluster: str = CLUS
 
 
 class FakeDrills(rpc.DrillsServicer):
-    """``failed``: the part that fails; ``signer``: who signs; ``cluster``, ``other_id``, ``other_kind``: whose
-    report it gives, of what; ``breaks``: how often the connection breaks in the middle."""
+    """A drill service whose attributes control its answers.
+
+    ``failed`` is the part that fails, and ``signer`` signs the report. ``cluster``, ``other_id`` and ``other_kind`` set
+    the cluster, drill and kind that the report names. ``breaks`` is how often the connection breaks during the drill.
+    """
 
     def __init__(self) -> None:
         self.identity = Identity.generate()
@@ -67,7 +70,7 @@ class FakeDrills(rpc.DrillsServicer):
         self.document = b""
 
     def pin(self, profile: Path) -> None:
-        """The profile believes this identity's reports."""
+        """Make the profile trust reports signed by this identity."""
         public = {
             "name": "drill",
             "role": "owner",
@@ -116,7 +119,7 @@ class FakeDrills(rpc.DrillsServicer):
         return pb.DrillReport(report=self.report(RAN, "rotation"))
 
     def serve(self, server: grpc.aio.Server) -> None:
-        """For :func:`tests.support.fake_coordinator.serving`."""
+        """Add the services to ``server``. Pass this method to :func:`tests.support.fake_coordinator.serving`."""
         rpc.add_DrillsServicer_to_server(self, server)
         coordinator_rpc.add_RevocationsServicer_to_server(_Revocations(self), server)
 

@@ -1,4 +1,4 @@
-"""The worker of :mod:`tests.support.fake_coordinator`: a job from the release of its key to its signed results."""
+"""The worker of :mod:`tests.support.fake_coordinator`. It runs a job from the key release to the signed results."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 
 class Worker:
-    """An attested worker, as far as its owner can tell: real keys, real releases, evidence of no hardware."""
+    """A worker that looks attested to the owner. Its keys and releases are real, but no hardware made its evidence."""
 
     def __init__(self, coordinator: FakeCoordinator, job: JobRecord) -> None:
         self.coordinator = coordinator
@@ -98,7 +98,7 @@ class Worker:
         coordinator._move(job, "completed" if code == 0 else "failed")
 
     def tell(self, job_id: str, key: bytes, count: int) -> list[pb.TelemetryBatch]:
-        """A whole chain."""
+        """Return a complete chain of ``count`` telemetry batches."""
         out: list[pb.TelemetryBatch] = []
         now, maker = int(self.coordinator.clock()), self.identity.public.to_bytes()
         for sequence in range(count):

@@ -1,8 +1,8 @@
-"""A committee and a coordinator as a worker sees them: the real services over real TLS, all in this process.
+"""A fake committee and coordinator for the worker's tests: the real services over real TLS, all in this process.
 
-The five custodians have real seeds, identities and windows and answer as real ones do, short of the gate; the
-coordinator's side keeps jobs and ciphertext in memory. Malicious twins override one method each: the hooks are the
-methods without an underscore.
+The five custodians have real seeds, identities and windows. They answer like real ones, but have no gate. The
+coordinator keeps jobs and ciphertext in memory. Each malicious twin overrides one hook. The hooks are the methods
+without a leading underscore.
 """
 
 from __future__ import annotations
@@ -145,7 +145,7 @@ class FakeJob:
     reported: asyncio.Event = field(default_factory=asyncio.Event)
 
     async def reaches(self, state: str) -> None:
-        """Wait until the worker reports it."""
+        """Wait until the worker reports this state."""
         async with asyncio.timeout(60):
             while state not in self.reports:
                 self.reported.clear()
@@ -156,7 +156,7 @@ class FakeJob:
         return PublicIdentity.from_bytes(EvidenceDocument.parse(self.evidence[-1]).signing_key)
 
     def result(self) -> ResultStatement:
-        """The statement, if it names what every owner asks for."""
+        """Return the result statement, after checking that it names the artifacts that every owner needs."""
         statement = open_result(self.statement, self.worker(), self.id)
         assert set(statement.artifacts) >= ({"result", "log"} if statement.outcome == "completed" else {"log"})
         return statement
@@ -223,7 +223,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         self.roster_signer: Identity | None = None
         """Who signs the rosters that the coordinator sends, instead of the operator."""
         self.certificate = b""
-        """Of the key's epoch; :meth:`certify` makes it. Without one, this is a coordinator of an earlier release."""
+        """The epoch certificate from :meth:`certify`. Without it, this acts like an earlier release's coordinator."""
         self.jobs: dict[str, FakeJob] = {}
         self.proceed = True
         self.break_downloads = 0
@@ -234,10 +234,12 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         self.break_calls = 0
         """Reports and Completes that end with ``break_with``."""
         self.lose_records = 0
-        """How often the coordinator is killed before it wrote a release down."""
+        """How often the coordinator is killed before it has recorded a release."""
         self.hold_at = ""
-        """The first call that gets there is never answered: claimed, attesting, downloading, running, uploading,
-        completing."""
+        """The first call at this stage is never answered.
+
+        The stages are claimed, attesting, downloading, running, uploading and completing.
+        """
         self.held = asyncio.Event()
         self.calls: list[str] = []
         self.port = 0
@@ -302,7 +304,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         window: tuple[int, int] | None = None,
         options: JobOptions | None = None,
     ) -> FakeJob:
-        """A job that is ready. ``bundle`` replaces the plaintext tar, ``subjects`` what the manifest says of files."""
+        """Create a ready job. ``bundle`` replaces the plaintext tar, and ``subjects`` the files in the manifest."""
         now = int(time.time())
         named = files if subjects is None else subjects
         not_before, not_after = window or (now - 60, now + 3600)
@@ -410,7 +412,7 @@ class FakeCluster(rpc.WorkersServicer, rpc.ArtifactsServicer):
         return self.ledger.shown(leaf)
 
     def judge(self, custodian: Custodian, evidence: bytes) -> Appraisal:
-        """As a custodian's gate does it."""
+        """Appraise the evidence like a custodian's gate does."""
         now = self.now()
         nonces = {number: make_nonce(custodian.boot_secret, number) for number in (window_of(now), window_of(now) - 1)}
         return appraise(

@@ -1,4 +1,4 @@
-"""A small firmware image of the shape of OVMF, and a small PE image: made here, so that both can be published."""
+"""Builds a small OVMF-like firmware image and a small PE image. They are generated here, so both can be published."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ __all__ = ["CODE", "SEV_SECTIONS", "TDVF_SECTIONS", "firmware", "pe_image"]
 
 SIZE = 16 * 4096
 SEV_METADATA_AT, TDX_METADATA_AT = 0x800, 0x700
-"""Bytes before the end."""
+"""Offsets in bytes from the end of the image."""
 SEV_SECTIONS = (
     (0x800000, 0x9000, 1),
     (0x80A000, 0x3000, 1),
@@ -69,7 +69,7 @@ def firmware(
 
 
 def pe_image(certificates: bytes = b"", *, plus: bool = True, trailing: bytes = b"after") -> bytes:
-    """A program of three sections, listed in another order than they lie in the file; one of them empty."""
+    """Return a program with three sections, one of them empty. They are listed in a different order than stored."""
     directories = 16
     optional_bytes = (112 if plus else 96) + 8 * directories
     headers = 0x400

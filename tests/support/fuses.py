@@ -1,8 +1,8 @@
-"""Deaths at chosen writes, in this process: fast enough to enumerate every one of them.
+"""Simulates a crash at a chosen write, inside this process. This is fast enough to try every write.
 
-A :class:`MortalKeystore` is the real one, except that a :class:`Fuse` laid to its file can end it just before or just
-after any of its writes. What a kill leaves is what was on the disk at that moment: the harness takes the file and its
-log as they are, closes the dead one, puts them back and opens them again. Nothing in the product knows of it.
+A :class:`MortalKeystore` is the real keystore, except that a :class:`Fuse` for its file can end it just before or just
+after any write. A real kill leaves only what was on disk at that moment. So the harness saves the database file and its
+log, closes the dead keystore, puts the files back and opens them again. The product has no hooks for this.
 """
 
 from __future__ import annotations
@@ -21,12 +21,12 @@ T = TypeVar("T")
 
 
 class Death(BaseException):
-    """Nobody catches it, as nobody catches SIGKILL."""
+    """A simulated SIGKILL. The product's code does not catch it."""
 
 
 @dataclass
 class Fuse:
-    """Death ``when`` ("before" or "after") the ``number``-th write from now; 0 only counts them."""
+    """Causes a crash ``when`` ("before" or "after") the ``number``-th write from now. With 0, it only counts writes."""
 
     number: int = 0
     when: str = "before"
@@ -67,7 +67,7 @@ class MortalKeystore(Keystore):
 
 
 def survive(committee: Committee, name: str, step: Callable[[], T]) -> T:
-    """One step at a custodian; if it dies of it, it is started again from what is on its disk, and asked again."""
+    """Run one step at a custodian. If the custodian dies, restart it from its disk and repeat the step."""
     try:
         return step()
     except Death:
@@ -76,7 +76,7 @@ def survive(committee: Committee, name: str, step: Callable[[], T]) -> T:
 
 
 def restart(committee: Committee, name: str) -> None:
-    """Started again as after a kill: on exactly the bytes that lay on the disk."""
+    """Restart a custodian as after a kill, from exactly the bytes that were on disk."""
     folder = committee.directory(name)
     left = {path: path.read_bytes() for path in folder.glob("keystore.db*") if not path.name.endswith("-shm")}
     committee.nodes.pop(name).close()

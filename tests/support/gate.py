@@ -1,4 +1,4 @@
-"""What the tests of the release gate have in common: its clock, and how a refusal is looked at."""
+"""Shared fixtures for tests of the release gate: a clock, and assertions about refusals."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def gates(folder: Path) -> Iterator[tuple[Committee, Clock]]:
 
 
 def refused(node: Node, request: ReleaseRequest, check: str, reason: Reason) -> KeyquorumError:
-    """``request`` is refused by ``check``, with ``reason``, and the custodian's state is as it was (G8)."""
+    """Assert that ``check`` refuses ``request`` with ``reason``, and that the custodian's state is unchanged (G8)."""
     before = release_count(node.keystore)
     with pytest.raises(KeyquorumError) as caught:
         node.gate.release(request)

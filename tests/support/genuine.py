@@ -1,6 +1,6 @@
-"""Genuine evidence of every type in named parts, and how it is judged: what bit flips and fuzzers start from.
+"""Genuine evidence of every type, split into named parts, with its verifier. Bit-flip tests and fuzzers start from it.
 
-Each exists as made by the tests' own vendors and, where the folder of vectors is there, by real hardware.
+Each type has a sample from the tests' own vendors. If the folder of vectors exists, it also has one from real hardware.
 """
 
 from __future__ import annotations
@@ -38,16 +38,16 @@ Parts = Mapping[str, bytes]
 
 @dataclass(frozen=True)
 class Genuine:
-    """Evidence that is genuine as it stands."""
+    """Unmodified, genuine evidence."""
 
     type: str
     parts: Parts
     judge_then: Callable[[Parts, int], Verdict]
     """Judges parts at a moment (unix seconds)."""
     now: int
-    """When it is acceptable."""
+    """A time at which the evidence is acceptable."""
     unsigned: Mapping[str, Sequence[range]] = field(default_factory=dict)
-    """Bytes of a part that no signature or digest covers; a part that is not here is covered whole."""
+    """For each part, the bytes that no signature or digest covers. Parts that are not listed are fully covered."""
 
     def judge(self, parts: Parts) -> Verdict:
         return self.judge_then(parts, self.now)
@@ -91,7 +91,7 @@ def _ders(pem: bytes) -> list[bytes]:
 
 
 def tdx_reference_json() -> dict[str, object]:
-    """What accepts :func:`own_tdx`."""
+    """Return reference values that accept :func:`own_tdx`."""
     registers = {f"rtmr{index}": [bytes([0xB0 + index] * 48).hex()] for index in range(4)}
     image = {"name": "worker", "mrtd": "a1" * 48, "mrconfigid": ["c0" * 48], **registers}
     return {
@@ -125,7 +125,7 @@ def real_tdx() -> Genuine:
 
 
 def _around_strings(collateral: bytes) -> Mapping[str, Sequence[range]]:
-    """What is not the content of a value: the JSON around the values, which nobody signs."""
+    """Return the ranges of the JSON syntax around the values. No signature covers them."""
     ranges, at = [], 0
     for value in json.loads(collateral).values():
         for text in {json.dumps(value, ensure_ascii=False)[1:-1], json.dumps(value)[1:-1]}:
@@ -165,7 +165,7 @@ def _tpm_parts(evidence: Tpm2Evidence) -> dict[str, bytes]:
 
 @cache
 def own_tpm2() -> Genuine:
-    """With an event log, which no signature covers: only what it replays to is signed."""
+    """Return TPM evidence with an event log. The log is unsigned: only the PCR values that it replays to are signed."""
     log, pcrs = soft_tpm.secure_boot_log()
     evidence = soft_tpm.evidence(fields=soft_tpm.QuoteFields(pcrs=pcrs), event_log=log)
     judge = partial(_tpm2, template=evidence, enrolled=frozenset({soft_tpm.soft_key().fingerprint}))
@@ -241,7 +241,7 @@ def nitro_reference() -> NitroReferenceValues:
 
 
 def nitro_reference_json() -> dict[str, object]:
-    """What accepts :func:`own_nitro`."""
+    """Return reference values that accept :func:`own_nitro`."""
     pcrs = {str(index): bytes([0xD0 + index] * 48).hex() for index in range(3)}
     return {
         "roots": [],
@@ -259,7 +259,7 @@ def own_nitro() -> Genuine:
 
 @cache
 def real_nitro() -> Genuine:
-    """It binds no key, so it is genuine and not acceptable."""
+    """Return a real Nitro document. It is genuine, but not acceptable, because it binds no key."""
     captured = vector("nitro/nitro_attestation.bin")
     document = captured[4 : 4 + item_size(captured[4:], "document", max_depth=3)]
     return Genuine("nitro", {"document": document}, partial(_nitro, own=False), _moment("2025-12-25T13:15:37"))
@@ -272,7 +272,7 @@ OWN: Mapping[str, Callable[[], Genuine]] = {
     "nvidia-gpu": own_nvidia_gpu,
     "nitro": own_nitro,
 }
-"""By type; made here, so that a fresh clone tests every check."""
+"""Generated evidence by type. It lets a fresh clone test every check."""
 REAL: Mapping[str, Callable[[], Genuine]] = {
     "sev-snp": real_sev_snp,
     "tdx": real_tdx,
@@ -280,4 +280,4 @@ REAL: Mapping[str, Callable[[], Genuine]] = {
     "nvidia-gpu": real_nvidia_gpu,
     "nitro": real_nitro,
 }
-"""By type; each skips the test where the vectors are not there."""
+"""Real evidence by type. Each function skips the test if the vectors are missing."""

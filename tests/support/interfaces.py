@@ -1,7 +1,7 @@
-"""What programs and people rely on, as plain data: Python names, commands, metrics and the wire.
+"""Describes the public interfaces as plain data: Python names, commands, metrics and the wire protocol.
 
-``python -m tests.support.interfaces`` prints it as JSON. A release's own is kept in ``tests/data``, and :func:`broken`
-says what of it is missing or changed since. Additions are fine.
+``python -m tests.support.interfaces`` prints the description as JSON. Each release's description is stored in
+``tests/data``, and :func:`broken` lists what was removed or changed since. Additions are allowed.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ Description = dict[str, Any]
 
 
 def describe() -> Description:
-    """Everything, by kind and then by a name that says where it is."""
+    """Return all interfaces, by kind and then by qualified name."""
     return {
         "python": dict(sorted(item for module in MODULES for item in _module(importlib.import_module(module)))),
         "commands": dict(sorted(item for name in COMMANDS for item in _program(name))),
@@ -102,7 +102,7 @@ def _value(where: str, value: Any) -> Iterator[tuple[str, object]]:
 
 
 def _signature(call: Any) -> dict[str, tuple[str, str]]:
-    """By name: how it is given, with its place where that counts, and whether it has to be."""
+    """Return for each parameter its kind, its position if it is positional, and whether it is required."""
     out = {}
     parameters = [each for each in inspect.signature(call).parameters.values() if each.name != "self"]
     for place, each in enumerate(parameters):

@@ -58,7 +58,7 @@ keyquorum-coordinator status --dir {coordinator}
 keyquorum-coordinator ledger status --dir {coordinator}
 keyquorum-coordinator worker list --dir {coordinator}
 """.strip().splitlines()
-"""In this order: some need what others made."""
+"""The order matters: some commands need what earlier ones created."""
 _CUSTODIAN = re.compile(r"[a-z]{2}-[0-9]")
 JOB = {
     "main.py": "import os, pathlib\n(pathlib.Path(os.environ['KEYQUORUM_OUTPUT']) / 'out.txt').write_text('done')\n",
@@ -76,8 +76,11 @@ def write_job(folder: Path) -> Path:
 
 
 def collect(ask: Callable[[list[str]], object], root: Path, folder: Path) -> dict[str, list[str]]:
-    """By command line, the members of its answer. ``ask`` runs one and returns what it printed; ``root`` is a running
-    local cluster's folder; files go to ``folder``, which is empty."""
+    """Return the JSON members that each command line prints.
+
+    ``ask`` runs a command line and returns its output. ``root`` is the folder of a running local cluster. Files are
+    written to ``folder``, which must be empty.
+    """
     write_job(folder / "job")
     custodians = [{"id": name, "jurisdiction": "CH"} for name in ("a", "b", "c")]
     (folder / "quorum.json").write_text(json.dumps({"custodians": custodians, "quorum": {"at_least": 2}}))

@@ -1,4 +1,4 @@
-"""The kernel's attestation interfaces as they behave, for collectors to talk to: configfs-tsm, and three devices."""
+"""Fakes of the kernel's attestation interfaces, for tests of collectors: configfs-tsm and three devices."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ Sign = Callable[[bytes], bytes]
 
 
 class Tsm:
-    """configfs-tsm as a folder: the attributes appear in each folder made below it, and behave as the kernel's do.
+    """A folder that behaves like configfs-tsm: each folder created in it gets the kernel's attributes.
 
-    Attributes whose content depends on what was written are FIFOs, served by a thread. ``written`` is what came, in
-    order; ``intruder`` stands for somebody else who writes at the same time.
+    Attributes whose content depends on earlier writes are FIFOs, served by a thread. ``written`` lists the writes in
+    order. ``intruder`` simulates another process that writes at the same time.
     """
 
     def __init__(
@@ -46,13 +46,13 @@ class Tsm:
         self._sign = sign
         self._table = table
         self._provider = provider
-        self._answers = provider == expected and generation.isdigit()  # otherwise nobody reads on
+        self._answers = provider == expected and generation.isdigit()  # otherwise the collector stops reading
         self._intruder = intruder
         self._generation = generation
         self._privileged = privileged
 
     def install(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """From now on making and removing folders does what configfs does: mkdir fills, rmdir empties."""
+        """Make folders behave as in configfs from now on: mkdir creates the attributes, and rmdir removes them."""
         monkeypatch.setattr(Path, "mkdir", lambda path: self._mkdir(path))
         monkeypatch.setattr(Path, "rmdir", self._rmdir)
 
@@ -76,7 +76,7 @@ class Tsm:
         os.rmdir(path)
 
     def _served(self, path: Path) -> None:
-        with suppress(OSError):  # a reader that had enough goes away
+        with suppress(OSError):  # the reader may close early
             self._serve(path)
 
     def _serve(self, path: Path) -> None:
@@ -130,11 +130,14 @@ class SevGuest:
 
 @dataclass
 class TdxGuest:
-    """``/dev/tdx_guest``: a TDREPORT is the type, what stands before the report data, the data, and the rest."""
+    """``/dev/tdx_guest``.
+
+    Its TDREPORT consists of the type, the bytes before the report data, the data, and the rest.
+    """
 
     tee_type: int = 0x81
     data: bytes | None = None
-    """Instead of what was asked for."""
+    """Report data to return instead of the requested data."""
     asked: list[tuple[int, bytes]] = field(default_factory=list)
 
     def report(self, report_data: bytes) -> bytes:
@@ -149,7 +152,7 @@ class TdxGuest:
 
 @dataclass
 class Nsm:
-    """``/dev/nsm``: ``answer`` makes a CBOR response of a CBOR request; ``length`` is what it says it wrote."""
+    """``/dev/nsm``. ``answer`` maps a CBOR request to a CBOR response. ``length`` is the length it claims to write."""
 
     answer: Callable[[bytes], bytes]
     length: int | None = None

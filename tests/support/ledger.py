@@ -1,6 +1,6 @@
-"""A log in memory, with its witnesses: the real signatures and proofs, without a coordinator around them.
+"""A log in memory with its witnesses. Signatures and proofs are real, but there is no coordinator.
 
-A malicious one is made by :meth:`MemoryLog.fork`: the same keys, another history from some size on.
+:meth:`MemoryLog.fork` makes a malicious log: it has the same keys, but a different history after a given size.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class MemoryLog:
         return self._range.end
 
     def append(self, leaf: bytes) -> Inclusion:
-        """Where the leaf is, in the tree that ends with it."""
+        """Append a leaf, and return its inclusion proof in the tree that ends with it."""
         self._leaves.append(leaf)
         self._range.append(leaf_hash(leaf), lambda level, index, value: self._nodes.update({(level, index): value}))
         return self.inclusion(self.size - 1)
@@ -77,7 +77,7 @@ class MemoryLog:
         return CheckpointUpdate(old, self.consistency(old, size), checkpoint, cosigned.encode(), proof)
 
     def bring(self, *witnesses: Witness) -> None:
-        """Have custodians see the newest checkpoint, and then that all witnesses cosigned it."""
+        """Show the newest checkpoint to these custodians' witnesses, and then show it again with all cosignatures."""
         for witness in witnesses:
             witness.update(self.update(witness.size))
         cosigned = self.cosigned()
@@ -85,7 +85,7 @@ class MemoryLog:
             witness.update(self.update(witness.size, cosigned=cosigned))
 
     def shown(self, leaf: bytes, *, cosigned: bool = False) -> bytes:
-        """A C2SP tlog-proof of a leaf that is here already, or else is entered now."""
+        """Return a C2SP tlog-proof of the leaf. The leaf is appended first if it is not in the log."""
         index = self._leaves.index(leaf) if leaf in self._leaves else self.append(leaf).index
         place = self.inclusion(index)
         checkpoint = self.cosigned() if cosigned else self.checkpoint()

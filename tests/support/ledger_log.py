@@ -1,4 +1,4 @@
-"""A coordinator's log for tests, without a coordinator: stores on disk, and the checks that hold of every log."""
+"""A coordinator's log without a coordinator: its stores on disk, and checks of the invariants of every log."""
 
 from __future__ import annotations
 
@@ -57,13 +57,13 @@ def add(log: Log, *numbers: int) -> list[Entry]:
 
 @dataclass
 class HandedOut:
-    """What a log gave away: places of leaves, and every checkpoint."""
+    """Records what a log has handed out: the index of each leaf, and every checkpoint."""
 
     places: dict[int, int] = field(default_factory=dict)
     roots: dict[int, bytes] = field(default_factory=dict)
 
     def take(self, number: int, entry: Entry, keys: LogKeys) -> None:
-        """An entry verifies, agrees with what came before, and is kept."""
+        """Verify an entry, check it against the earlier ones, and record it."""
         size, root = entry.checkpoint.checkpoint.size, entry.checkpoint.checkpoint.root
         if size not in self.roots:
             assert open_checkpoint(entry.checkpoint.encode(), keys).checkpoint == entry.checkpoint.checkpoint
@@ -73,7 +73,7 @@ class HandedOut:
         assert self.roots.setdefault(size, root) == root, "two trees of one size"
 
     def check(self, log: Log) -> None:
-        """The log extends every checkpoint ever handed out, and has every leaf once, where it was said to be."""
+        """Assert that the log extends every checkpoint handed out, and has every leaf once, at the promised index."""
         last = log.latest.checkpoint
         for size, root in self.roots.items():
             verify_consistency(size, root, last.size, last.root, log.consistency(size, last.size))

@@ -168,7 +168,7 @@ def serve(files: dict[str, bytes]) -> Iterator[LogServer]:
         daemon_threads = True
 
         def handle_error(self, *arguments: object) -> None:
-            """A client that hung up is no news."""
+            """Ignore errors: it is normal for a client to disconnect."""
 
     http = Server(("127.0.0.1", 0), Handler)
     server = LogServer(f"http://127.0.0.1:{http.server_address[1]}", [])

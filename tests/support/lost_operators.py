@@ -1,4 +1,4 @@
-"""A committee whose operator lost her keys, and the custodians' own operators, who put new ones in her place."""
+"""Steps that replace an operator who lost her keys, as the custodians' own operators perform them."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def next_roster(committee: Committee, *people: LoadedKeys, **changes: object) ->
 
 @contextmanager
 def offline(committee: Committee, custodian: str) -> Iterator[OperatorRecovery]:
-    """As the command does it with ``--offline``: nothing but the keystore, which must not be open."""
+    """Open only the keystore, like the command does with ``--offline``. The keystore must not be open already."""
     store = Keystore.open(load_config(committee.directory(custodian)).keystore, PASSPHRASE)
     try:
         yield OperatorRecovery(store, KeptTime(committee.clock, store))
@@ -61,7 +61,7 @@ def announce_all(committee: Committee, envelope: bytes, names: Iterable[str]) ->
 
 
 def sign_all(committee: Committee, envelope: bytes, names: Iterable[str]) -> bytes:
-    """The file goes from one custodian's operator to the next."""
+    """Sign the envelope at each of these custodians in turn."""
     for name in names:
         with offline(committee, name) as recovery:
             envelope = recovery.sign(envelope)
@@ -77,7 +77,7 @@ def renew_documents(folder: Path, people: Iterable[LoadedKeys], now: int) -> Non
 
 
 def install_everywhere(committee: Committee, envelope: bytes, *people: LoadedKeys) -> Roster:
-    """Every custodian's operator accepts the roster and takes the new operators' documents. None may be open."""
+    """Install the roster and the new operators' documents at every custodian. No custodian may be open."""
     assert not committee.nodes
     for name in committee.ids:
         folder = committee.directory(name)
@@ -90,7 +90,7 @@ def install_everywhere(committee: Committee, envelope: bytes, *people: LoadedKey
 
 
 def wait_a_week(directory: Path, passphrase: str = PASSPHRASE) -> None:
-    """As if a stopped custodian's announcement were a week older: for processes, whose clock no test can move."""
+    """Make a stopped custodian's announcement a week older. This is for processes, whose clock the test cannot move."""
     store = Keystore.open(load_config(directory).keystore, passphrase)
     table = "operator_recoveries"
     ((sealed, at),) = store.select("SELECT sealed, announced_at FROM operator_recoveries")

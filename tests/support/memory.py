@@ -1,4 +1,4 @@
-"""Reading another process's memory, as somebody who owns its machine would."""
+"""Searches another process's memory, like an attacker who controls its machine."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def can_read_memory(pid: int) -> bool:
 
 
 def find_in_memory(pid: int, needles: Mapping[str, bytes]) -> set[str]:
-    """Names of the needles that stand anywhere in the process's readable, writable mappings."""
+    """Return the names of the needles that occur in the process's readable, writable mappings."""
     found: set[str] = set()
     longest = max(len(needle) for needle in needles.values())
     with Path(f"/proc/{pid}/mem").open("rb", buffering=0) as memory:
@@ -26,7 +26,7 @@ def find_in_memory(pid: int, needles: Mapping[str, bytes]) -> set[str]:
                 memory.seek(at)
                 try:
                     data = memory.read(min(4 << 20, end - at))
-                except OSError:  # a mapping that the kernel does not let out, such as [vvar]
+                except OSError:  # a mapping that the kernel does not let us read, such as [vvar]
                     break
                 if not data:
                     break
@@ -46,7 +46,7 @@ def _mappings(pid: int) -> Iterable[tuple[int, int]]:
 
 
 def find_in_files(folder: Path, needles: Mapping[str, bytes]) -> set[str]:
-    """Names of the needles that stand in any file below ``folder``."""
+    """Return the names of the needles that occur in any file below ``folder``."""
     found: set[str] = set()
     for path in sorted(folder.rglob("*")):
         if path.is_file():

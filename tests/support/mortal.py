@@ -30,7 +30,7 @@ def dying_command(*arguments: str) -> list[str]:
 
 
 class MortalCustodian:
-    """The real process, armed to die; whoever calls it finds out, starts it again and repeats the call."""
+    """A real custodian process that is set to die. The caller notices the death, restarts it and repeats the call."""
 
     def __init__(self, committee: Committee, custodian_id: str) -> None:
         self._committee = committee
@@ -53,7 +53,7 @@ class MortalCustodian:
         return line
 
     async def call(self, method: Callable[[grpc.aio.Channel], Awaitable[T]]) -> T:
-        """One call. Raises :class:`UnavailableError` when the custodian died of it."""
+        """Make one call. Raises :class:`UnavailableError` if the custodian died during the call."""
         async with self._committee.channel(self.id, self.address) as channel:
             try:
                 return await method(channel)

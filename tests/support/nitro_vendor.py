@@ -40,7 +40,7 @@ def name(common_name: str) -> x509.Name:
 
 @dataclass(frozen=True)
 class Link:
-    """One certificate to be made; the defaults are those of a certificate that is in its place."""
+    """The description of a certificate to create. The defaults give a valid certificate."""
 
     subject: str
     key: Any = field(default_factory=new_key)

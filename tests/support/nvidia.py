@@ -1,7 +1,7 @@
-"""A GPU vendor of NVIDIA's shape for tests: chains, reports, RIMs and OCSP responses, each of which can be made wrong.
+"""A fake NVIDIA for tests. It makes chains, reports, RIMs and OCSP responses, and a test can make each one invalid.
 
-The certificates, the SPDM exchange and the XML are laid out as real ones are, so that the code under test needs no
-other path for them. Only the roots are other ones, and tests pin those.
+The certificates, the SPDM exchange and the XML have the real layout, so the code under test needs no special path for
+them. Only the roots differ, and tests pin those.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ VBIOS_INDICES = (*range(7), *range(8, 13))
 
 @dataclass(frozen=True)
 class Link:
-    """One certificate to be made: its subject, and what a test may want otherwise."""
+    """The description of a certificate to create: its subject, and the properties that a test may change."""
 
     common_name: str
     subject_serial: str = ""
@@ -133,7 +133,7 @@ def _moment(seconds: int) -> datetime:
 
 
 def certify(link: Link, issuer: Authority | None, key: ec.EllipticCurvePrivateKey | None = None) -> Authority:
-    """A certificate by ``issuer``, or by itself."""
+    """Create a certificate signed by ``issuer``, or a self-signed one if there is no issuer."""
     key = key or ec.generate_private_key(link.curve)
     issuer_key = issuer.key if issuer else key
     subject = _name(link)
@@ -335,7 +335,7 @@ class Gpu:
 
 
 def gpu(number: int = 0) -> Gpu:
-    """The same GPU for the same number; all have one vendor's certificates above their own."""
+    """Return the GPU with this number, always the same one. All GPUs have the same vendor certificates."""
     return _gpu(number)
 
 
@@ -403,7 +403,7 @@ def resource(index: int, values: Sequence[bytes | str], *, active: str = "True",
 
 
 def resources(active: Iterable[int]) -> list[str]:
-    """Sixty-four of them, as NVIDIA has it, with a second alternative here and there."""
+    """Return 64 Resource elements, like NVIDIA's RIMs have. Some have a second alternative."""
     chosen = set(active)
     lines = []
     for index in range(64):
@@ -544,7 +544,7 @@ def responder(issuer: Authority, **changes: object) -> Authority:
 
 
 def ocsp_responses(chain: Chain, first: int = 0) -> list[bytes]:
-    """One for each certificate from ``first`` on, but the root's."""
+    """Return a response for each certificate from position ``first`` on, except the root."""
     return [
         ocsp_response(chain.links[position], chain.links[position + 1])
         for position in range(first, len(chain.links) - 1)

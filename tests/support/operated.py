@@ -1,4 +1,4 @@
-"""A local cluster with two operators, run as they would: by the commands, and by files put where they belong."""
+"""A local cluster with two operators, who manage it only by running commands and copying files."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Operated(Running):
         return _answer([*program("keyquorum"), *arguments, *options], status, KEYQUORUM_PASSPHRASE=passphrase)
 
     def later(self, *arguments: str, status: int = 0) -> Future[Json]:
-        """The same, for a command that waits for somebody."""
+        """Start a command that waits for another person, and leave it running."""
         pool = ThreadPoolExecutor(1)
         found = pool.submit(lambda: self.client(*arguments, status=status))
         pool.shutdown(wait=False)
@@ -89,7 +89,7 @@ class Operated(Running):
         return signed
 
     def install_roster(self, file: Path, *also: str) -> None:
-        """Where everybody reads it; the one before goes to the folder of earlier ones."""
+        """Copy the roster to the coordinator, the worker, every custodian, and the new custodians in ``also``."""
         names = [name for name, _ in self.layout.custodians]
         for place in (self.layout.coordinator, self.layout.worker, *map(self.layout.custodian, (*names, *also))):
             shutil.copy(file, place / "roster.json")
@@ -136,7 +136,7 @@ def operated(root: Path) -> Iterator[Operated]:
 
 
 def _second_operator(layout: Layout) -> None:
-    """As if two operators had made the first roster together, and asked for both of them from then on."""
+    """Change the cluster as if two operators had made the first roster, which requires both signatures."""
     passphrase = layout.owner_passphrase.read_text()
     create_keys(layout.root, "per", "operator", passphrase)
     ops, per = (

@@ -1,4 +1,4 @@
-"""Policies for tests: engines and requests made of little, and a signed bundle that lets everything through."""
+"""Policies for tests: minimal engines and requests, and a signed bundle that permits everything."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def bundle(
     issued_at: int | None = None,
     seconds: int = 365 * 86400,
 ) -> bytes:
-    """A signed bundle for these custodians, or for the coordinator where there are none."""
+    """Return a signed bundle for these custodians. Without custodians, the bundle is for the coordinator."""
     ids = tuple(custodians)
     body = PolicyBundle.make("custodian" if ids else "coordinator", ids, {"test.cedar": text}).body()
     start = int(time.time()) - 60 if issued_at is None else issued_at

@@ -1,5 +1,7 @@
-"""A PostgreSQL server of the tests' own: a private cluster in a folder, on loopback, gone when they are done. And what
-can be between it and a coordinator: a network that breaks or says nothing, or PgBouncer."""
+"""A private PostgreSQL server for tests, in a folder and on loopback. It is removed when the tests end.
+
+A test can put PgBouncer between it and a coordinator, or a network that breaks or goes silent.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ _READY_SECONDS = 30.0
 
 
 def _programs() -> Path:
-    """The folder with initdb and postgres; skips the test, saying why, where there is none."""
+    """Return the folder with initdb and postgres. Skips the test, with the reason, if they are not installed."""
     found = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"), key=lambda path: int(path.parts[4]))
     if found:
         return found[-1].parent
@@ -38,7 +40,7 @@ def _programs() -> Path:
 
 
 def _unprivileged() -> dict[str, object]:
-    """PostgreSQL refuses to run as root: somebody else then, as arguments of subprocess."""
+    """Return the subprocess arguments that run as another user, because PostgreSQL refuses to run as root."""
     if os.getuid() != 0:
         return {}
     for name in ("postgres", "nobody"):
@@ -78,7 +80,7 @@ class Postgres:
         return f"{base}/{name}"
 
     def terminate_lock_holders(self) -> int:
-        """End the sessions that hold an advisory lock, as a broken connection would; how many there were."""
+        """End the sessions that hold an advisory lock, as a broken connection would. Return their number."""
         with self.connect() as connection:
             rows = connection.execute(
                 "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND granted"
@@ -145,7 +147,7 @@ class Wire:
 
 @contextlib.contextmanager
 def bouncer(server: Postgres, mode: str) -> Iterator[int]:
-    """PgBouncer before the server, in pool mode ``mode``: its port. Skips the test where there is none."""
+    """Run PgBouncer in front of the server in pool mode ``mode``, and yield its port. Skips the test without it."""
     program = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None:
         pytest.skip("no PgBouncer here: install pgbouncer (Debian) and run again")

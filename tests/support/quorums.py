@@ -1,4 +1,4 @@
-"""Random committees and rules for property tests, and a reading of rules that shares nothing with the product's."""
+"""Random committees and rules for property tests, and an evaluator of rules that is independent of the product's."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ JURISDICTIONS = ("CH", "DE", "FR", "SE")
 
 
 def committee(size: int, spread: int = 4) -> tuple[Custodian, ...]:
-    """``ch-1``-like custodians, dealt over the first ``spread`` jurisdictions."""
+    """Return custodians with ids like ``ch-1``, distributed over the first ``spread`` jurisdictions."""
     names = [JURISDICTIONS[i % spread] for i in range(size)]
     return tuple(Custodian(f"{name.lower()}-{i // spread + 1}", name) for i, name in enumerate(names))
 
 
 def qualifies(rule: Mapping[str, Any], custodians: Iterable[Custodian], chosen: Iterable[str]) -> bool:
-    """The definition read literally, over sets of names (docs/spec/derivation.md)."""
+    """Evaluate the rule on sets of names, literally as docs/spec/derivation.md defines it."""
     everyone = {c.id: c.jurisdiction for c in custodians}
     have = set(chosen) & set(everyone)
 
@@ -58,7 +58,7 @@ def _text(value: object) -> str:
 
 @st.composite
 def rules(draw: st.DrawFn, custodians: tuple[Custodian, ...], depth: int = 2) -> dict[str, object]:
-    """A rule inside the grammar; it may still be one that is refused."""
+    """Generate a rule that fits the grammar. The product may still refuse it."""
     ids = [c.id for c in custodians]
     places = sorted({c.jurisdiction for c in custodians})
     kinds = ["at_least", "of", "jurisdictions", "include"] + (["all_of", "any_of"] if depth else [])

@@ -1,4 +1,4 @@
-"""A TCP relay that keeps every byte: what somebody who owns the network records."""
+"""A TCP relay that records every byte, like an attacker who controls the network."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A custodian's keys renewed, as its own operator and the cluster's operators do it together."""
+"""Renews a custodian's keys, with the steps of its own operator and of the cluster's operators."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ NEXT = "next-"
 
 
 def prepared(committee: Committee, name: str, *, again: bool = False) -> Renewal:
-    """The custodian has new keys ready."""
+    """Prepare new keys at the custodian."""
     node = committee.open(name)
     return prepare(node.config, node.keystore, node.roster, int(committee.clock()), again=again)
 
 
 def renew(committee: Committee, name: str) -> Renewal:
-    """New keys, the next roster, and everyone started again under it."""
+    """Make new keys and the next roster, and reopen the custodians under that roster."""
     made = prepared(committee, name)
     was_open = list(committee.nodes)
     committee.close()
@@ -44,5 +44,5 @@ def copied(committee: Committee, name: str, to: Path) -> Path:
 
 
 def open_copy(committee: Committee, folder: Path) -> Node:
-    """What a thief who knows the passphrase can do with a copy."""
+    """Open a stolen copy, like a thief who knows the passphrase."""
     return open_node(folder, PASSPHRASE, clock=committee.clock)

@@ -1,4 +1,4 @@
-"""A custodian wrecked and restored from a backup, as its operator and the cluster's would do it."""
+"""Destroys a custodian and restores it from a backup, with the steps of its operator and the cluster's operators."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def back_up(committee: Committee, custodian: str, recipients: Iterable[Recipient
 
 
 def restored(committee: Committee, custodian: str, backup: bytes) -> Restored:
-    """Into the custodian's folder, whose old one is moved to ``ID.old`` first."""
+    """Restore the backup into the custodian's folder. The old folder is first moved to ``ID.old``."""
     folder, operators = committee.directory(custodian), committee.folder / "operators.json"
     if folder.exists():
         folder.rename(folder.with_name(f"{custodian}.old"))
@@ -54,8 +54,10 @@ def restored(committee: Committee, custodian: str, backup: bytes) -> Restored:
 
 
 def enrol(committee: Committee, card: RosterCustodian, prefix: str = "") -> None:
-    """The next roster, with the card in the place of that custodian's, in everybody's folder. None may be open.
-    ``prefix``: under which the custodian's keystore has the card's keys."""
+    """Write the next roster, with ``card`` in place of that custodian's old card, to every folder.
+
+    No custodian may be open. ``prefix`` is the prefix of the card's keys in the custodian's keystore.
+    """
     assert not committee.nodes
     old = committee.roster
     committee.roster = dataclasses.replace(
@@ -72,13 +74,13 @@ def enrol(committee: Committee, card: RosterCustodian, prefix: str = "") -> None
     store.close()
     for custodian_id in committee.ids:
         equip(committee.folder, custodian_id, committee.owner.name)
-        rosters = committee.directory(custodian_id) / "rosters"  # for whoever was away for several versions
+        rosters = committee.directory(custodian_id) / "rosters"  # for custodians that missed several versions
         rosters.mkdir(exist_ok=True)
         (rosters / f"{committee.roster.version}.json").write_bytes(committee.roster_envelope)
 
 
 def wreck_and_restore(committee: Committee, custodian: str, backup: bytes = b"") -> Restored:
-    """Back up (unless it was done before), wreck, restore, enrol the new card; all closed afterwards."""
+    """Back up (unless ``backup`` is given), destroy, restore, and enrol the new card. Leaves all custodians closed."""
     backup = backup or back_up(committee, custodian)
     committee.close()
     made = restored(committee, custodian, backup)
@@ -87,7 +89,7 @@ def wreck_and_restore(committee: Committee, custodian: str, backup: bytes = b"")
 
 
 def approve(node: Node) -> None:
-    """Its operator says yes."""
+    """Approve the restore as the custodian's operator."""
     (row,) = node.ceremonies.approvals.pending()
     assert row.kind == "restore"
     node.ceremonies.approvals.decide(row.request_id, row.subject, approve=True)

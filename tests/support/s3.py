@@ -1,4 +1,4 @@
-"""A small object store on loopback that speaks S3, and can refuse or say nothing."""
+"""A small S3 object store on loopback. A test can make it refuse requests or stay silent."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""Evidence as a TPM would make it, by keys in software, so that a fresh clone tests every check without a TPM.
+"""Makes TPM evidence with software keys, so that a fresh clone can test every check without a TPM.
 
-Structures are written here by hand and not through the code under test: two readings of the specification, not one.
+The structures are written by hand, not by the code under test. This gives two independent readings of the
+specification.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ def tpm2b(data: bytes) -> bytes:
 
 @dataclass(frozen=True)
 class QuoteFields:
-    """A ``TPMS_ATTEST`` to be, each field as it will be written."""
+    """The fields of a ``TPMS_ATTEST``, exactly as they will be written."""
 
     magic: int = 0xFF544347
     type: int = 0x8018
@@ -92,7 +93,7 @@ class QuoteFields:
 
 @dataclass(frozen=True)
 class SoftKey:
-    """A key of a TPM that is none."""
+    """A software key that acts as a TPM's key."""
 
     private: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey
 
@@ -117,7 +118,7 @@ class SoftKey:
         name_hash: str = "sha256",
         symmetric: tuple[int, int, int] | None = None,
     ) -> bytes:
-        """``TPM2B_PUBLIC``; ``scheme`` empty: RSASSA or ECDSA, ``None``: none."""
+        """Return the ``TPM2B_PUBLIC``. An empty ``scheme`` means RSASSA or ECDSA, and ``None`` means no scheme."""
         is_rsa = isinstance(self.private, rsa.RSAPrivateKey)
         if scheme == "":
             scheme = "rsassa" if is_rsa else "ecdsa"

@@ -43,8 +43,10 @@ class SoftToken:
 
 
 def a_token() -> SoftToken:
-    """One that no other test uses. The library looks once a process where tokens are and which, so all are there from
-    the first call on."""
+    """Return a token that no other test uses.
+
+    The library looks for tokens only once per process, so the first call creates all of them.
+    """
     if not _pool:
         folder = Path(tempfile.mkdtemp(prefix="keyquorum-softhsm-"))
         atexit.register(shutil.rmtree, folder, ignore_errors=True)

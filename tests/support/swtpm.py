@@ -27,14 +27,14 @@ EK_HANDLES = {"rsa": "0x81010001", "ecc": "0x81010016"}
 
 
 def require_swtpm() -> None:
-    """Skip the test, saying why, where a program is absent."""
+    """Skip the test, with the reason, if a required program is missing."""
     missing = [each for each in _PROGRAMS if shutil.which(each) is None]
     if missing:
         pytest.skip(f"no {', '.join(missing)}: install swtpm, swtpm-tools and tpm2-tools")
 
 
 def require_pytss() -> None:
-    """Skip the test, saying why, where the worker's own way to a TPM is absent."""
+    """Skip the test, with the reason, if tpm2-pytss is missing. The worker uses it to reach a TPM."""
     require_swtpm()
     os.environ.setdefault("TSS2_LOG", "all+NONE")
     try:
@@ -150,7 +150,7 @@ class Swtpm:
         return _run(arguments, self.folder, TPM2TOOLS_TCTI=self._tcti)
 
     def reset(self, *, orderly: bool = True) -> None:
-        """Power it off, announced or not, and on again."""
+        """Power the TPM off, with or without a shutdown command, and on again."""
         if orderly:
             self.tool("tpm2_shutdown", "--clear")
         _run(["swtpm_ioctl", "--unix", self.folder / "tpm.ctrl", "-i"], self.folder)
@@ -198,7 +198,7 @@ class Swtpm:
         """The secret in a credential. Raises :class:`AssertionError` where the TPM refuses."""
         (self.folder / "credential").write_bytes(credential_file)
         activate = ("tpm2_activatecredential", "-c", ak.handle, "-C", EK_HANDLES[kind], "-i", "credential")
-        if kind == "ecc":  # its template lets an empty password in; the RSA one asks for a policy session
+        if kind == "ecc":  # its template accepts an empty password; the RSA one needs a policy session
             self.tool(*activate, "-o", "secret")
             return (self.folder / "secret").read_bytes()
         self.tool("tpm2_startauthsession", "--policy-session", "-S", "session.ctx")

@@ -55,7 +55,7 @@ def key_usage(*granted: str) -> x509.KeyUsage:
 
 @dataclass(frozen=True)
 class Maker:
-    """A maker of TPMs with a root and an issuing CA; fields are what a test makes wrong."""
+    """A maker of TPMs with a root and an issuing CA. A test changes the fields to get invalid certificates."""
 
     root_key: SoftKey
     issuing_key: SoftKey

@@ -1,4 +1,4 @@
-"""A worker's machine with a TPM of its own, and whoever keeps the inventory: what both people do, in a test."""
+"""The two sides of enrolling a TPM: a worker's machine, and the operator who maintains the inventory."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def machine(manufacturer: Manufacturer, name: str) -> Machine:
 
 
 class Registrar:
-    """Who keeps the inventory, with the maker's certificates and a folder for each enrolment."""
+    """The operator who maintains the inventory. Has the maker's certificates and a folder for each enrolment."""
 
     def __init__(self, manufacturer: Manufacturer, folder: Path) -> None:
         issuer, root = manufacturer.certificates

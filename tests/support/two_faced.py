@@ -1,7 +1,7 @@
-"""A coordinator with the ledger's keys that shows different custodians different histories, and its accomplices.
+"""A malicious coordinator that has the ledger's keys and shows different histories to different custodians.
 
-Honest custodians are real ones and answer by their own code. Corrupt ones are keys: they cosign whatever they are asked
-to, at whatever time.
+Honest custodians are real and run their own code. Corrupt custodians are only keys: they cosign anything, with any
+timestamp.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ __all__ = ["TwoFaced"]
 
 
 class TwoFaced:
-    """``corrupt``: the custodians that work for it."""
+    """The malicious coordinator. ``corrupt`` names the custodians that work for it."""
 
     def __init__(self, committee: Committee, corrupt: Collection[str]) -> None:
         self.committee = committee
@@ -31,8 +31,10 @@ class TwoFaced:
         """By the id of each history, the independent witnesses that see it."""
 
     def vouch(self, log: MemoryLog, *honest: str) -> SignedCheckpoint:
-        """These honest custodians see a history as it is and cosign it, and so do the independent witnesses that are
-        shown this one. Then the custodians hear who else did."""
+        """Have these honest custodians cosign a history, along with the independent witnesses that see it.
+
+        Then show the custodians the other cosignatures.
+        """
         signed = log.cosigned(by=self.corrupt)
         for name in honest:
             witness = self.committee.nodes[name].witness
@@ -48,7 +50,7 @@ class TwoFaced:
         return signed
 
     def release(self, log: MemoryLog, *honest: str) -> dict[str, Reason | None]:
-        """A new release in this history: what each of these honest custodians answers, None for a share."""
+        """Request a new release in this history. Return each honest custodian's refusal reason, or None for a share."""
         committee = self.committee
         envelope = manifest.sign_manifest(committee.manifest(), committee.owner.identity)
         request = ReleaseRequest(envelope, b"", committee.leaf(envelope, b"").to_bytes())

@@ -1,4 +1,7 @@
-"""Real evidence, which is never committed: in ``KEYQUORUM_VECTORS``, or ``../shared/vectors`` beside the checkout."""
+"""Finds real evidence, which is never committed: in ``KEYQUORUM_VECTORS`` or ``../shared/vectors``.
+
+The second path is relative to the checkout.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ VECTORS = Path(os.environ.get("KEYQUORUM_VECTORS") or _BESIDE)
 
 
 def vectors_folder() -> Path:
-    """Where the vectors are; skips the test, saying why, where the folder is absent."""
+    """Return the folder of vectors. Skips the test, with the reason, if it is missing."""
     if not VECTORS.is_dir():
         pytest.skip(f"no evidence vectors: set KEYQUORUM_VECTORS (looked for {VECTORS.name} in {VECTORS.parent.name})")
     return VECTORS

@@ -38,7 +38,7 @@ CREATED_AT = 1_700_000_000
 """When the vendor's and the chip's certificates begin; they last 25 and 7 years."""
 MEASUREMENT = bytes(range(48))
 MACHINE = {"name": "zrh-1", "region": "CH", "provider": "example-cloud", "model": "gpu.8", "owner": "example"}
-"""Where the inventory of :func:`inventory_json` says that the chip stands."""
+"""The chip's location in the inventory of :func:`inventory_json`."""
 
 
 def development_vendor(product: Product = Product.MILAN) -> DevelopmentVendor:
@@ -104,7 +104,7 @@ def inventory_json(chip: DevelopmentChip | None = None, **hardware: list[str]) -
 def bulletin(
     kind: str, body: Mapping[str, Any], version: int = 1, *, cluster: str = "demo", now: int = CREATED_AT
 ) -> Bulletin:
-    """A document that is in date for a hundred years."""
+    """Return a bulletin that is valid for a hundred years."""
     return Bulletin(cluster, kind, version, now, now + 100 * 365 * 86400, body)
 
 

@@ -1,4 +1,4 @@
-"""A log, one custodian's keystore and its witness, and two peers that cosign: what a witness's tests begin with."""
+"""The setup for witness tests: a log, one custodian's keystore and witness, and two peers that cosign."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class Scene:
         return self.witness
 
     def vouch(self) -> None:
-        """The others, a quorum, cosign the log as it is, and this custodian hears of it."""
+        """Have the other custodians, a quorum, cosign the current log, and show that to this custodian."""
         self.witness.update(self.log.update(self.witness.size, cosigned=self.log.cosigned(by=OTHERS)))
 
     def show(self, leaf: bytes = b"leaf") -> Inclusion:
@@ -58,7 +58,7 @@ class Scene:
 
 
 def make_scene(folder: Path) -> Scene:
-    """With a keystore of its own, to be closed."""
+    """Create a scene with its own keystore. The caller must close the keystore."""
     path = folder / "k.db"
     keystore = Keystore.create(
         path, ME, Identity.generate(), RecipientKey.generate(), COSIGNERS[ME], "p", opslimit=1, memlimit=8 << 10
