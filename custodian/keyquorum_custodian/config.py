@@ -144,7 +144,7 @@ def render_config(config: CustodianConfig) -> str:
     """The text of custodian.toml for this configuration. Names and addresses are already checked, so they need no
     escaping."""
     return (
-        "# A keyquorum custodian. Every member is described in docs/custodian.md.\n"
+        "# A keyquorum custodian. Every member is described in docs/spec/configuration.md.\n"
         f'id = "{config.id}"\n'
         f'jurisdiction = "{config.jurisdiction}"\n'
         f'cluster = "{config.cluster}"\n'
