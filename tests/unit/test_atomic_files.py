@@ -138,3 +138,10 @@ def test_a_staged_file_that_cannot_be_synced_is_removed(tmp_path: Path, monkeypa
     with pytest.raises(OSError, match="No space"):
         write_staged(tmp_path / "a", b"one")
     assert contents(tmp_path) == {}
+
+
+def test_a_private_file_needs_no_change_of_its_mode(tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "fchmod", full)
+    with atomic_file(tmp_path / "a") as file:
+        file.write(b"new")
+    assert contents(tmp_path) == {"a": b"new"}

@@ -97,7 +97,7 @@ class StagedFile:
     """A temporary file for ``path``, open for reading and writing. Raises :class:`OSError`.
 
     Write to ``file``, call :meth:`finish`, and pass ``temporary`` to :func:`publish`. After an error, call
-    :meth:`discard`. The file gets exactly ``mode``, whatever the umask is; until it is finished, it has mode 0600.
+    :meth:`discard`. The file is created with mode 0600. When it is finished it gets ``mode``, whatever the umask is.
 
     By default the name is ``.NAME.RANDOM.partial``, next to ``path``. With a fixed name in ``temporary``, the next
     attempt removes the file that a crash left. Only one process at a time may use a fixed name.
@@ -118,7 +118,8 @@ class StagedFile:
     def finish(self, *, durable: bool = True) -> None:
         """Set the mode, sync the file to the disk, and close it. Windows cannot rename an open file."""
         self.file.flush()
-        if sys.platform != "win32":  # there, a file has the permissions of its folder
+        # Windows uses the folder's permissions. Some removable disks refuse even a change to the present mode.
+        if sys.platform != "win32" and self._mode != 0o600:
             os.fchmod(self.file.fileno(), self._mode)
         if durable:
             os.fsync(self.file.fileno())
