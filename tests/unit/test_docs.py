@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -76,3 +77,14 @@ def test_the_manual_stays_short():
     """Exact formats and rules belong in docs/spec, reasons in docs/adr, and options in ``--help``."""
     pages = [*(ROOT / "docs").glob("*.md"), *(ROOT / "docs/runbooks").glob("*.md")]
     assert sum(len(page.read_text().split()) for page in pages if page.name != "api.md") <= 18_000
+
+
+@pytest.mark.parametrize("role", ["core", "custodian", "coordinator", "client", "worker"])
+def test_the_map_has_the_layers_of_the_import_contracts(role):
+    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    (layers,) = (each["layers"] for each in contracts if re.fullmatch(f"layers of (the )?{role}", each["name"]))
+    depth = {name: number for number, layer in enumerate(layers) for name in layer.split(" | ") if name != "__main__"}
+    table = (ROOT / "docs/architecture.md").read_text().partition(f"### {role}\n")[2].partition("\n#")[0]
+    named = re.findall(r"`(\w+)`", " ".join(row.split("|")[1] for row in table.strip().splitlines()))
+    assert sorted(named) == sorted(depth)
+    assert named == sorted(named, key=depth.get)
