@@ -9,13 +9,34 @@ from __future__ import annotations
 
 import hashlib
 import re
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Final
+from typing import Annotated, Final
 
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelope, sign
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.names import CLUSTER, CUSTODIAN_ID, KEY_ID, PRINCIPAL, SHA256_HEX, check, within
+from keyquorum_core.encoding.members import (
+    Bool,
+    Cluster,
+    KeyId,
+    Kind,
+    Sha256,
+    check_members,
+    enum,
+    integer,
+    one_of,
+    optional,
+    read_members,
+    records,
+    sequence,
+    text,
+    write_members,
+)
+from keyquorum_core.encoding.names import (
+    CUSTODIAN_ID,
+    MAX_INTEGER,
+    PRINCIPAL,
+)
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -68,8 +89,6 @@ MAX_CHECKS: Final = 64
 MAX_MOMENTS: Final = 1000
 _MAX_MS: Final = 7 * 24 * 3600 * 1000
 _MAX_REPORT: Final = 700 << 10
-_STEPS: Final = re.compile(r"[a-z]{2,16}", re.ASCII)
-_REASON: Final = re.compile(r"(?:[A-Z][A-Z0-9_]{1,39})?", re.ASCII)
 
 
 class Outcome(StrEnum):
@@ -81,41 +100,36 @@ class Outcome(StrEnum):
     """A part of a full drill that could not run this time. Its ``cause`` says why."""
 
 
-def clip(text: str) -> str:
-    """Make ``text`` fit into a report: one printable line of at most 400 characters."""
-    line = " ".join("".join(c if c.isprintable() else " " for c in text).split())
+def clip(words: str) -> str:
+    """Make ``words`` fit into a report: one printable line of at most 400 characters."""
+    line = " ".join("".join(c if c.isprintable() else " " for c in words).split())
     return line if len(line) <= MAX_TEXT else line[: MAX_TEXT - 1] + "…"
+
+
+_LINE: Final = Kind(
+    f"one printable line of at most {MAX_TEXT} characters",
+    lambda value: isinstance(value, str) and clip(value) == value,
+)
+_MILLISECONDS: Final = integer(0, _MAX_MS)
+_STEP: Final = text("[a-z]{2,16}")
+_CUSTODIAN_OR_NONE: Final = text(f"({CUSTODIAN_ID.pattern})?")
+# Only readers limit the number of a part's custodians.
+_CUSTODIANS: Final = replace(sequence(text(CUSTODIAN_ID), MAX_INTEGER), read=sequence(text(CUSTODIAN_ID), 64).read)
 
 
 @dataclass(frozen=True, slots=True)
 class Check:
     """One check of a drill: what was checked, the expected result and the actual result."""
 
-    what: str
-    expected: str
-    actual: str
-    passed: bool
+    what: Annotated[str, _LINE]
+    expected: Annotated[str, _LINE]
+    actual: Annotated[str, _LINE]
+    passed: Bool
 
     def __post_init__(self) -> None:
-        for text in (self.what, self.expected, self.actual):
-            _check_text(text, "a check's text")
+        check_members(self, "check of a drill")
         if not self.what:
             raise _bad("a check does not say what it checked", "a text", "")
-
-    def as_json(self) -> dict[str, object]:
-        return {"actual": self.actual, "expected": self.expected, "passed": self.passed, "what": self.what}
-
-    @classmethod
-    def read(cls, value: object) -> Check:
-        fields = Fields(value, "check")
-        found = cls(
-            what=fields.text("what", max_length=MAX_TEXT),
-            expected=fields.text("expected", max_length=MAX_TEXT, allow_empty=True),
-            actual=fields.text("actual", max_length=MAX_TEXT, allow_empty=True),
-            passed=fields.boolean("passed"),
-        )
-        fields.done()
-        return found
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,28 +145,19 @@ class Part:
     all of them passed, and there is no cause.
     """
 
-    kind: str
-    at_ms: int
-    duration_ms: int
-    outcome: Outcome
-    custodians: tuple[str, ...] = ()
-    detect_ms: int | None = None
-    recover_ms: int | None = None
-    reason: str = ""
-    cause: str = ""
-    checks: tuple[Check, ...] = ()
+    kind: Annotated[str, one_of(ABOUT)]
+    at_ms: Annotated[int, _MILLISECONDS]
+    duration_ms: Annotated[int, _MILLISECONDS]
+    outcome: Annotated[Outcome, enum(Outcome)]
+    custodians: Annotated[tuple[str, ...], _CUSTODIANS] = ()
+    detect_ms: Annotated[int | None, optional(_MILLISECONDS)] = None
+    recover_ms: Annotated[int | None, optional(_MILLISECONDS)] = None
+    reason: Annotated[str, text("(?:[A-Z][A-Z0-9_]{1,39})?")] = ""
+    cause: Annotated[str, _LINE] = ""
+    checks: Annotated[tuple[Check, ...], records(Check, MAX_CHECKS)] = ()
 
     def __post_init__(self) -> None:
-        if self.kind not in ABOUT:
-            raise _bad("unknown kind of drill", ", ".join(ABOUT), self.kind)
-        for value in (self.at_ms, self.duration_ms, self.detect_ms or 0, self.recover_ms or 0):
-            within(value, "a drill's milliseconds", 0, _MAX_MS)
-        for name in self.custodians:
-            check(CUSTODIAN_ID, name, "custodian id")
-        check(_REASON, self.reason, "reason code")
-        _check_text(self.cause, "a part's cause")
-        if len(self.checks) > MAX_CHECKS:
-            raise _bad("too many checks", f"at most {MAX_CHECKS}", len(self.checks))
+        check_members(self, "part of a drill")
         sound = bool(self.checks) and all(each.passed for each in self.checks) and not (self.reason or self.cause)
         if self.outcome is Outcome.PASSED and not sound:
             raise _bad("a part claims to have passed, but did not", "only passed checks, and no cause", self.kind)
@@ -162,77 +167,25 @@ class Part:
             raise _bad("a skipped part has checks or no cause", "no checks, and a cause", self.kind)
 
     def as_json(self) -> dict[str, object]:
-        measured = {"detect_ms": self.detect_ms, "recover_ms": self.recover_ms}
-        return {
-            "at_ms": self.at_ms,
-            "cause": self.cause,
-            "checks": [each.as_json() for each in self.checks],
-            "custodians": list(self.custodians),
-            "duration_ms": self.duration_ms,
-            "kind": self.kind,
-            "outcome": str(self.outcome),
-            "reason": self.reason,
-        } | {name: value for name, value in measured.items() if value is not None}
+        return write_members(self)
 
     @classmethod
     def read(cls, value: object) -> Part:
-        fields = Fields(value, "part of a drill")
-        found = cls(
-            kind=fields.text("kind", max_length=32),
-            at_ms=fields.integer("at_ms"),
-            duration_ms=fields.integer("duration_ms"),
-            outcome=_outcome(fields),
-            custodians=fields.texts("custodians", max_items=64, max_length=32),
-            detect_ms=fields.integer("detect_ms") if "detect_ms" in fields else None,
-            recover_ms=fields.integer("recover_ms") if "recover_ms" in fields else None,
-            reason=fields.text("reason", max_length=40, allow_empty=True),
-            cause=fields.text("cause", max_length=MAX_TEXT, allow_empty=True),
-            checks=tuple(Check.read(each) for each in fields.list("checks", max_items=MAX_CHECKS)),
-        )
-        fields.done()
-        return found
+        return read_members(cls, Fields(value, "part of a drill"))
 
 
 @dataclass(frozen=True, slots=True)
 class Moment:
     """One entry of the timeline. ``step`` is start, inject, detect, recover, undo, check, note or done."""
 
-    at_ms: int
-    kind: str
-    step: str
-    custodian: str
-    text: str
+    at_ms: Annotated[int, _MILLISECONDS]
+    kind: Annotated[str, one_of(NAMES)]
+    step: Annotated[str, _STEP]
+    custodian: Annotated[str, _CUSTODIAN_OR_NONE]
+    text: Annotated[str, _LINE]
 
     def __post_init__(self) -> None:
-        within(self.at_ms, "a drill's milliseconds", 0, _MAX_MS)
-        if self.kind not in NAMES:
-            raise _bad("unknown kind of drill", ", ".join(NAMES), self.kind)
-        check(_STEPS, self.step, "step of a drill")
-        if self.custodian:
-            check(CUSTODIAN_ID, self.custodian, "custodian id")
-        _check_text(self.text, "a moment's text")
-
-    def as_json(self) -> dict[str, object]:
-        return {
-            "at_ms": self.at_ms,
-            "custodian": self.custodian,
-            "kind": self.kind,
-            "step": self.step,
-            "text": self.text,
-        }
-
-    @classmethod
-    def read(cls, value: object) -> Moment:
-        fields = Fields(value, "moment of a drill")
-        found = cls(
-            at_ms=fields.integer("at_ms"),
-            kind=fields.text("kind", max_length=32),
-            step=fields.text("step", max_length=16),
-            custodian=fields.text("custodian", max_length=32, allow_empty=True),
-            text=fields.text("text", max_length=MAX_TEXT, allow_empty=True),
-        )
-        fields.done()
-        return found
+        check_members(self, "moment of a drill")
 
 
 @dataclass(frozen=True, slots=True)
@@ -247,30 +200,20 @@ class DrillReport:
     be, or if the timeline has no entry for a part that passed.
     """
 
-    drill_id: str
-    kind: str
-    cluster: str
-    coordinator: str
-    key_id: str
-    roster_sha256: str
-    started_at: int
-    duration_ms: int
-    outcome: Outcome
-    parts: tuple[Part, ...]
-    timeline: tuple[Moment, ...]
+    drill_id: Annotated[str, text(DRILL_ID)]
+    kind: Annotated[str, one_of(NAMES)]
+    cluster: Cluster
+    coordinator: Annotated[str, text(PRINCIPAL)]
+    key_id: KeyId
+    roster_sha256: Sha256
+    started_at: Annotated[int, integer(1)]
+    duration_ms: Annotated[int, _MILLISECONDS]
+    outcome: Annotated[Outcome, enum(Outcome)]
+    parts: Annotated[tuple[Part, ...], records(Part, len(KINDS))]
+    timeline: Annotated[tuple[Moment, ...], records(Moment, MAX_MOMENTS)]
 
     def __post_init__(self) -> None:
-        check(DRILL_ID, self.drill_id, "drill id")
-        check(CLUSTER, self.cluster, "cluster name")
-        check(PRINCIPAL, self.coordinator, "coordinator name")
-        check(KEY_ID, self.key_id, "key id")
-        check(SHA256_HEX, self.roster_sha256, "roster digest")
-        within(self.started_at, "started_at", 1)
-        within(self.duration_ms, "duration_ms", 0, _MAX_MS)
-        if self.kind not in NAMES:
-            raise _bad("unknown kind of drill", ", ".join(NAMES), self.kind)
-        if len(self.timeline) > MAX_MOMENTS:
-            raise _bad("the timeline is too long", f"at most {MAX_MOMENTS} entries", len(self.timeline))
+        check_members(self, "drill report")
         if list(self.timeline) != sorted(self.timeline, key=lambda each: each.at_ms):
             raise _bad("the timeline is out of order", "entries in order of time", "another order")
         kinds = [part.kind for part in self.parts]
@@ -307,20 +250,7 @@ class DrillReport:
         return hashlib.sha256(self.payload()).hexdigest()
 
     def as_json(self) -> dict[str, object]:
-        return {
-            "cluster": self.cluster,
-            "coordinator": self.coordinator,
-            "drill_id": self.drill_id,
-            "duration_ms": self.duration_ms,
-            "key_id": self.key_id,
-            "kind": self.kind,
-            "outcome": str(self.outcome),
-            "parts": [each.as_json() for each in self.parts],
-            "roster_sha256": self.roster_sha256,
-            "started_at": self.started_at,
-            "timeline": [each.as_json() for each in self.timeline],
-            "v": 1,
-        }
+        return {**write_members(self), "v": 1}
 
     def payload(self) -> bytes:
         """The bytes to sign: RFC 8785 JSON."""
@@ -331,21 +261,7 @@ class DrillReport:
         """Read the output of :meth:`payload`. Raises :class:`MalformedError` for anything else."""
         fields = canonical(data, "drill report", _MAX_REPORT)
         fields.integer("v", 1, 1)
-        report = cls(
-            drill_id=fields.text("drill_id", max_length=32),
-            kind=fields.text("kind", max_length=32),
-            cluster=fields.text("cluster", max_length=64),
-            coordinator=fields.text("coordinator", max_length=64),
-            key_id=fields.text("key_id", max_length=64),
-            roster_sha256=fields.text("roster_sha256", max_length=64),
-            started_at=fields.integer("started_at"),
-            duration_ms=fields.integer("duration_ms"),
-            outcome=_outcome(fields),
-            parts=tuple(Part.read(each) for each in fields.list("parts", max_items=len(KINDS))),
-            timeline=tuple(Moment.read(each) for each in fields.list("timeline", max_items=MAX_MOMENTS)),
-        )
-        fields.done()
-        return report
+        return read_members(cls, fields)
 
 
 def sign_report(report: DrillReport, identity: Identity) -> bytes:
@@ -359,18 +275,6 @@ def open_report(envelope: bytes, drill: PublicIdentity) -> DrillReport:
     Raises :class:`MalformedError` for an invalid report, and :class:`RefusedError` for a wrong signature.
     """
     return DrillReport.parse(open_envelope(envelope, DRILL_REPORT_TYPE, drill, "drill report"))
-
-
-def _outcome(fields: Fields) -> Outcome:
-    value = fields.text("outcome", max_length=16)
-    if value not in list(Outcome):
-        raise _bad("unknown outcome", ", ".join(Outcome), value)
-    return Outcome(value)
-
-
-def _check_text(text: str, what: str) -> None:
-    if clip(text) != text:
-        raise _bad(what, f"one printable line of at most {MAX_TEXT} characters", text[:40])
 
 
 def _bad(what: str, expected: object, actual: object) -> MalformedError:

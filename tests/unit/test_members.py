@@ -2,13 +2,35 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from typing import Annotated, Any, ClassVar
 
 import pytest
 
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import Bool, JsonRecord, KeyId, binary, integer, one_of, text, texts
+from keyquorum_core.encoding.members import (
+    Bool,
+    JsonRecord,
+    KeyId,
+    binary,
+    check_members,
+    enum,
+    hexes,
+    inline,
+    integer,
+    named,
+    nested,
+    one_of,
+    optional,
+    records,
+    sequence,
+    string,
+    text,
+    texts,
+    when_read,
+    write_members,
+)
 from keyquorum_core.errors import MalformedError, Reason
 
 _LETTER = text("[a-z]")
@@ -93,3 +115,83 @@ def test_a_reader_refuses_other_encodings_and_large_payloads() -> None:
 def test_a_constructor_refuses_values_that_do_not_fit(change: dict[str, Any]) -> None:
     with pytest.raises(MalformedError, match=next(iter(change))):
         replace(SAMPLE, **change)
+
+
+class Size(StrEnum):
+    SMALL = "small"
+
+
+@dataclass(frozen=True, slots=True)
+class Inner:
+    n: Annotated[int, integer(1, 9)]
+
+    def __post_init__(self) -> None:
+        check_members(self, "inner")
+
+
+@dataclass(frozen=True, slots=True)
+class Outer(JsonRecord):
+    NAME: ClassVar[str] = "outer"
+
+    size: Annotated[Size, enum(Size)]
+    one: Annotated[Inner, nested(Inner)]
+    many: Annotated[tuple[Inner, ...], records(Inner, 2, 1)]
+    flat: Annotated[Inner, inline(Inner)]
+    letters: Annotated[tuple[str, ...], sequence(_LETTER, 2, unique=True)]
+    digests: Annotated[tuple[bytes, ...], hexes(2, 2)]
+    note: Annotated[str, named("about.text", when_read(string(3)))]
+    limit: Annotated[int | None, optional(integer())] = None
+    cache: bytes = field(default=b"", compare=False)
+
+
+OUTER = Outer(Size.SMALL, Inner(1), (Inner(2),), Inner(3), ("b", "a"), (b"\x00\xff",), "abc")
+OUTER_MEMBERS: dict[str, Any] = {
+    "size": "small",
+    "one": {"n": 1},
+    "many": [{"n": 2}],
+    "n": 3,
+    "letters": ["b", "a"],
+    "digests": ["00ff"],
+    "about": {"text": "abc"},
+}
+
+
+def test_records_in_records_are_written_and_read_again() -> None:
+    assert write_members(OUTER) == OUTER_MEMBERS
+    assert Outer.parse(OUTER.payload()) == OUTER
+    assert Outer.parse(OUTER.payload()).size is Size.SMALL
+    assert Outer.parse(jcs.dumps({**OUTER_MEMBERS, "limit": 0})).limit == 0
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"size": "large"},
+        {"size": ["small"]},
+        {"one": {"n": 0}},
+        {"one": {"n": 1, "m": 1}},
+        {"many": []},
+        {"many": [1]},
+        {"many": [{"n": 1}] * 3},
+        {"n": 0},
+        {"letters": ["a", "a"]},
+        {"letters": "ab"},
+        {"letters": [[]]},
+        {"digests": ["00FF"]},
+        {"about": {"text": "abcd"}},
+        {"about": {"text": "a\t"}},
+        {"about": {"text": "a", "more": 1}},
+        {"limit": None},
+        {"cache": ""},
+    ],
+    ids=str,
+)
+def test_a_reader_refuses_other_members_in_records_in_records(change: dict[str, Any]) -> None:
+    with pytest.raises(MalformedError) as caught:
+        Outer.parse(jcs.dumps({**OUTER_MEMBERS, **change}))
+    assert caught.value.reason is Reason.MALFORMED
+    assert "canonical" not in caught.value.message
+
+
+def test_a_constructor_does_not_check_a_member_that_is_checked_when_read() -> None:
+    assert replace(OUTER, note="abcd").note == "abcd"

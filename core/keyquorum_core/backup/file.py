@@ -19,7 +19,7 @@ import hashlib
 import re
 import secrets
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.backup.records import Record, read_records, write_record
@@ -39,10 +39,13 @@ from keyquorum_core.encoding.members import (
     integer,
     one_of,
     read_members,
+    records,
+    string,
     text,
+    texts,
     write_members,
 )
-from keyquorum_core.encoding.names import CLUSTER, CUSTODIAN_ID, MAX_EPOCHS, SHA256_HEX, check
+from keyquorum_core.encoding.names import MAX_EPOCHS, SHA256_HEX
 from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import transcript
@@ -84,45 +87,39 @@ def fingerprint(public: bytes) -> str:
     return hashlib.sha256(public).hexdigest()
 
 
+def _read_recipients(members: Fields, name: str) -> tuple[tuple[str, bytes], ...]:
+    recipients = []
+    for entry in members.objects(name, max_items=MAX_RECIPIENTS):
+        recipients.append((entry.text("fingerprint"), entry.base64("sealed", max_bytes=_MAX_SEALED)))
+        entry.done()
+    return tuple(recipients)
+
+
+_FINGERPRINTS: Final = texts(text(SHA256_HEX), MAX_RECIPIENTS, 1)
+_RECIPIENTS: Final = Kind(
+    f"1…{MAX_RECIPIENTS} fingerprints with sealed keys, sorted, each once",
+    lambda value: _FINGERPRINTS.fits(tuple(name for name, _ in value)),
+    _read_recipients,
+    lambda value: [{"fingerprint": name, "sealed": base64.b64encode(sealed).decode()} for name, sealed in value],
+)
+
+
 @dataclass(frozen=True, slots=True)
 class Opening:
     """The opening of a backup: the custodian's name, and the body's key for each recipient. ``recipients`` are pairs of
     :func:`fingerprint` and sealed key, in ascending order."""
 
-    backup_id: str
-    cluster: str
-    custodian: str
-    recipients: tuple[tuple[str, bytes], ...]
+    backup_id: Annotated[str, text(_ID)]
+    cluster: Cluster
+    custodian: CustodianId
+    recipients: Annotated[tuple[tuple[str, bytes], ...], _RECIPIENTS]
 
     def __post_init__(self) -> None:
-        check(_ID, self.backup_id, "backup id")
-        check(CLUSTER, self.cluster, "cluster name")
-        check(CUSTODIAN_ID, self.custodian, "custodian id")
-        names = [name for name, _ in self.recipients]
-        if not 1 <= len(names) <= MAX_RECIPIENTS or names != sorted(set(names)):
-            raise MalformedError(
-                Reason.MALFORMED,
-                "a backup's recipients must be sorted and unique",
-                expected=f"1…{MAX_RECIPIENTS}",
-                actual=len(names),
-            )
-        for name in names:
-            check(SHA256_HEX, name, "recipient's fingerprint")
+        check_members(self, "backup opening")
 
     def payload(self) -> bytes:
         """RFC 8785 JSON."""
-        return jcs.dumps(
-            {
-                "backup_id": self.backup_id,
-                "cluster": self.cluster,
-                "custodian": self.custodian,
-                "format": 1,
-                "recipients": [
-                    {"fingerprint": name, "sealed": base64.b64encode(sealed).decode()}
-                    for name, sealed in self.recipients
-                ],
-            }
-        )
+        return jcs.dumps({**write_members(self), "format": 1})
 
     @staticmethod
     def parse(data: bytes) -> Opening:
@@ -137,14 +134,7 @@ class Opening:
                 actual=f"format {number}",
                 next_step="Use the release that wrote the backup, or a newer one.",
             )
-        recipients = []
-        for value in fields.list("recipients", max_items=MAX_RECIPIENTS, min_items=1):
-            entry = Fields(value, "recipient")
-            recipients.append((entry.text("fingerprint"), entry.base64("sealed", max_bytes=_MAX_SEALED)))
-            entry.done()
-        opening = Opening(fields.text("backup_id"), fields.text("cluster"), fields.text("custodian"), tuple(recipients))
-        fields.done()
-        return opening
+        return read_members(Opening, fields)
 
     def associated_data(self) -> bytes:
         """The associated data of the encrypted body."""
@@ -208,16 +198,8 @@ def _are_epochs(value: object) -> bool:
     return len(where) <= MAX_EPOCHS and where == sorted(set(where))
 
 
-def _read_epochs(members: Fields, name: str) -> tuple[BackedEpoch, ...]:
-    epochs = members.list(name, max_items=MAX_EPOCHS)
-    return tuple(read_members(BackedEpoch, Fields(each, "backed-up epoch")) for each in epochs)
-
-
-_EPOCHS: Final = Kind(
-    f"at most {MAX_EPOCHS} epochs, sorted, each once",
-    _are_epochs,
-    _read_epochs,
-    lambda value: [each.as_json() for each in value],
+_EPOCHS: Final = replace(
+    records(BackedEpoch, MAX_EPOCHS), words=f"at most {MAX_EPOCHS} epochs, sorted, each once", fits=_are_epochs
 )
 
 
@@ -236,7 +218,7 @@ class Statement(JsonRecord):
     backup_id: Annotated[str, text(_ID)]
     cluster: Cluster
     custodian: CustodianId
-    jurisdiction: Annotated[str, text(r"[^\x00-\x09\x0b-\x1f]{1,2}")]
+    jurisdiction: Annotated[str, string(2)]
     created_at: Time
     highest_time: Time
     sequence: Annotated[int, integer(1)]

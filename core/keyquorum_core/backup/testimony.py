@@ -7,13 +7,29 @@ nonce. :mod:`keyquorum_core.backup.testimony_checks` evaluates the answers.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Annotated, Final
 
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.names import CUSTODIAN_ID, KEY_ID, MAX_EPOCHS, SHA256_HEX, check, within
+from keyquorum_core.encoding.members import (
+    Bool,
+    CustodianId,
+    Kind,
+    Sha256,
+    Time,
+    check_members,
+    inline,
+    integer,
+    named,
+    one_of,
+    optional,
+    read_members,
+    text,
+    write_members,
+)
+from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS, MAX_INTEGER, SHA256_HEX
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 
@@ -42,7 +58,7 @@ NONCE_LIFETIME: Final = 120
 TESTIMONY_SKEW: Final = 60
 MAX_TESTIMONY: Final = 32 << 20
 _MAX_DOCUMENTS: Final = 64
-_STATES: Final = ("active", "retired", "destroyed")
+_DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,21 +66,73 @@ class KnownEpoch:
     """What a custodian knows of an epoch. ``certificate`` is its digest in hex. ``retired_at`` is 0 for an active
     epoch."""
 
-    state: str
-    certificate: str
-    retired_at: int = 0
+    state: Annotated[str, one_of(("active", "retired", "destroyed"))]
+    certificate: Sha256
+    retired_at: Time = 0
 
     def __post_init__(self) -> None:
-        check(SHA256_HEX, self.certificate, "certificate's digest")
-        within(self.retired_at, "retired_at")
-        if self.state not in _STATES:
-            raise MalformedError(Reason.MALFORMED, "bad state of an epoch", actual=ascii(self.state[:40]))
+        check_members(self, "epoch in a testimony")
         if self.state != "destroyed" and (self.state == "retired") != (self.retired_at > 0):
             raise MalformedError(
                 Reason.MALFORMED,
                 f"state and time of an epoch do not fit: {self.state}, retired at {self.retired_at}",
                 expected="a time above 0 only for a retired epoch",
             )
+
+
+def _read_epochs(members: Fields, name: str) -> dict[tuple[str, int], KnownEpoch]:
+    epochs, last = {}, ("", 0)
+    for entry in members.objects(name, max_items=MAX_EPOCHS):
+        where = entry.text("key_id"), entry.integer("epoch")
+        if where <= last:
+            raise MalformedError(Reason.MALFORMED, "a testimony's epochs must be sorted and unique")
+        epochs[where], last = read_members(KnownEpoch, entry), where
+    return epochs
+
+
+def _read_documents(members: Fields, name: str) -> dict[str, tuple[int, str]]:
+    given, documents = members.object(name), {}
+    for kind in given.names()[: _MAX_DOCUMENTS + 1]:
+        document = given.object(kind)
+        documents[kind] = document.integer("version"), document.text("digest")
+        document.done()
+    given.done()
+    return documents
+
+
+def _read_signed(members: Fields, name: str) -> dict[str, int]:
+    signed, last = {}, ""
+    for entry in members.objects(name, max_items=MAX_EPOCHS):
+        key_id, epoch = entry.text("key_id"), entry.integer("epoch")
+        if key_id <= last:
+            raise MalformedError(Reason.MALFORMED, "a testimony's epoch numbers must be sorted by key and unique")
+        signed[key_id], last = epoch, key_id
+        entry.done()
+    return signed
+
+
+def _are_epochs(pairs: Iterable[tuple[str, int]]) -> bool:
+    return all(KEY_ID.fullmatch(key_id) and 1 <= epoch <= MAX_INTEGER for key_id, epoch in pairs)
+
+
+_EPOCHS: Final = Kind(
+    "epochs by key id and number, from 1",
+    _are_epochs,
+    _read_epochs,
+    lambda epochs: [{"key_id": key, "epoch": n, **write_members(each)} for (key, n), each in sorted(epochs.items())],
+)
+_DOCUMENTS: Final = Kind(
+    "a version from 1 and a digest for each kind of document",
+    lambda value: all(1 <= n <= MAX_INTEGER and _DIGEST_OR_NONE.fits(digest) for n, digest in value.values()),
+    _read_documents,
+    lambda value: {kind: {"digest": digest, "version": version} for kind, (version, digest) in value.items()},
+)
+_SIGNED: Final = Kind(
+    "an epoch number from 1 for each key id",
+    lambda signed: _are_epochs(signed.items()),
+    _read_signed,
+    lambda signed: [{"key_id": key_id, "epoch": epoch} for key_id, epoch in sorted(signed.items())],
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,22 +143,17 @@ class Known:
     those of the newest checkpoint that it accepted. ``signed`` has, for each key, the highest epoch number for which
     the custodian holds seeds or signed a certificate. It is None in a testimony of the first version."""
 
-    roster_version: int
-    roster_digest: str
-    epochs: Mapping[tuple[str, int], KnownEpoch]
-    documents: Mapping[str, tuple[int, str]]
-    log: str = ""
-    ledger_size: int = 0
-    ledger_root: str = ""
-    signed: Mapping[str, int] | None = None
+    roster_version: Annotated[int, named("roster.version", integer(1))]
+    roster_digest: Annotated[str, named("roster.digest", text(SHA256_HEX))]
+    epochs: Annotated[Mapping[tuple[str, int], KnownEpoch], _EPOCHS]
+    documents: Annotated[Mapping[str, tuple[int, str]], _DOCUMENTS]
+    log: Annotated[str, named("ledger.log", _DIGEST_OR_NONE)] = ""
+    ledger_size: Annotated[int, named("ledger.size", integer())] = 0
+    ledger_root: Annotated[str, named("ledger.root", _DIGEST_OR_NONE)] = ""
+    signed: Annotated[Mapping[str, int] | None, optional(_SIGNED)] = None
 
     def __post_init__(self) -> None:
-        within(self.roster_version, "roster version", 1)
-        check(SHA256_HEX, self.roster_digest, "roster digest")
-        within(self.ledger_size, "size of the ledger")
-        for digest in (self.log, self.ledger_root, *(digest for _, digest in self.documents.values())):
-            if digest:
-                check(SHA256_HEX, digest, "digest")
+        check_members(self, "testimony")
         if bool(self.ledger_size) != bool(self.ledger_root) or (self.ledger_size and not self.log):
             raise MalformedError(
                 Reason.MALFORMED,
@@ -98,14 +161,6 @@ class Known:
                 expected="all three, or neither size nor root",
                 actual=f"{self.ledger_size} leaves, root {self.ledger_root or 'none'}, log {self.log or 'none'}",
             )
-        for key_id, epoch in self.epochs:
-            check(KEY_ID, key_id, "key id")
-            within(epoch, "epoch", 1)
-        for version, _ in self.documents.values():
-            within(version, "version", 1)
-        for key_id, epoch in (self.signed or {}).items():
-            check(KEY_ID, key_id, "key id")
-            within(epoch, "epoch", 1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,18 +168,15 @@ class Testimony:
     """The testimony of ``custodian`` to ``subject``, at ``time`` (unix seconds by its clock), in answer to ``nonce``
     (hex). ``restored`` means that ``custodian`` was itself restored, and does not have enough testimonies yet."""
 
-    custodian: str
-    subject: str
-    nonce: str
-    time: int
-    restored: bool
-    known: Known = field(repr=False)
+    custodian: CustodianId
+    subject: CustodianId
+    nonce: Sha256
+    time: Time
+    restored: Bool
+    known: Annotated[Known, inline(Known)] = field(repr=False)
 
     def __post_init__(self) -> None:
-        check(CUSTODIAN_ID, self.custodian, "custodian id")
-        check(CUSTODIAN_ID, self.subject, "custodian id")
-        check(SHA256_HEX, self.nonce, "nonce")
-        within(self.time, "time")
+        check_members(self, "testimony")
 
     @property
     def payload_type(self) -> str:
@@ -133,92 +185,20 @@ class Testimony:
 
     def payload(self) -> bytes:
         """RFC 8785 JSON of type :attr:`payload_type`."""
-        known = self.known
-        signed = sorted((known.signed or {}).items())
-        more = {} if known.signed is None else {"signed": [{"epoch": n, "key_id": key_id} for key_id, n in signed]}
-        return jcs.dumps(
-            {
-                "custodian": self.custodian,
-                "documents": {
-                    kind: {"digest": digest, "version": version} for kind, (version, digest) in known.documents.items()
-                },
-                "epochs": [
-                    {
-                        "certificate": each.certificate,
-                        "epoch": epoch,
-                        "key_id": key_id,
-                        "retired_at": each.retired_at,
-                        "state": each.state,
-                    }
-                    for (key_id, epoch), each in sorted(known.epochs.items())
-                ],
-                "ledger": {"log": known.log, "root": known.ledger_root, "size": known.ledger_size},
-                "nonce": self.nonce,
-                "restored": self.restored,
-                "roster": {"digest": known.roster_digest, "version": known.roster_version},
-                "subject": self.subject,
-                "time": self.time,
-                **more,
-            }
-        )
+        return jcs.dumps(write_members(self))
 
     @staticmethod
     def parse(data: bytes, payload_type: str = TESTIMONY_TYPE) -> Testimony:
         """Strict inverse of :meth:`payload`. Raises :class:`MalformedError`."""
-        fields = canonical(data, "testimony", MAX_TESTIMONY)
-        signed = _signed(fields) if payload_type == TESTIMONY_TYPE_2 else None
-        epochs: dict[tuple[str, int], KnownEpoch] = {}
-        last = ("", 0)
-        for value in fields.list("epochs", max_items=MAX_EPOCHS):
-            entry = Fields(value, "testimony")
-            where = entry.text("key_id"), entry.integer("epoch")
-            if where <= last:
-                raise MalformedError(Reason.MALFORMED, "a testimony's epochs must be sorted and unique")
-            epochs[where] = KnownEpoch(entry.text("state"), entry.text("certificate"), entry.integer("retired_at"))
-            last = where
-            entry.done()
-        members, documents = fields.object("documents"), {}
-        for kind in members.names()[: _MAX_DOCUMENTS + 1]:
-            document = members.object(kind)
-            documents[kind] = document.integer("version"), document.text("digest")
-            document.done()
-        members.done()
-        roster, ledger = fields.object("roster"), fields.object("ledger")
-        known = Known(
-            roster.integer("version"),
-            roster.text("digest"),
-            epochs,
-            documents,
-            ledger.text("log", allow_empty=True),
-            ledger.integer("size"),
-            ledger.text("root", allow_empty=True),
-            signed,
-        )
-        testimony = Testimony(
-            custodian=fields.text("custodian"),
-            subject=fields.text("subject"),
-            nonce=fields.text("nonce"),
-            time=fields.integer("time"),
-            restored=fields.boolean("restored"),
-            known=known,
-        )
-        for each in (roster, ledger, fields):
-            each.done()
+        testimony = read_members(Testimony, canonical(data, "testimony", MAX_TESTIMONY))
+        if (testimony.known.signed is not None) != (payload_type == TESTIMONY_TYPE_2):
+            raise MalformedError(
+                Reason.MALFORMED,
+                "the testimony has the wrong payload type",
+                expected=testimony.payload_type,
+                actual=payload_type,
+            )
         return testimony
-
-
-def _signed(fields: Fields) -> dict[str, int]:
-    signed: dict[str, int] = {}
-    last = ""
-    for value in fields.list("signed", max_items=MAX_EPOCHS):
-        entry = Fields(value, "testimony")
-        key_id, epoch = entry.text("key_id"), entry.integer("epoch")
-        if key_id <= last:
-            raise MalformedError(Reason.MALFORMED, "a testimony's epoch numbers must be sorted by key and unique")
-        signed[key_id] = epoch
-        last = key_id
-        entry.done()
-    return signed
 
 
 def sign_testimony(testimony: Testimony, identity: Identity) -> bytes:

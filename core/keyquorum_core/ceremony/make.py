@@ -29,7 +29,7 @@ from keyquorum_core.ceremony.plan import MAX_PLAN, CeremonyPlan
 from keyquorum_core.ceremony.statements import Digests, Statement
 from keyquorum_core.derivation import hkdf_sha256
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import Kind
+from keyquorum_core.encoding.members import Kind, hexes, sequence, string, take_members, when_read, write_members
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.encoding.transcript import H, H_each, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -309,15 +309,23 @@ class Commitments(Statement):
         return cls(plan.digest, custodian, commitments_to(plan.ceremony_id, seeds), dict(headers))
 
 
+_PLAN = Kind(
+    "a ceremony plan",
+    lambda value: isinstance(value, CeremonyPlan),
+    lambda members, name: CeremonyPlan.parse(jcs.dumps(members.object(name).rest())),  # parse() has a cache
+    write_members,
+)
+
+
 @dataclass(frozen=True, slots=True)
 class EpochCertificate:
     """The certificate of an epoch: the plan, the commitments to all seeds in order of index, and the absent custodians
     of the committee (sorted). Absent custodians did not sign, and hold no seeds of the epoch until they are
     repaired."""
 
-    plan: CeremonyPlan
-    commitments: tuple[bytes, ...] = field(repr=False)
-    absent: tuple[str, ...] = ()
+    plan: Annotated[CeremonyPlan, _PLAN]
+    commitments: Annotated[tuple[bytes, ...], hexes(_DIGEST_SIZE, _MAX_SEEDS)] = field(repr=False)
+    absent: Annotated[tuple[str, ...], when_read(sequence(string(32), MAX_CUSTODIANS))] = ()
     _payload: bytes = field(default=b"", init=False, repr=False, compare=False)
 
     @property
@@ -328,14 +336,7 @@ class EpochCertificate:
     def to_payload(self) -> bytes:
         """RFC 8785 JSON of type ``CERTIFICATE_TYPE``. All custodians sign the same bytes."""
         if not self._payload:  # cached, because it can have several megabytes
-            written = jcs.dumps(
-                {
-                    "absent": list(self.absent),
-                    "plan": self.plan.as_dict(),
-                    "plan_digest": self.plan.digest,
-                    "commitments": [value.hex() for value in self.commitments],
-                }
-            )
+            written = jcs.dumps({**write_members(self), "plan_digest": self.plan.digest})
             object.__setattr__(self, "_payload", written)
         return self._payload
 
@@ -348,11 +349,10 @@ class EpochCertificate:
     def parse(cls, payload: bytes) -> EpochCertificate:
         """Reads a verified payload. Raises :class:`MalformedError`, also if digest or count do not fit the plan."""
         fields = canonical(payload, "epoch certificate", _MAX_CERTIFICATE)
-        plan = CeremonyPlan.parse(jcs.dumps(fields.object("plan").rest()))
+        made = take_members(cls, fields)
         plan_digest = fields.hex("plan_digest", _DIGEST_SIZE).hex()
-        commitments = fields.hexes("commitments", _DIGEST_SIZE, max_items=_MAX_SEEDS)
-        absent = fields.texts("absent", max_items=MAX_CUSTODIANS, max_length=32)
         fields.done()
+        plan, commitments, absent = made.plan, made.commitments, made.absent
         if plan_digest != plan.digest:
             raise MalformedError(
                 Reason.CEREMONY, "the certificate names another plan", expected=plan.digest, actual=plan_digest
@@ -369,6 +369,5 @@ class EpochCertificate:
                 Reason.CEREMONY,
                 "the certificate's absent custodians are not sorted, not unique, or not of the committee",
             )
-        made = cls(plan, commitments, absent)
         object.__setattr__(made, "_payload", payload)
         return made

@@ -14,13 +14,27 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import lru_cache
-from typing import Final
+from typing import Annotated, Final
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, REBUILDING, Kind
 from keyquorum_core.crypto.signing import PublicIdentity, open_multi, peek_payload, sign_many
-from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.names import CLUSTER, CUSTODIAN_ID, KEY_ID, check
+from keyquorum_core.encoding import jcs, members
+from keyquorum_core.encoding.members import (
+    Cluster,
+    KeyId,
+    Sha256,
+    Time,
+    check_members,
+    enum,
+    integer,
+    nested,
+    read_members,
+    string,
+    text,
+    write_members,
+)
+from keyquorum_core.encoding.names import CUSTODIAN_ID, check
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.quorum import Quorum, load_quorum_document
@@ -51,10 +65,7 @@ MAX_SKIPPED: Final = 1000
 """The largest gap in epoch numbers. Each ceremony that is cancelled late uses one number."""
 
 _ID_SIZE = 16
-_DIGEST_SIZE = 32
-_SUITE = re.compile(r"[A-Za-z0-9][A-Za-z0-9+_.-]{0,63}")
 _NUMBER = re.compile(r"[1-9][0-9]{0,14}", re.ASCII)
-_DIGEST_OR_NONE = re.compile(r"(?:[0-9a-f]{64})?", re.ASCII)
 
 Rng = Callable[[int], bytes]
 
@@ -71,6 +82,22 @@ def new_ceremony_id(rng: Rng = secrets.token_bytes) -> str:
     return rng(_ID_SIZE).hex()
 
 
+def _read_quorum(fields: Fields, _: str) -> Quorum:
+    return load_quorum_document({"custodians": fields.raw("custodians"), "quorum": fields.raw("quorum")})
+
+
+def _write_quorum(quorum: Quorum) -> dict[str, object]:
+    return {
+        "custodians": [{"id": c.id, "jurisdiction": c.jurisdiction} for c in quorum.committee],
+        "quorum": quorum.rule,
+    }
+
+
+_QUORUM: Final = members.Kind(
+    "a quorum", lambda value: isinstance(value, Quorum), _read_quorum, _write_quorum, is_inline=True
+)
+
+
 @dataclass(frozen=True, slots=True)
 class CeremonyPlan:
     """The plan of a ceremony. ``epoch`` is made, rebuilt or destroyed; ``created_at`` is in unix seconds.
@@ -81,45 +108,31 @@ class CeremonyPlan:
     is made, and the certificate's otherwise. Raises :class:`MalformedError` for invalid values.
     """
 
-    ceremony_id: str
-    key_id: str
-    epoch: int
-    suite: str
-    cluster: str
-    roster_digest: str
-    quorum: Quorum
-    created_at: int
-    policy: KeyPolicy = field(default_factory=KeyPolicy)
-    kind: Kind = Kind.GENERATE
-    ordered_by: OrderedBy = OrderedBy.OPERATORS
-    certificate: str = ""
-    target: str = ""
+    ceremony_id: Annotated[str, text("[0-9a-f]{32}")]
+    key_id: KeyId
+    epoch: Annotated[int, integer(1)]
+    suite: Annotated[str, text("[A-Za-z0-9][A-Za-z0-9+_.-]{0,63}")]
+    cluster: Cluster
+    roster_digest: Sha256
+    quorum: Annotated[Quorum, _QUORUM]
+    created_at: Time
+    policy: Annotated[KeyPolicy, nested(KeyPolicy)] = field(default_factory=KeyPolicy)
+    kind: Annotated[Kind, enum(Kind)] = Kind.GENERATE
+    ordered_by: Annotated[OrderedBy, enum(OrderedBy)] = OrderedBy.OPERATORS
+    certificate: Annotated[str, text("([0-9a-f]{64})?")] = ""
+    target: Annotated[str, string(32, 0)] = ""
     _payload: bytes = field(default=b"", init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
-        values = _read_plan(Fields(self.as_dict(), "ceremony plan"), self.quorum)
-        object.__setattr__(self, "kind", values["kind"])
-        object.__setattr__(self, "ordered_by", values["ordered_by"])
+        check_members(self, "ceremony plan")
+        object.__setattr__(self, "kind", Kind(self.kind))
+        object.__setattr__(self, "ordered_by", OrderedBy(self.ordered_by))
+        _check_sense(self)
         object.__setattr__(self, "_payload", jcs.dumps(self.as_dict()))
 
     def as_dict(self) -> dict[str, object]:
         """The members of the payload, as JSON values."""
-        return {
-            "kind": str(self.kind),
-            "ceremony_id": self.ceremony_id,
-            "key_id": self.key_id,
-            "epoch": self.epoch,
-            "suite": self.suite,
-            "cluster": self.cluster,
-            "roster_digest": self.roster_digest,
-            "custodians": [{"id": c.id, "jurisdiction": c.jurisdiction} for c in self.quorum.committee],
-            "quorum": self.quorum.rule,
-            "policy": self.policy.as_dict(),
-            "created_at": self.created_at,
-            "ordered_by": str(self.ordered_by),
-            "certificate": self.certificate,
-            "target": self.target,
-        }
+        return write_members(self)
 
     @property
     def is_first(self) -> bool:
@@ -144,68 +157,28 @@ class CeremonyPlan:
 @lru_cache(maxsize=32)
 def _parse(payload: bytes) -> CeremonyPlan:
     # Cached, because the same plan is read for every statement of its ceremony.
-    fields = canonical(payload, "ceremony plan", MAX_PLAN)
-    document = {"custodians": fields.raw("custodians"), "quorum": fields.raw("quorum")}
-    values = _read_plan(fields, load_quorum_document(document))
-    return CeremonyPlan(**values)  # type: ignore[arg-type]
+    return read_members(CeremonyPlan, canonical(payload, "ceremony plan", MAX_PLAN))
 
 
-def _read_plan(fields: Fields, quorum: Quorum) -> dict[str, object]:
-    for name in ("custodians", "quorum"):
-        if name in fields:
-            fields.raw(name)
-    values: dict[str, object] = {
-        "kind": _one_of(Kind, fields.text("kind", max_length=16)),
-        "ceremony_id": fields.hex("ceremony_id", _ID_SIZE).hex(),
-        "key_id": fields.text("key_id"),
-        "epoch": fields.integer("epoch", minimum=1),
-        "suite": fields.text("suite", max_length=64),
-        "cluster": fields.text("cluster"),
-        "roster_digest": fields.hex("roster_digest", _DIGEST_SIZE).hex(),
-        "created_at": fields.integer("created_at"),
-        "policy": KeyPolicy.read(fields.object("policy")),
-        "ordered_by": _one_of(OrderedBy, fields.text("ordered_by", max_length=16)),
-        "certificate": fields.text("certificate", max_length=64, allow_empty=True),
-        "target": fields.text("target", max_length=32, allow_empty=True),
-        "quorum": quorum,
-    }
-    fields.done()
-    check(KEY_ID, str(values["key_id"]), "key id in the ceremony plan")
-    check(CLUSTER, str(values["cluster"]), "cluster in the ceremony plan")
-    check(_SUITE, str(values["suite"]), "suite in the ceremony plan")
-    check(_DIGEST_OR_NONE, str(values["certificate"]), "certificate digest in the ceremony plan")
-    _check_sense(values, quorum)
-    return values
-
-
-def _one_of(kind: type[StrEnum], value: str) -> StrEnum:
-    try:
-        return kind(value)
-    except ValueError:
-        raise MalformedError(
-            Reason.MALFORMED, f"ceremony plan: unknown {kind.__name__}", expected=", ".join(kind), actual=value
-        ) from None
-
-
-def _check_sense(values: Mapping[str, object], quorum: Quorum) -> None:
+def _check_sense(plan: CeremonyPlan) -> None:
     """Checks that the members fit together: each has a value exactly if the kind of ceremony needs it."""
-    kind, target, certificate = values["kind"], str(values["target"]), values["certificate"]
+    kind, target, certificate = plan.kind, plan.target, plan.certificate
     if kind in REBUILDING:
         check(CUSTODIAN_ID, target, "target in the ceremony plan")
-        quorum.indices_of(target)
+        plan.quorum.indices_of(target)
     elif target:
         raise _senseless(f"{kind} has no target", actual=target)
-    first = kind is Kind.GENERATE and values["epoch"] == 1
+    first = kind is Kind.GENERATE and plan.epoch == 1
     if first == bool(certificate):
         raise _senseless(
             "only a key's first epoch has no previous certificate",
             expected="no certificate for a key's first epoch, one for everything else",
             actual=certificate or "none",
         )
-    if kind is Kind.ROTATE and values["epoch"] == 1:
+    if kind is Kind.ROTATE and plan.epoch == 1:
         raise _senseless("a key's first epoch cannot be made by a rotation", expected="epoch 2 or later", actual=1)
-    if kind in (Kind.GENERATE, Kind.REPLACE) and values["ordered_by"] is not OrderedBy.OPERATORS:
-        raise _senseless(f"only operators can order {kind}", expected="operators", actual=values["ordered_by"])
+    if kind in (Kind.GENERATE, Kind.REPLACE) and plan.ordered_by is not OrderedBy.OPERATORS:
+        raise _senseless(f"only operators can order {kind}", expected="operators", actual=plan.ordered_by)
 
 
 def _senseless(what: str, *, expected: object = None, actual: object = None) -> MalformedError:

@@ -27,15 +27,13 @@ from keyquorum_core.encoding.members import (
     Count,
     JsonRecord,
     KeyId,
-    Kind,
     Sha256,
     binary,
     integer,
+    nested,
     one_of,
-    read_members,
     text,
     texts,
-    write_members,
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H, u64be
@@ -88,20 +86,12 @@ class Description(JsonRecord):
             )
 
 
-_DESCRIPTION: Final = Kind(
-    "a description",
-    lambda value: isinstance(value, Description),
-    lambda members, name: read_members(Description, members.object(name)),
-    write_members,
-)
-
-
 @dataclass(frozen=True, slots=True)
 class _Signed(JsonRecord):
     NAME: ClassVar[str] = "header of a data set"
     MAX_BYTES: ClassVar[int] = 12 << 10
 
-    description: Annotated[Description, _DESCRIPTION]
+    description: Annotated[Description, nested(Description)]
     key_id: KeyId
     epoch: Annotated[int, integer(1)]
     parts: Annotated[int, integer(1, MAX_SEEDS)]

@@ -8,6 +8,9 @@ A record is a frozen dataclass. The annotation of each member has its :class:`Ki
 
         job_id: JobId
         bundle_size: Annotated[int, integer(1)]
+
+The constructor calls :func:`check_members`, and then checks how the members fit together. A field that is not a member,
+such as a cache, has no kind and ``compare=False``.
 """
 
 from __future__ import annotations
@@ -15,7 +18,8 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Callable, Collection
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, fields, replace
+from enum import StrEnum
 from functools import cache
 from typing import Annotated, Any, ClassVar, Final, Self, TypeAlias, TypeVar, get_type_hints
 
@@ -37,18 +41,30 @@ __all__ = [
     "Time",
     "binary",
     "check_members",
+    "enum",
+    "hexes",
+    "inline",
     "integer",
+    "named",
+    "nested",
     "one_of",
+    "optional",
     "read_given",
     "read_members",
+    "records",
+    "sequence",
+    "string",
     "table",
+    "take_members",
     "text",
     "texts",
+    "when_read",
     "write_given",
     "write_members",
 ]
 
 _Record = TypeVar("_Record")
+_OMITTED: Final = object()
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +78,11 @@ class Kind:
     words: str
     fits: Callable[[Any], bool]
     read: Callable[[Fields, str], Any] = Fields.raw
-    write: Callable[[Any], object] = lambda value: value
+    write: Callable[[Any], Any] = lambda value: value
+    name: str = ""
+    """See :func:`named`."""
+    is_inline: bool = False
+    """Whether the value is several members of the JSON object. ``write`` then returns them as a dictionary."""
 
 
 def text(pattern: str | re.Pattern[str]) -> Kind:
@@ -71,9 +91,22 @@ def text(pattern: str | re.Pattern[str]) -> Kind:
     return Kind(whole.pattern, lambda value: isinstance(value, str) and whole.fullmatch(value) is not None)
 
 
+def string(most: int = 256, least: int = 1) -> Kind:
+    """Any text of ``least`` … ``most`` characters that has no control characters except line feeds."""
+    words = f"{least}…{most} characters without control characters"
+    return replace(text(rf"[^\x00-\x09\x0b-\x1f]{{{least},{most}}}"), words=words)
+
+
 def one_of(words: Collection[str]) -> Kind:
     """One of these texts."""
     return Kind(", ".join(sorted(words)), lambda value: isinstance(value, str) and value in words)
+
+
+def enum(choices: type[StrEnum]) -> Kind:
+    """A member of an enumeration. It is a text in JSON."""
+    word = one_of(frozenset(choices))
+    read = when_read(word).read
+    return replace(word, read=lambda members, name: choices(read(members, name)), write=str)
 
 
 def integer(minimum: int = 0, maximum: int = MAX_INTEGER) -> Kind:
@@ -100,6 +133,22 @@ def texts(each: Kind, most: int, least: int = 0, *, in_order: bool = True) -> Ki
     return Kind(f"{least}…{most} of {each.words}, {order}", fits, _tuple, list)
 
 
+def sequence(each: Kind, most: int, least: int = 0, *, unique: bool = False) -> Kind:
+    """A tuple of ``least`` … ``most`` values of the kind ``each``, in any order. They must differ if ``unique``."""
+
+    def fits(value: object) -> bool:
+        if not isinstance(value, tuple | list) or not least <= len(value) <= most or not all(map(each.fits, value)):
+            return False
+        return not unique or len(value) == len(set(value))
+
+    return Kind(
+        f"{least}…{most} of {each.words}{', each once' if unique else ''}",
+        fits,
+        lambda members, name: tuple(members.list(name, max_items=most, min_items=least)),
+        list,
+    )
+
+
 def table(names: Kind, values: Kind, most: int) -> Kind:
     """A dictionary with at most ``most`` entries."""
 
@@ -121,6 +170,76 @@ def binary(most: int, least: int = 1) -> Kind:
     )
 
 
+def hexes(size: int, most: int) -> Kind:
+    """A tuple of at most ``most`` values of ``size`` bytes each. They are lower-case hex in JSON."""
+    return replace(
+        sequence(binary(size, size), most),
+        read=lambda members, name: members.hexes(name, size, max_items=most),
+        write=lambda values: [value.hex() for value in values],
+    )
+
+
+def nested(record: type) -> Kind:
+    """Another record. It is an object in JSON."""
+    return Kind(
+        record.__name__,
+        lambda value: isinstance(value, record),
+        lambda members, name: read_members(record, members.object(name)),
+        write_members,
+    )
+
+
+def inline(record: type) -> Kind:
+    """Another record, whose members are in the same JSON object as those of this record."""
+    return replace(nested(record), read=lambda members, _: take_members(record, members), is_inline=True)
+
+
+def records(record: type, most: int, least: int = 0) -> Kind:
+    """A tuple of ``least`` … ``most`` other records. It is a list of objects in JSON."""
+    return replace(
+        sequence(nested(record), most, least),
+        read=lambda members, name: tuple(
+            read_members(record, each) for each in members.objects(name, max_items=most, min_items=least)
+        ),
+        write=lambda values: [write_members(each) for each in values],
+    )
+
+
+def named(name: str, kind: Kind) -> Kind:
+    """A member whose name in JSON differs from the attribute's. ``a.b`` is the member ``b`` of the object ``a``."""
+    return replace(kind, name=name)
+
+
+def optional(kind: Kind, absent: object = None) -> Kind:
+    """A member that is not written if its value is ``absent``. In JSON, it must be missing or fit ``kind``."""
+    read = when_read(kind).read
+    return replace(
+        kind,
+        fits=lambda value: value == absent or kind.fits(value),
+        read=lambda members, name: read(members, name) if name in members else absent,
+        write=lambda value: _OMITTED if value == absent else kind.write(value),
+    )
+
+
+def when_read(kind: Kind) -> Kind:
+    """A member that must fit ``kind`` when it is read, but that :func:`check_members` does not check.
+
+    Use it if the constructor checks the value itself, with a reason code or a message of its own.
+    """
+
+    def read(members: Fields, name: str) -> object:
+        value = kind.read(members, name)
+        if not kind.fits(value):
+            raise _bad_member(members.what, name, kind, value)
+        return value
+
+    return replace(kind, fits=lambda _: True, read=read)
+
+
+def _bad_member(what: str, name: str, kind: Kind, value: object, reason: Reason = Reason.MALFORMED) -> MalformedError:
+    return MalformedError(reason, f"{what}: bad member {name!r}", expected=kind.words, actual=ascii(value)[:80])
+
+
 _BOOL: Final = Kind("true or false", lambda value: isinstance(value, bool))
 
 Bool: TypeAlias = Annotated[bool, _BOOL]
@@ -134,47 +253,78 @@ Sha256: TypeAlias = Annotated[str, text(SHA256_HEX)]
 Time: TypeAlias = Annotated[int, integer()]
 """Unix seconds."""
 
-_known: dict[type, dict[str, Kind]] = {}
+_Member: TypeAlias = tuple[str, str, str, Kind]
+"""A member's attribute, the JSON object that contains it (empty for the record's own), its name, and its kind."""
 
 
-def _kinds(record: type) -> dict[str, Kind]:
-    if record not in _known:
-        hints = get_type_hints(record, include_extras=True)
-        _known[record] = {field.name: hints[field.name].__metadata__[0] for field in fields(record)}
-    return _known[record]
+def _declared(record: type) -> tuple[_Member, ...]:
+    hints, members = get_type_hints(record, include_extras=True), []
+    for field in fields(record):
+        if field.compare or hasattr(hints[field.name], "__metadata__"):
+            kind = hints[field.name].__metadata__[0]
+            parent, _, name = (kind.name or field.name).rpartition(".")
+            members.append((field.name, parent, name, kind))
+    return tuple(members)
+
+
+_members: Callable[[type], tuple[_Member, ...]] = cache(_declared)
 
 
 def check_members(record: object, what: str, reason: Reason = Reason.MALFORMED) -> None:
     """Raises :class:`MalformedError` (``reason``) unless each value fits its kind. ``what`` names the record."""
-    for name, kind in _kinds(type(record)).items():
-        value = getattr(record, name)
-        if not kind.fits(value):
-            raise MalformedError(reason, f"{what}: bad member {name!r}", expected=kind.words, actual=ascii(value)[:80])
+    for attribute, _, _, kind in _members(type(record)):
+        if not kind.fits(getattr(record, attribute)):
+            raise _bad_member(what, attribute, kind, getattr(record, attribute), reason)
+
+
+def _values(record: type, members: Fields) -> dict[str, Any]:
+    values = {}
+    parents: dict[str, Fields] = {}
+    for attribute, parent, name, kind in _members(record):
+        if parent and parent not in parents:
+            parents[parent] = members.object(parent)
+        values[attribute] = kind.read(parents[parent] if parent else members, name)
+    for each in parents.values():
+        each.done()
+    return values
 
 
 def read_members(record: type[_Record], members: Fields) -> _Record:
     """Makes a record from a JSON object with exactly its members. Raises :class:`MalformedError`."""
-    values = {name: kind.read(members, name) for name, kind in _kinds(record).items()}
+    values = _values(record, members)
     members.done()
     return record(**values)
 
 
-def write_members(record: object) -> dict[str, object]:
+def take_members(record: type[_Record], members: Fields) -> _Record:
+    """Like :func:`read_members`, but other members of the JSON object remain unread. The caller must refuse them."""
+    return record(**_values(record, members))
+
+
+def write_members(record: object) -> dict[str, Any]:
     """The members as JSON values."""
-    return {name: kind.write(getattr(record, name)) for name, kind in _kinds(type(record)).items()}
+    written: dict[str, Any] = {}
+    for attribute, parent, name, kind in _members(type(record)):
+        value = kind.write(getattr(record, attribute))
+        if kind.is_inline:
+            written.update(value)
+        elif value is not _OMITTED:
+            (written.setdefault(parent, {}) if parent else written)[name] = value
+    return written
 
 
 def read_given(record: type[_Record], members: Fields) -> _Record:
     """Makes a record whose members all have defaults. Other members of the JSON object remain unread."""
-    return record(**{name: kind.read(members, name) for name, kind in _kinds(record).items() if name in members})
+    return record(**{key: kind.read(members, name) for key, _, name, kind in _members(record) if name in members})
 
 
 def write_given(record: object) -> dict[str, object]:
     """The members that differ from their defaults, as JSON values."""
+    defaults = _defaults(type(record))
     return {
         name: kind.write(value)
-        for name, kind in _kinds(type(record)).items()
-        if (value := getattr(record, name)) != getattr(_defaults(type(record)), name)
+        for attribute, _, name, kind in _members(type(record))
+        if (value := getattr(record, attribute)) != getattr(defaults, attribute)
     }
 
 

@@ -10,7 +10,7 @@ import base64
 import binascii
 import json
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
 from itertools import islice
 from typing import Any, NoReturn
@@ -111,7 +111,7 @@ class Fields:
                 Reason.MALFORMED, f"{what} is not an object", expected="object", actual=type(value).__name__
             )
         self._members: dict[str, object] = dict(value)
-        self._what = what
+        self.what = what
         self._valid: set[str] = set()
 
     def __contains__(self, name: str) -> bool:
@@ -120,15 +120,16 @@ class Fields:
 
     def _fail(self, name: str, expected: str, actual: object) -> NoReturn:
         shown = actual if isinstance(actual, int | bool) else type(actual).__name__
-        raise MalformedError(Reason.MALFORMED, f"{self._what}: bad member {name!r}", expected=expected, actual=shown)
+        raise MalformedError(Reason.MALFORMED, f"{self.what}: bad member {name!r}", expected=expected, actual=shown)
 
-    def _take(self, name: str, expected: str) -> object:
+    def raw(self, name: str, expected: str = "value") -> object:
+        """The parsed value without any checks. The caller must check it. ``expected`` is shown if it is missing."""
         self._valid.add(name)
         if name not in self._members:
             similar = _similar(name, self._members)
             raise MalformedError(
                 Reason.MALFORMED,
-                f"{self._what}: member {name!r} is missing",
+                f"{self.what}: member {name!r} is missing",
                 expected=expected,
                 actual="nothing" if similar is None else f"only the similar {similar!a}",
             )
@@ -136,7 +137,7 @@ class Fields:
 
     def text(self, name: str, *, max_length: int = 256, allow_empty: bool = False) -> str:
         """A string of at most ``max_length`` characters, without control characters."""
-        value = self._take(name, "string")
+        value = self.raw(name, "string")
         if not isinstance(value, str) or len(value) > max_length or (not value and not allow_empty):
             self._fail(name, f"string of at most {max_length} characters", value)
         if _has_controls(value):
@@ -145,36 +146,34 @@ class Fields:
 
     def literal(self, name: str, expected: str) -> str:
         """A string that must be equal to ``expected``."""
-        value = self._take(name, repr(expected))
+        value = self.raw(name, repr(expected))
         if value != expected:
             shown = value[:60] if isinstance(value, str) else type(value).__name__
-            raise MalformedError(
-                Reason.MALFORMED, f"{self._what}: bad member {name!r}", expected=expected, actual=shown
-            )
+            raise MalformedError(Reason.MALFORMED, f"{self.what}: bad member {name!r}", expected=expected, actual=shown)
         return expected
 
     def integer(self, name: str, minimum: int = 0, maximum: int = _MAX_INTEGER) -> int:
-        value = self._take(name, "integer")
+        value = self.raw(name, "integer")
         if not isinstance(value, int) or isinstance(value, bool) or not minimum <= value <= maximum:
             self._fail(name, f"integer in {minimum}…{maximum}", value)
         return value
 
     def boolean(self, name: str) -> bool:
-        value = self._take(name, "true or false")
+        value = self.raw(name, "true or false")
         if not isinstance(value, bool):
             self._fail(name, "true or false", value)
         return value
 
     def hex(self, name: str, size: int) -> bytes:
         """Exactly ``size`` bytes as lower-case hex."""
-        value = self._take(name, f"{size} bytes as lower-case hex")
+        value = self.raw(name, f"{size} bytes as lower-case hex")
         if not isinstance(value, str) or len(value) != 2 * size or not _HEX.fullmatch(value):
             self._fail(name, f"{size} bytes as lower-case hex", value)
         return bytes.fromhex(value)
 
     def base64(self, name: str, *, max_bytes: int = 1 << 20, min_bytes: int = 1) -> bytes:
         """Standard, padded, canonical base64 of ``min_bytes`` … ``max_bytes`` bytes."""
-        value = self._take(name, "base64")
+        value = self.raw(name, "base64")
         if not isinstance(value, str) or len(value) > 4 * (max_bytes // 3 + 1):
             self._fail(name, f"base64 of at most {max_bytes} bytes", value)
         try:
@@ -186,10 +185,15 @@ class Fields:
         return out
 
     def list(self, name: str, *, max_items: int, min_items: int = 0) -> list[object]:
-        value = self._take(name, "list")
+        value = self.raw(name, "list")
         if not isinstance(value, list) or not min_items <= len(value) <= max_items:
             self._fail(name, f"list of {min_items}…{max_items} items", len(value) if isinstance(value, list) else value)
         return list(value)
+
+    def objects(self, name: str, *, max_items: int, min_items: int = 0) -> Iterator[Fields]:
+        """A list of objects."""
+        what = f"{self.what}.{name}"
+        return (Fields(item, what) for item in self.list(name, max_items=max_items, min_items=min_items))
 
     def texts(self, name: str, *, max_items: int, min_items: int = 0, max_length: int = 256) -> tuple[str, ...]:
         """A list of non-empty strings."""
@@ -209,10 +213,6 @@ class Fields:
         raw = bytes.fromhex(joined)
         return tuple(raw[start : start + size] for start in range(0, len(raw), size))
 
-    def raw(self, name: str) -> object:
-        """The parsed value without any checks. The caller must check it."""
-        return self._take(name, "value")
-
     def rest(self) -> dict[str, object]:
         """All members that were not read yet. They then count as read."""
         taken, self._members = self._members, {}
@@ -229,14 +229,14 @@ class Fields:
             similar = _similar(min(self._members), valid)
             raise MalformedError(
                 Reason.MALFORMED,
-                f"{self._what} has unknown members",
+                f"{self.what} has unknown members",
                 expected=f"only {', '.join(valid)[:1000]}" if valid else "no members",
                 actual=", ".join(sorted(self._members))[:200],
                 next_step="" if similar is None else f"Did you mean {similar!a}?",
             )
 
     def object(self, name: str) -> Fields:
-        return Fields(self._take(name, "object"), f"{self._what}.{name}")
+        return Fields(self.raw(name, "object"), f"{self.what}.{name}")
 
 
 def canonical(payload: bytes, what: str, max_bytes: int) -> Fields:

@@ -11,21 +11,39 @@ from __future__ import annotations
 
 import base64
 import hashlib
-import re
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, Final, Protocol
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
-from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_envelope, sign
+from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity, open_envelope, sign
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.members import check_members, integer, read_given, read_members, write_given, write_members
-from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX, check, within
+from keyquorum_core.encoding.members import (
+    Count,
+    KeyId,
+    Kind,
+    Time,
+    binary,
+    check_members,
+    integer,
+    named,
+    nested,
+    one_of,
+    read_given,
+    read_members,
+    records,
+    sequence,
+    text,
+    when_read,
+    write_given,
+    write_members,
+)
+from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance, read_provenance
+from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance
 from keyquorum_core.job.service import MAX_SERVICE_LIFETIME, Service
 from keyquorum_core.job.statements import (
     OPENING_TYPE,
@@ -89,12 +107,19 @@ _MAX_HPKE: Final = 320 << 10
 _CACHED: Final = 32 << 10
 _MAX_PAYLOAD: Final = 768 << 10  # in base64 this is 1 MiB, the largest envelope
 
-_REGION: Final = re.compile(r"[A-Z]{2}|[a-z0-9-]{2,32}", re.ASCII)
-_NONCE: Final = re.compile(r"[0-9a-f]{32}", re.ASCII)
-_CLASSIFICATION: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
-_EXPORT_CONTROL: Final = re.compile(r"[A-Za-z0-9. -]{0,64}", re.ASCII)
-_PURPOSE: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
-_MAX_PURPOSES: Final = 16
+_PATH: Final = Kind("a path", lambda value: isinstance(value, str))  # _check_path explains its rules in its error
+_REGION: Final = text("[A-Z]{2}|[a-z0-9-]{2,32}")
+_WORD: Final = text("[a-z0-9-]{1,32}")
+_TEXT: Final = text(rf"[^\x00-\x09\x0b-\x1f\ud800-\udfff]{{1,{_MAX_ARGUMENT}}}")
+_ARGUMENT: Final = Kind(
+    f"1…{_MAX_ARGUMENT} bytes of UTF-8 without control characters",
+    lambda value: _TEXT.fits(value) and len(value.encode()) <= _MAX_ARGUMENT,
+)
+_EVIDENCE_TYPES: Final = sequence(one_of(EVIDENCE_TYPES), len(EVIDENCE_TYPES), 1, unique=True)
+_SORTED: Final = ("subjects", "regions", "evidence_types", "purposes", "provenance")
+_OPTIONS: Final = replace(
+    nested(JobOptions), read=lambda members, _: read_given(JobOptions, members), write=write_given, is_inline=True
+)
 
 
 def _bad(what: str, expected: str, actual: object = None) -> MalformedError:
@@ -105,11 +130,11 @@ def _bad(what: str, expected: str, actual: object = None) -> MalformedError:
 class Subject:
     """A file of the bundle: a relative POSIX path and the lower-case hex SHA-256 of its plaintext."""
 
-    name: str
-    sha256: str
+    name: Annotated[str, _PATH]
+    sha256: Annotated[str, named("digest.sha256", text(SHA256_HEX))]
 
     def __post_init__(self) -> None:
-        check(SHA256_HEX, self.sha256, "subject digest")
+        check_members(self, "subject")
         _check_path(self.name)
 
 
@@ -122,7 +147,8 @@ def _check_path(name: str) -> None:
     parts = name.split("/")
     if (
         not 0 < size <= 1024
-        or any(part in ("", ".", "..") or len(part.encode()) > 255 for part in parts)
+        or not {"", ".", ".."}.isdisjoint(parts)
+        or (size > 255 and any(len(part.encode()) > 255 for part in parts))
         or "\\" in name
         or not name.isprintable()
     ):
@@ -156,58 +182,42 @@ class Manifest:
     Subjects, regions and evidence types must be unique, and the constructor sorts them.
     """
 
-    subjects: tuple[Subject, ...]
-    key_id: str
-    epoch: int
-    classification: str
-    export_control: str
-    regions: tuple[str, ...]
-    evidence_types: tuple[str, ...]
-    resources: Resources
-    owner: str
-    owner_identity: PublicIdentity
-    owner_hpke: bytes
-    entrypoint: tuple[str, ...]
-    not_before: int
-    not_after: int
-    issued_at: int
-    nonce: str
+    subjects: Annotated[tuple[Subject, ...], named("subject", when_read(records(Subject, MAX_SUBJECTS, 1)))]
+    key_id: KeyId
+    epoch: Count
+    classification: Annotated[str, _WORD]
+    export_control: Annotated[str, text("[A-Za-z0-9. -]{0,64}")]
+    regions: Annotated[tuple[str, ...], sequence(_REGION, 64, 1, unique=True)]
+    evidence_types: Annotated[tuple[str, ...], _EVIDENCE_TYPES]
+    resources: Annotated[Resources, nested(Resources)]
+    owner: Annotated[str, text(PRINCIPAL)]
+    owner_identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
+    owner_hpke: Annotated[bytes, binary(_MAX_HPKE)]
+    entrypoint: Annotated[tuple[str, ...], sequence(_ARGUMENT, MAX_ARGUMENTS, 1)]
+    not_before: Time
+    not_after: Time
+    issued_at: Time
+    nonce: Annotated[str, text("[0-9a-f]{32}")]
     """16 random bytes in hex. They give a job another id if it is submitted again."""
-    purposes: tuple[str, ...] = ()
+    purposes: Annotated[tuple[str, ...], sequence(_WORD, 16, unique=True)] = ()
     """The purposes of the job, in words that policies use (1–32 of a–z, 0–9, ``-``); may be empty."""
-    provenance: tuple[Provenance, ...] = ()
+    provenance: Annotated[tuple[Provenance, ...], records(Provenance, MAX_PROVENANCE)] = ()
     """The files that were prepared, and how."""
-    options: JobOptions = field(default_factory=JobOptions)
+    options: Annotated[JobOptions, _OPTIONS] = field(default_factory=JobOptions)
 
     def __post_init__(self) -> None:
-        for name in ("subjects", "regions", "evidence_types", "purposes", "provenance"):
+        for name in (*_SORTED, "entrypoint"):
+            object.__setattr__(self, name, tuple(getattr(self, name)))
+        check_members(self, "manifest")
+        for name in _SORTED:  # after the check, because values of mixed types cannot be sorted
             object.__setattr__(self, name, tuple(sorted(getattr(self, name))))
-        object.__setattr__(self, "entrypoint", tuple(self.entrypoint))
         _check_subjects(self.subjects)
-        check(KEY_ID, self.key_id, "key id")
-        within(self.epoch, "epoch")
-        check(_NONCE, self.nonce, "nonce")
-        check(_CLASSIFICATION, self.classification, "classification")
-        check(_EXPORT_CONTROL, self.export_control, "export control class")
-        _check_set(self.regions, "regions", 64)
-        for region in self.regions:
-            check(_REGION, region, "region")
-        _check_set(self.evidence_types, "evidence types", len(EVIDENCE_TYPES))
-        unknown = set(self.evidence_types) - EVIDENCE_TYPES
-        if unknown:
-            raise _bad("unknown evidence type", ", ".join(sorted(EVIDENCE_TYPES)), ascii(sorted(unknown)[0][:40]))
-        _check_set(self.purposes, "purposes", _MAX_PURPOSES, least=0)
         for purpose in self.purposes:
-            check(_PURPOSE, purpose, "purpose")
             if purpose in KEY_PURPOSES:
                 raise _bad("this purpose is only for key requests", "another word", purpose)
         _check_provenance(self.provenance, self.subjects)
-        check(PRINCIPAL, self.owner, "owner name")
-        if len(self.owner_hpke) > _MAX_HPKE:
-            raise _bad("the owner's HPKE key is too large", f"at most {_MAX_HPKE} bytes", len(self.owner_hpke))
         if "+" not in suite_of(self.owner_hpke):  # a nested key is checked when it is used: a reader may lack liboqs
             check_public(self.owner_hpke)
-        _check_entrypoint(self.entrypoint)
         if self.options.service and not self.options.sealed_key:
             raise _bad("the service has no key", "the option sealed_key")
         longest = MAX_SERVICE_LIFETIME if self.options.service else MAX_LIFETIME
@@ -235,13 +245,6 @@ class Manifest:
         return subject(jcs.dumps([self.owner_identity.fingerprint, self.key_id, self.epoch, name, files])).hex()
 
 
-def _check_set(values: tuple[str, ...], what: str, most: int, *, least: int = 1) -> None:
-    if not least <= len(values) <= most or len(set(values)) != len(values):
-        raise _bad(
-            f"bad {what}", f"{least}…{most} different ones", f"{len(values)}, {len(set(values))} of them different"
-        )
-
-
 def _check_subjects(subjects: tuple[Subject, ...]) -> None:
     names = {subject.name for subject in subjects}
     if not 1 <= len(subjects) <= MAX_SUBJECTS or len(names) != len(subjects):
@@ -256,32 +259,15 @@ def _check_subjects(subjects: tuple[Subject, ...]) -> None:
 
 
 def _check_provenance(entries: tuple[Provenance, ...], subjects: tuple[Subject, ...]) -> None:
-    _check_set(tuple(entry.subject for entry in entries), "provenance", MAX_PROVENANCE, least=0)
+    if len({entry.subject for entry in entries}) != len(entries):
+        raise _bad("bad provenance", "at most one entry for each file")
     names = {subject.name for subject in subjects}
     for entry in entries:
         if entry.subject not in names:
             raise _bad("provenance of an unknown file", "one of the subjects", ascii(entry.subject[:80]))
 
 
-def _check_entrypoint(arguments: tuple[str, ...]) -> None:
-    for argument in arguments:
-        try:
-            size = len(argument.encode())
-        except UnicodeEncodeError:
-            size = 0
-        if not 0 < size <= _MAX_ARGUMENT or any(ord(c) < 32 and c != "\n" for c in argument):
-            raise _bad(
-                "bad entrypoint argument",
-                f"1…{_MAX_ARGUMENT} bytes of UTF-8 without control characters",
-                f"{size} bytes",
-            )
-    if not 1 <= len(arguments) <= MAX_ARGUMENTS:
-        raise _bad("bad entrypoint", f"1…{MAX_ARGUMENTS} arguments", len(arguments))
-
-
 def _check_times(not_before: int, not_after: int, issued_at: int, longest: int) -> None:
-    for value, what in ((not_before, "not_before"), (not_after, "not_after"), (issued_at, "issued_at")):
-        within(value, what)
     if not not_before < not_after <= not_before + longest or issued_at >= not_after:
         raise _bad(
             "bad time window",
@@ -292,33 +278,10 @@ def _check_times(not_before: int, not_after: int, issued_at: int, longest: int) 
 
 def payload(manifest: Manifest) -> bytes:
     """The in-toto statement as RFC 8785 JSON. These bytes are signed, and the job id is derived from them."""
-    predicate: dict[str, object] = {
-        "classification": manifest.classification,
-        "entrypoint": list(manifest.entrypoint),
-        "epoch": manifest.epoch,
-        "evidence_types": list(manifest.evidence_types),
-        "export_control": manifest.export_control,
-        "issued_at": manifest.issued_at,
-        "key_id": manifest.key_id,
-        "nonce": manifest.nonce,
-        "not_after": manifest.not_after,
-        "not_before": manifest.not_before,
-        "owner": manifest.owner,
-        "owner_hpke": base64.b64encode(manifest.owner_hpke).decode(),
-        "owner_identity": base64.b64encode(manifest.owner_identity.to_bytes()).decode(),
-        "provenance": [entry.as_json() for entry in manifest.provenance],
-        "purposes": list(manifest.purposes),
-        "regions": list(manifest.regions),
-        "resources": write_members(manifest.resources),
-        **write_given(manifest.options),
-    }
+    predicate = write_members(manifest)
+    subjects = predicate.pop("subject")
     out = jcs.dumps(
-        {
-            "_type": STATEMENT_TYPE,
-            "predicateType": PREDICATE_TYPE,
-            "subject": [{"name": s.name, "digest": {"sha256": s.sha256}} for s in manifest.subjects],
-            "predicate": predicate,
-        }
+        {"_type": STATEMENT_TYPE, "predicateType": PREDICATE_TYPE, "subject": subjects, "predicate": predicate}
     )
     if len(out) > _MAX_PAYLOAD:
         raise MalformedError(
@@ -336,44 +299,13 @@ def parse(data: bytes) -> Manifest:
     statement = Fields(loads(data, "manifest", max_bytes=_MAX_PAYLOAD), "manifest")
     statement.literal("_type", STATEMENT_TYPE)
     statement.literal("predicateType", PREDICATE_TYPE)
-    subjects = []
-    for item in statement.list("subject", max_items=MAX_SUBJECTS, min_items=1):
-        entry = Fields(item, "manifest subject")
-        digest = entry.object("digest")
-        subjects.append(Subject(entry.text("name", max_length=1024), digest.hex("sha256", 32).hex()))
-        digest.done()
-        entry.done()
-    predicate = statement.object("predicate")
+    # in-toto has the subjects next to the predicate. A predicate that has them too is not canonical.
+    members = statement.object("predicate").rest() | {"subject": statement.raw("subject")}
     statement.done()
-    manifest = Manifest(
-        subjects=tuple(subjects),
-        key_id=predicate.text("key_id"),
-        epoch=predicate.integer("epoch"),
-        classification=predicate.text("classification"),
-        export_control=predicate.text("export_control", allow_empty=True),
-        regions=predicate.texts("regions", max_items=64, min_items=1),
-        evidence_types=predicate.texts("evidence_types", max_items=16, min_items=1),
-        resources=read_members(Resources, predicate.object("resources")),
-        owner=predicate.text("owner"),
-        owner_identity=PublicIdentity.from_bytes(predicate.base64("owner_identity", max_bytes=1984, min_bytes=1984)),
-        owner_hpke=predicate.base64("owner_hpke", max_bytes=_MAX_HPKE),
-        entrypoint=predicate.texts("entrypoint", max_items=MAX_ARGUMENTS, min_items=1, max_length=_MAX_ARGUMENT),
-        not_before=predicate.integer("not_before"),
-        not_after=predicate.integer("not_after"),
-        issued_at=predicate.integer("issued_at"),
-        nonce=predicate.text("nonce", max_length=32),
-        purposes=predicate.texts("purposes", max_items=_MAX_PURPOSES),
-        provenance=read_provenance(predicate.list("provenance", max_items=MAX_PROVENANCE)),
-        options=read_given(JobOptions, predicate),
-    )
-    predicate.done()
-    _canonical(payload(manifest), data, "manifest")
+    manifest = read_members(Manifest, Fields(members, "manifest"))
+    if payload(manifest) != data:
+        raise _bad("the manifest is not canonical", "RFC 8785 JSON, sorted sets", "the same values in another form")
     return manifest
-
-
-def _canonical(expected: bytes, data: bytes, what: str) -> None:
-    if expected != data:
-        raise _bad(f"the {what} is not canonical", "RFC 8785 JSON, sorted sets", "the same values in another form")
 
 
 def subject(data: bytes) -> bytes:

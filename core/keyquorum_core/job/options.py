@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
-from keyquorum_core.encoding.members import Kind, binary, check_members, table, text, texts, write_given
+from keyquorum_core.encoding.members import Bool, Kind, binary, check_members, table, text, texts, write_given
 from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.service import ANYWHERE, SERVICE, Service
@@ -54,7 +54,7 @@ class JobOptions:
     """The ID of the image in the bundle: the digest of its configuration."""
     architecture: Annotated[str, text("(x86_64|aarch64)?")] = ""
     """The processor that the wheels or the image are for."""
-    packed: Annotated[bool, Kind("true or false", lambda value: isinstance(value, bool))] = False
+    packed: Bool = False
     """Whether the bundle contains packs of small files."""
     folder_of: Annotated[str, text(f"({JOB_ID.pattern})?")] = ""
     """The job whose bundle contains this job's files."""

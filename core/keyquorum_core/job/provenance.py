@@ -9,7 +9,6 @@ owner: the owner is responsible for them, but they prove nothing. Exact bytes: d
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
@@ -22,6 +21,7 @@ from keyquorum_core.encoding.members import (
     Time,
     check_members,
     read_members,
+    string,
     text,
     texts,
     write_members,
@@ -36,7 +36,6 @@ __all__ = [
     "Provenance",
     "ProvenanceStatement",
     "open_provenance",
-    "read_provenance",
     "sign_provenance",
 ]
 
@@ -65,7 +64,7 @@ class Provenance:
     none. ``columns`` are the names of the remaining columns. The constructor sorts them.
     """
 
-    subject: Annotated[str, text(r"[^\x00-\x09\x0b-\x1f]{1,1024}")]
+    subject: Annotated[str, string(1024)]
     statement_sha256: Sha256
     pipeline_sha256: Sha256
     columns: Annotated[tuple[str, ...], _COLUMNS]
@@ -82,11 +81,6 @@ class Provenance:
     def read(value: object) -> Provenance:
         """Reads one item of the manifest's ``provenance``. Raises :class:`MalformedError`."""
         return read_members(Provenance, Fields(value, "manifest provenance"))
-
-
-def read_provenance(items: Iterable[object]) -> tuple[Provenance, ...]:
-    """Reads the manifest's ``provenance``, in the given order."""
-    return tuple(Provenance.read(item) for item in items)
 
 
 @dataclass(frozen=True, slots=True)

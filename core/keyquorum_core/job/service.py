@@ -11,11 +11,10 @@ from keyquorum_core.encoding.members import (
     Kind,
     check_members,
     integer,
-    read_members,
+    nested,
     table,
     text,
     texts,
-    write_members,
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import Reason, RefusedError
@@ -87,12 +86,7 @@ class Service:
             )
 
 
-SERVICE: Final = Kind(
-    "a service",
-    lambda value: value is None or isinstance(value, Service),
-    lambda members, name: read_members(Service, members.object(name)),
-    write_members,
-)
+SERVICE: Final = replace(nested(Service), fits=lambda value: value is None or isinstance(value, Service))
 
 
 def revocation_id(subject: bytes) -> str:

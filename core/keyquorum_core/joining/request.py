@@ -9,14 +9,14 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
-from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import CLUSTER, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.enrolment import open_card
-from keyquorum_core.operators.roster_entries import RosterCustodian, read_identity
+from keyquorum_core.operators.roster_entries import RosterCustodian
 
 __all__ = ["PARTS", "JoinRequest"]
 
@@ -75,7 +75,7 @@ class JoinRequest:
         fields.literal("role", "operator" if self.role == "operator" else "owner")
         name = fields.text("name")
         check(PRINCIPAL, name, "name")
-        return name, read_identity(fields)
+        return name, IDENTITY_MEMBER.read(fields, "identity")
 
     @staticmethod
     def parse(data: bytes) -> JoinRequest:

@@ -9,14 +9,23 @@ different under the same version (:func:`check_successor`). Each :class:`Kind` h
 from __future__ import annotations
 
 import hashlib
-import re
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field
-from typing import Any, Final, Generic, TypeVar
+from dataclasses import dataclass, field, replace
+from typing import Annotated, Any, Final, Generic, TypeVar
 
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, open_multi, peek_payload, sign_many
-from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.names import CLUSTER, check, within
+from keyquorum_core.encoding import jcs, members
+from keyquorum_core.encoding.members import (
+    Cluster,
+    Time,
+    check_members,
+    integer,
+    read_members,
+    text,
+    when_read,
+    write_members,
+)
+from keyquorum_core.encoding.names import within
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
@@ -38,7 +47,7 @@ MAX_BULLETIN: Final = 8 << 20
 """Largest payload, in bytes."""
 MAX_BULLETIN_ENVELOPE: Final = 12 << 20
 _MAX_DEPTH: Final = 16
-_KIND: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?", re.ASCII)
+_BODY: Final = when_read(members.Kind("object", lambda value: isinstance(value, dict)))
 
 T = TypeVar("T", covariant=True)
 
@@ -50,22 +59,19 @@ class Bulletin:
     Raises :class:`MalformedError` for bad names or numbers. The body is checked only when it is written.
     """
 
-    cluster: str
-    kind: str
-    version: int
-    issued_at: int
-    expires_at: int
-    body: Mapping[str, object]
+    cluster: Cluster
+    kind: Annotated[str, text("[a-z0-9](?:[a-z0-9-]{0,30}[a-z0-9])?")]
+    version: Annotated[int, integer(1)]
+    issued_at: Time
+    expires_at: Time
+    body: Annotated[Mapping[str, object], _BODY]
     signers: tuple[str, ...] = field(default=(), compare=False)
     """Names of the operators whose signatures were verified. They are not part of the payload."""
     _digest: str = field(default="", init=False, compare=False, repr=False)
     """The digest, if it was computed when the bulletin was parsed. Large documents need it several times."""
 
     def __post_init__(self) -> None:
-        check(CLUSTER, self.cluster, "cluster name")
-        check(_KIND, self.kind, "kind of bulletin")
-        within(self.version, "version", 1)
-        within(self.issued_at, "issued_at")
+        check_members(self, "bulletin")
         within(self.expires_at, "expires_at", self.issued_at + 1)
 
     @property
@@ -76,16 +82,7 @@ class Bulletin:
     def payload(self) -> bytes:
         """RFC 8785 JSON. Raises :class:`MalformedError` if the body cannot be written so, or is too large."""
         try:
-            data = jcs.dumps(
-                {
-                    "body": self.body,
-                    "cluster": self.cluster,
-                    "expires_at": self.expires_at,
-                    "issued_at": self.issued_at,
-                    "kind": self.kind,
-                    "version": self.version,
-                }
-            )
+            data = jcs.dumps(write_members(self))
         except (jcs.CanonicalizationError, RecursionError) as error:
             raise MalformedError(
                 Reason.MALFORMED, f"the {self.kind} cannot be written as RFC 8785 JSON", actual=type(error).__name__
@@ -119,21 +116,7 @@ class Bulletin:
         """Strict inverse of :meth:`payload`. Does not verify signatures; :func:`open_bulletin` does. Raises
         :class:`MalformedError`."""
         fields = Fields(loads(payload, "bulletin", max_bytes=MAX_BULLETIN, max_depth=_MAX_DEPTH), "bulletin")
-        body = fields.raw("body")
-        if not isinstance(body, dict):
-            raise MalformedError(
-                Reason.MALFORMED, "bulletin: bad member 'body'", expected="object", actual=type(body).__name__
-            )
-        bulletin = Bulletin(
-            cluster=fields.text("cluster"),
-            kind=fields.text("kind", max_length=32),
-            version=fields.integer("version", minimum=1),
-            issued_at=fields.integer("issued_at"),
-            expires_at=fields.integer("expires_at"),
-            body=body,
-            signers=signers,
-        )
-        fields.done()
+        bulletin = replace(read_members(Bulletin, fields), signers=signers)
         if bulletin.payload() != payload:
             raise MalformedError(Reason.MALFORMED, f"the {bulletin.kind} is not canonical", expected="RFC 8785 JSON")
         object.__setattr__(bulletin, "_digest", hashlib.sha256(payload).hexdigest())

@@ -4,11 +4,11 @@ docs/spec/roster.md."""
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final
 
 from keyquorum_core.crypto.signing import Identity, open_envelope, peek_payload, sign
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.names import CLUSTER, check, within
+from keyquorum_core.encoding.members import Cluster, Time, check_members, nested, read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.witness_keys import witness_name
@@ -30,29 +30,23 @@ def check_witness_name(cluster: str, custodian: RosterCustodian) -> None:
 class EnrolmentCard:
     """A new custodian's roster entry for a cluster, signed with the identity in that entry."""
 
-    cluster: str
-    custodian: RosterCustodian
-    issued_at: int
+    cluster: Cluster
+    custodian: Annotated[RosterCustodian, nested(RosterCustodian)]
+    issued_at: Time
 
     def __post_init__(self) -> None:
-        check(CLUSTER, self.cluster, "cluster name")
-        within(self.issued_at, "issued_at")
+        check_members(self, "enrolment card")
         check_witness_name(self.cluster, self.custodian)
 
     def payload(self) -> bytes:
         """RFC 8785 JSON."""
-        return jcs.dumps({"cluster": self.cluster, "custodian": self.custodian.as_json(), "issued_at": self.issued_at})
+        return jcs.dumps(write_members(self))
 
     @staticmethod
     def parse(payload: bytes) -> EnrolmentCard:
         """Strict inverse of :meth:`payload`; raises :class:`MalformedError`."""
         fields = Fields(loads(payload, "enrolment card", max_depth=2), "enrolment card")
-        card = EnrolmentCard(
-            cluster=fields.text("cluster"),
-            custodian=RosterCustodian.read(fields.object("custodian")),
-            issued_at=fields.integer("issued_at"),
-        )
-        fields.done()
+        card = read_members(EnrolmentCard, fields)
         if card.payload() != payload:
             raise bad_roster("the enrolment card is not canonical", "RFC 8785 JSON")
         return card

@@ -11,14 +11,13 @@ A roster with independent witnesses has its own payload type. :func:`open_roster
 
 from __future__ import annotations
 
-import base64
 import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final, cast
+from typing import Annotated, Final
 
 from keyquorum_core.crypto.signing import (
-    PUBLIC_IDENTITY_SIZE,
+    IDENTITY_MEMBER,
     Identity,
     PublicIdentity,
     Unverified,
@@ -26,7 +25,23 @@ from keyquorum_core.crypto.signing import (
     sign_many,
 )
 from keyquorum_core.encoding import jcs
-from keyquorum_core.encoding.names import CLUSTER, PRINCIPAL, SHA256_HEX, check, within
+from keyquorum_core.encoding.members import (
+    Cluster,
+    Kind,
+    Time,
+    check_members,
+    integer,
+    named,
+    optional,
+    read_members,
+    records,
+    sequence,
+    string,
+    text,
+    when_read,
+    write_members,
+)
+from keyquorum_core.encoding.names import PRINCIPAL, check, within
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import LogKeys
@@ -43,7 +58,6 @@ from keyquorum_core.operators.roster_entries import (
     bad_roster,
     check_pem,
     check_url,
-    read_identity,
 )
 from keyquorum_core.quorum import Custodian, Quorum
 
@@ -83,6 +97,28 @@ _MAX_ENVELOPE: Final = 2 * MAX_ROSTER
 _FAMILY: Final = "application/vnd.keyquorum.roster."
 
 
+def _read_rule(members: Fields, name: str) -> object:
+    rule = members.raw(name)
+    if not isinstance(rule, dict):
+        raise bad_roster("the roster's quorum is not an object", "object", type(rule).__name__)
+    return rule
+
+
+def _read_log_key(members: Fields, name: str) -> LogKeys | None:
+    encoded = members.text(name, max_length=MAX_WITNESS_KEY, allow_empty=True)
+    return LogKeys.parse(encoded) if encoded else None
+
+
+_RULE: Final = Kind("a quorum rule", lambda _: True, _read_rule, dict)  # Quorum checks the rule
+_LOG_KEY: Final = Kind(
+    "the keys of a log, or none",
+    lambda value: value is None or isinstance(value, LogKeys),
+    _read_log_key,
+    lambda value: "" if value is None else value.encode(),
+)
+_WITNESSES: Final = named("witnesses", optional(when_read(records(IndependentWitness, MAX_WITNESSES, 1)), ()))
+
+
 @dataclass(frozen=True, slots=True)
 class Roster:
     """One version of the roster. Times are unix seconds. ``quorum`` is the rule as JSON values. Without a ``log_key``,
@@ -93,35 +129,30 @@ class Roster:
     Raises :class:`MalformedError`, or :class:`RefusedError` for a rule that :class:`Quorum` refuses.
     """
 
-    cluster: str
-    version: int
-    issued_at: int
-    expires_at: int
-    committee: str
-    custodians: tuple[RosterCustodian, ...]
-    quorum: Mapping[str, object]
-    operators: tuple[Operator, ...]
-    operator_threshold: int
-    coordinator_tls: tuple[str, ...]
-    log_key: LogKeys | None
-    log_url: str = ""
-    previous: str = ""
+    cluster: Cluster
+    version: Annotated[int, integer(1)]
+    issued_at: Time
+    expires_at: Time
+    committee: Annotated[str, text(PRINCIPAL)]
+    custodians: Annotated[tuple[RosterCustodian, ...], when_read(records(RosterCustodian, MAX_CUSTODIANS, 2))]
+    quorum: Annotated[Mapping[str, object], _RULE]
+    operators: Annotated[tuple[Operator, ...], when_read(records(Operator, MAX_OPERATORS, 1))]
+    operator_threshold: Annotated[int, when_read(integer())]
+    coordinator_tls: Annotated[tuple[str, ...], when_read(sequence(string(MAX_PEM), 16, 1))]
+    log_key: Annotated[LogKeys | None, _LOG_KEY]
+    log_url: Annotated[str, when_read(string(2048, 0))] = ""
+    previous: Annotated[str, text("([0-9a-f]{64})?")] = ""
     """Digest of the previous roster. It is empty only in version 1."""
-    independent: tuple[IndependentWitness, ...] = ()
-    witnesses_needed: int = 0
+    independent: Annotated[tuple[IndependentWitness, ...], _WITNESSES] = ()
+    witnesses_needed: Annotated[int, optional(when_read(integer(1, MAX_WITNESSES)), 0)] = 0
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "custodians", tuple(sorted(self.custodians, key=lambda c: c.id)))
         object.__setattr__(self, "operators", tuple(sorted(self.operators, key=lambda o: o.name)))
         object.__setattr__(self, "coordinator_tls", tuple(self.coordinator_tls))
         object.__setattr__(self, "independent", tuple(sorted(self.independent, key=lambda w: w.name)))
-        check(CLUSTER, self.cluster, "cluster name")
-        check(PRINCIPAL, self.committee, "committee name")
-        within(self.version, "roster version", 1)
-        within(self.issued_at, "issued_at")
+        check_members(self, "roster")
         within(self.expires_at, "expires_at", self.issued_at + 1)
-        if self.previous:
-            check(SHA256_HEX, self.previous, "digest of the previous roster")
         if (self.version == 1) == bool(self.previous):
             raise bad_roster(
                 "only the first roster has no previous one",
@@ -223,33 +254,7 @@ class Roster:
 
     def payload(self) -> bytes:
         """RFC 8785 JSON."""
-        operators = [
-            {"identity": base64.b64encode(o.identity.to_bytes()).decode(), "name": o.name} for o in self.operators
-        ]
-        further: dict[str, list[dict[str, str]] | int] = {}
-        if self.independent:
-            further = {
-                "witnesses": [witness.as_json() for witness in self.independent],
-                "witnesses_needed": self.witnesses_needed,
-            }
-        return jcs.dumps(
-            {
-                **further,
-                "cluster": self.cluster,
-                "committee": self.committee,
-                "coordinator_tls": list(self.coordinator_tls),
-                "custodians": [c.as_json() for c in self.custodians],
-                "expires_at": self.expires_at,
-                "issued_at": self.issued_at,
-                "log_key": self.log_key.encode() if self.log_key is not None else "",
-                "log_url": self.log_url,
-                "operator_threshold": self.operator_threshold,
-                "operators": operators,
-                "previous": self.previous,
-                "quorum": cast("dict[str, str]", dict(self.quorum)),
-                "version": self.version,
-            }
-        )
+        return jcs.dumps(write_members(self))
 
     @property
     def digest(self) -> str:
@@ -261,38 +266,9 @@ class Roster:
         """Strict inverse of :meth:`payload`. Does not verify signatures; :func:`open_roster` does. Raises the errors of
         the constructor."""
         fields = Fields(loads(payload, "roster", max_bytes=MAX_ROSTER, max_depth=24), "roster")
-        operators = []
-        for item in fields.list("operators", max_items=MAX_OPERATORS, min_items=1):
-            entry = Fields(item, "roster operator")
-            operators.append(Operator(entry.text("name"), read_identity(entry)))
-            entry.done()
-        rule = fields.raw("quorum")
-        if not isinstance(rule, dict):
-            raise bad_roster("the roster's quorum is not an object", "object", type(rule).__name__)
-        independent: tuple[IndependentWitness, ...] = ()
-        if "witnesses" in fields:
-            items = fields.list("witnesses", max_items=MAX_WITNESSES, min_items=1)
-            independent = tuple(IndependentWitness.read(Fields(item, "roster witness")) for item in items)
-        log_key = fields.text("log_key", max_length=MAX_WITNESS_KEY, allow_empty=True)
-        custodians = fields.list("custodians", max_items=MAX_CUSTODIANS, min_items=2)
-        roster = Roster(
-            cluster=fields.text("cluster"),
-            version=fields.integer("version", minimum=1),
-            issued_at=fields.integer("issued_at"),
-            expires_at=fields.integer("expires_at"),
-            committee=fields.text("committee"),
-            custodians=tuple(RosterCustodian.read(Fields(item, "roster custodian")) for item in custodians),
-            quorum=rule,
-            operators=tuple(operators),
-            operator_threshold=fields.integer("operator_threshold"),
-            coordinator_tls=fields.texts("coordinator_tls", max_items=16, min_items=1, max_length=MAX_PEM),
-            log_key=LogKeys.parse(log_key) if log_key else None,
-            log_url=fields.text("log_url", max_length=2048, allow_empty=True),
-            previous=fields.text("previous", max_length=64, allow_empty=True),
-            independent=independent,
-            witnesses_needed=fields.integer("witnesses_needed", 1, MAX_WITNESSES) if independent else 0,
-        )
-        fields.done()
+        if ("witnesses" in fields) != ("witnesses_needed" in fields):
+            raise MalformedError(Reason.MALFORMED, "a roster must have both witnesses and witnesses_needed, or neither")
+        roster = read_members(Roster, fields)
         if roster.payload() != payload:
             raise bad_roster(
                 "the roster is not canonical", "RFC 8785 JSON, sorted custodians and operators, normal rule"
@@ -317,7 +293,7 @@ def operators_file(operators: Mapping[str, PublicIdentity], threshold: int) -> b
     return jcs.dumps(
         {
             "threshold": threshold,
-            "operators": {name: base64.b64encode(each.to_bytes()).decode() for name, each in operators.items()},
+            "operators": {name: IDENTITY_MEMBER.write(each) for name, each in operators.items()},
         }
     )
 
@@ -330,12 +306,7 @@ def parse_operators(data: bytes) -> tuple[dict[str, PublicIdentity], int]:
     members = fields.object("operators")
     for name in members.names():
         check(PRINCIPAL, name, "operator name")
-    operators = {
-        name: PublicIdentity.from_bytes(
-            members.base64(name, min_bytes=PUBLIC_IDENTITY_SIZE, max_bytes=PUBLIC_IDENTITY_SIZE)
-        )
-        for name in members.names()
-    }
+    operators = {name: IDENTITY_MEMBER.read(members, name) for name in members.names()}
     if not 1 <= len(operators) <= MAX_OPERATORS:
         raise MalformedError(
             Reason.MALFORMED, f"{what}: bad number of operators", expected=f"1…{MAX_OPERATORS}", actual=len(operators)

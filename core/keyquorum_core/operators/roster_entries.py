@@ -5,15 +5,14 @@ Exact bytes: docs/spec/roster.md.
 
 from __future__ import annotations
 
-import base64
 import re
 from dataclasses import dataclass
-from typing import Final
+from typing import Annotated, Final
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
-from keyquorum_core.crypto.signing import PUBLIC_IDENTITY_SIZE, PublicIdentity
-from keyquorum_core.encoding.names import CUSTODIAN_ID, PRINCIPAL, check
-from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
+from keyquorum_core.encoding.members import Kind, binary, check_members, named, string, text, when_read, write_members
+from keyquorum_core.encoding.names import CUSTODIAN_ID, PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
 from keyquorum_core.ledger.witness_keys import MAX_WITNESS_KEY, WitnessKeys
@@ -27,7 +26,6 @@ __all__ = [
     "bad_roster",
     "check_pem",
     "check_url",
-    "read_identity",
 ]
 
 _MAX_HPKE: Final = 320 << 10
@@ -65,6 +63,20 @@ def check_pem(text: str, what: str) -> None:
         raise bad_roster(f"bad {what}", f"one PEM certificate of at most {MAX_PEM} characters")
 
 
+_WITNESS_KEYS: Final = Kind(
+    "witness keys",
+    lambda value: isinstance(value, WitnessKeys),
+    lambda members, name: WitnessKeys.parse(members.text(name, max_length=MAX_WITNESS_KEY)),
+    WitnessKeys.encode,
+)
+_VERIFIER_KEYS: Final = Kind(
+    "verifier keys",
+    lambda value: all(isinstance(key, VerifierKey) for key in value),
+    lambda members, name: tuple(map(VerifierKey.parse, members.text(name, max_length=MAX_WITNESS_KEY).split(" ")[:3])),
+    lambda keys: " ".join(key.encode() for key in keys),
+)
+
+
 @dataclass(frozen=True, slots=True)
 class RosterCustodian:
     """A custodian in a roster: its jurisdiction, address (``host:port``), keys, TLS certificate (one PEM block), and
@@ -73,15 +85,16 @@ class RosterCustodian:
     Raises :class:`MalformedError` for invalid values.
     """
 
-    id: str
-    jurisdiction: str
-    address: str
-    identity: PublicIdentity
-    hpke: bytes
-    tls_certificate: str
-    witness_key: WitnessKeys
+    id: Annotated[str, when_read(string())]
+    jurisdiction: Annotated[str, when_read(string())]
+    address: Annotated[str, when_read(string(320))]
+    identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
+    hpke: Annotated[bytes, when_read(binary(_MAX_HPKE))]
+    tls_certificate: Annotated[str, when_read(string(MAX_PEM))]
+    witness_key: Annotated[WitnessKeys, _WITNESS_KEYS]
 
     def __post_init__(self) -> None:
+        check_members(self, "roster custodian")
         Custodian(self.id, self.jurisdiction)
         match = _ADDRESS.fullmatch(self.address)
         if not match or not 1 <= int(match[1]) <= 65535:
@@ -96,49 +109,16 @@ class RosterCustodian:
         """Whether ``other`` is the same custodian. Their addresses may differ."""
         return (self.identity, self.hpke) == (other.identity, other.hpke)
 
-    def as_json(self) -> dict[str, str]:
-        return {
-            "address": self.address,
-            "hpke": base64.b64encode(self.hpke).decode(),
-            "id": self.id,
-            "identity": base64.b64encode(self.identity.to_bytes()).decode(),
-            "jurisdiction": self.jurisdiction,
-            "tls_certificate": self.tls_certificate,
-            "witness_key": self.witness_key.encode(),
-        }
-
-    @staticmethod
-    def read(fields: Fields) -> RosterCustodian:
-        """Reads the members of an object, and refuses others. Raises :class:`MalformedError`."""
-        custodian = RosterCustodian(
-            id=fields.text("id"),
-            jurisdiction=fields.text("jurisdiction"),
-            address=fields.text("address", max_length=320),
-            identity=read_identity(fields),
-            hpke=fields.base64("hpke", max_bytes=_MAX_HPKE),
-            tls_certificate=fields.text("tls_certificate", max_length=MAX_PEM),
-            witness_key=WitnessKeys.parse(fields.text("witness_key", max_length=MAX_WITNESS_KEY)),
-        )
-        fields.done()
-        return custodian
-
-
-def read_identity(fields: Fields) -> PublicIdentity:
-    """Reads the member ``identity``. Raises :class:`MalformedError`."""
-    return PublicIdentity.from_bytes(
-        fields.base64("identity", max_bytes=PUBLIC_IDENTITY_SIZE, min_bytes=PUBLIC_IDENTITY_SIZE)
-    )
-
 
 @dataclass(frozen=True, slots=True)
 class Operator:
     """An operator, who may sign rosters and ceremony plans."""
 
-    name: str
-    identity: PublicIdentity
+    name: Annotated[str, text(PRINCIPAL)]
+    identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
 
     def __post_init__(self) -> None:
-        check(PRINCIPAL, self.name, "operator name")
+        check_members(self, "operator")
 
 
 @dataclass(frozen=True, slots=True)
@@ -150,12 +130,12 @@ class IndependentWitness:
     Raises :class:`MalformedError` for invalid values.
     """
 
-    name: str
-    url: str
-    keys: tuple[VerifierKey, ...]
+    name: Annotated[str, text(CUSTODIAN_ID)]
+    url: Annotated[str, when_read(string(2048))]
+    keys: Annotated[tuple[VerifierKey, ...], named("witness_key", _VERIFIER_KEYS)]
 
     def __post_init__(self) -> None:
-        check(CUSTODIAN_ID, self.name, "name of a witness")
+        check_members(self, "witness")
         check_url(self.url, f"url of witness {self.name}")
         types = [key.type for key in self.keys]
         if types not in _WITNESS_TYPES or len({key.name for key in self.keys}) != 1:
@@ -166,19 +146,7 @@ class IndependentWitness:
             )
 
     def as_json(self) -> dict[str, str]:
-        return {"name": self.name, "url": self.url, "witness_key": " ".join(key.encode() for key in self.keys)}
-
-    @staticmethod
-    def read(fields: Fields) -> IndependentWitness:
-        """Reads the members of an object, and refuses others. Raises :class:`MalformedError`."""
-        keys = fields.text("witness_key", max_length=MAX_WITNESS_KEY).split(" ")
-        witness = IndependentWitness(
-            name=fields.text("name"),
-            url=fields.text("url", max_length=2048),
-            keys=tuple(VerifierKey.parse(key) for key in keys[:3]),
-        )
-        fields.done()
-        return witness
+        return write_members(self)
 
 
 _WITNESS_TYPES: Final = (
