@@ -1,6 +1,7 @@
-"""Ways around ``compute.secure/require-attestation``, each tried on an object that would pass but for that one change.
+"""Tests attempts to bypass ``compute.secure/require-attestation``.
 
-The validating webhook is asked about the changed object directly, as after mutating webhooks of others, or none.
+Each test makes one change to an object that would otherwise pass. It sends the object directly to the validating
+webhook, as if other mutating webhooks had changed it, or none had run.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Evidence that somebody made worse: one test for each way, one reason code for each, whatever the type.
+"""Tests that tampered evidence is refused, with one reason code for each kind of tampering, whatever the type.
 
-The evidence is of our own making, so that a fresh clone tests all of it; it is genuine and acceptable until the test
-changes the one thing that it is about.
+The tests generate the evidence, so a fresh clone can run all of them. The evidence is genuine and acceptable until a
+test changes the one thing that it checks.
 """
 
 from __future__ import annotations

@@ -1,8 +1,11 @@
-"""One bit of genuine evidence changed: refused where something signs it, refused or without effect where nothing does.
+"""Tests flipping single bits of genuine evidence.
 
-The suite takes :data:`FLIPS` bits of each type's signed regions, spread evenly over all its parts; ``make flips`` takes
-every bit there is. What is refused must be refused as *not genuine*: that the changed evidence is not accepted would
-prove little, since most of it says something that reference values do not list.
+A flip in a signed region must be refused. A flip elsewhere must be refused or have no effect. The refusal must say *not
+genuine*. Merely not accepting the evidence would prove little, because most flips give values that the reference values
+do not list.
+
+The suite flips :data:`FLIPS` bits in each type's signed regions, spread evenly over its parts. ``make flips`` flips
+every bit.
 """
 
 from __future__ import annotations

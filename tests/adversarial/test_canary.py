@@ -1,4 +1,4 @@
-"""A coordinator that turns the hooks of drills into a weapon: there are none but for a canary."""
+"""Tests that a coordinator cannot abuse the fault hooks of drills: they work only for canary keys."""
 
 from __future__ import annotations
 

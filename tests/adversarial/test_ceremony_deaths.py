@@ -1,8 +1,8 @@
-"""A custodian killed at every write of every kind of ceremony, before it and after it: enumerated, none left out.
+"""Kills a custodian before and after every write of every kind of ceremony.
 
-Started again, it finishes the ceremony, or gives it up with the epoch before intact; and the keys of everything that
-ran before derive as they did. The suite goes through one custodian in each part of each kind for 2 of 3; ``make soak``
-through all custodians, and 3 of 5.
+After a restart, it either finishes the ceremony or abandons it with the previous epoch intact. The keys of all earlier
+jobs still derive unchanged. The suite tests one custodian in each role of each kind, with 2 of 3. ``make soak`` tests
+all custodians, and also 3 of 5.
 """
 
 from __future__ import annotations

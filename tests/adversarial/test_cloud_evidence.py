@@ -1,4 +1,4 @@
-"""Evidence of Azure VMs, NitroTPMs and whole GPU boards at a custodian, with parts from elsewhere."""
+"""Tests how a custodian appraises Azure VMs, NitroTPMs and GPU boards whose evidence has parts from elsewhere."""
 
 import json
 from dataclasses import replace

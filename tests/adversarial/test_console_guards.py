@@ -1,4 +1,4 @@
-"""The console with other users, other web pages, and a coordinator that lies."""
+"""Tests the console's protection against other users, other web pages, and a coordinator that lies."""
 
 import asyncio
 

@@ -1,8 +1,8 @@
-"""A coordinator killed at every write of every kind of ceremony, before it and after it: enumerated, none left out.
+"""Kills a coordinator before and after every write of every kind of ceremony.
 
-Started again it goes on by itself from what it stored, and ends where it would have ended, once. A step's answers are
-stored together, so it is killed at every call to a custodian as well, with that answer in hand and nowhere else: all of
-them in ``make soak``, one of each kind of call in the suite.
+After a restart, it continues by itself from its stored state and reaches the same result, exactly once. The answers of
+a step are stored together, so it is also killed at every call to a custodian, while it has that answer only in memory.
+``make soak`` tests all these calls, and the suite tests one of each kind.
 """
 
 from __future__ import annotations

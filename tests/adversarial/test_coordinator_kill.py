@@ -1,5 +1,7 @@
-"""The real coordinator process, killed (SIGKILL) in the middle of each step and started again: nothing is forgotten
-that was told, nothing half-done is believed, and every call can simply be made again."""
+"""Kills the real coordinator process (SIGKILL) in the middle of each step, and restarts it.
+
+It must remember everything that it confirmed, and must not trust half-finished work. Every call can simply be repeated.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A custodian killed at every persistence step of init, of the generate ceremony and of a release, and started again.
+"""Kills and restarts a custodian at every write of init, of the generate ceremony and of a release.
 
-It must come back understanding what is on its disk, must have answered nothing that it did not persist, and the same
-requests must then run to completion.
+After the restart it must understand what is on its disk, and the same requests must run to completion. It must not have
+answered with anything that it did not persist.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A custodian killed at every write of what it keeps of the ledger.
+"""Kills a custodian at every write of its ledger state.
 
-It comes back before or after the write, never beside it; it has said nothing on the strength of what is not on its
-disk; and it forgets no alarm.
+After a restart, it has the state from before or after the write, never another one. It has said nothing that depends on
+unsaved state, and it forgets no alarm.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Backups that their own custodian signed, with a record repeated, left out, emptied or made up: the worst that whoever
-had the old machine can hand to the new one."""
+"""Tests correctly signed backups in which a record is repeated, missing, emptied or invented.
+
+This is the worst that an attacker who controlled the old machine can give to the new one.
+"""
 
 from __future__ import annotations
 

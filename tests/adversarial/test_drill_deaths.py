@@ -1,9 +1,11 @@
-"""A coordinator killed in a drill: before and after every write of the drill and of its ceremonies, every fault that is
-injected, shown or lifted, and every document taken; and at each of these while it undoes what the one before left.
+"""Kills a coordinator at every point of a drill.
 
-Started again it undoes what there is. After each death no fault is in force, no ceremony is left, every custodian holds
-the canary, and every other key is released. ``make soak`` goes through all of them for every kind; the suite takes one
-of each sort.
+It dies before and after every write of the drill and its ceremonies, every fault that is injected, shown or lifted, and
+every document that is accepted. It also dies at each of these points while it cleans up after the previous death.
+
+After a restart, it undoes what is left. Then no fault is active, no ceremony remains, every custodian holds the canary,
+and every other key is released. ``make soak`` tests all points for every kind of drill. The suite tests one point of
+each sort.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Drills that must fail, and drills cut off: none passes that rehearsed nothing, and none leaves a fault behind."""
+"""Tests failing and interrupted drills: a drill that rehearsed nothing never passes, and none leaves a fault behind."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A rewrap killed at every change it makes to the disk: the file is the old one or the new one, whole."""
+"""Kills a rewrap at every change that it makes to the disk. The file is always the complete old one or new one."""
 
 from __future__ import annotations
 

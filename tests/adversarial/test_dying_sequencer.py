@@ -1,7 +1,8 @@
-"""A sequencer killed at every durable write there is, one after the other, and started again.
+"""Kills and restarts a sequencer at each of its durable writes in turn.
 
-Whatever the moment: the log extends every checkpoint that was ever handed out, has no hole and no leaf twice, and gives
-the same requests the same places."""
+In every case, the log extends every checkpoint that was handed out, and has no gaps or duplicate leaves. Repeated
+requests get the same indexes.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A coordinator that holds the ledger's keys and lies about the log, against real custodians (guarantee G3).
+"""Tests real custodians against a coordinator that holds the ledger's keys and lies about the log (guarantee G3).
 
-Each attack is a class: it sees an honest request and turns it into what the liar sends. Whatever it sends, no custodian
-gives a share for a leaf that the log they all see does not show.
+Each attack is a class that turns an honest request into a malicious one. No custodian ever gives a share for a leaf
+that is missing from the log that they all see.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Hostile owners: bundles that try to leave their folder, and jobs that try to leave their jail, by the real way.
+"""Tests hostile owners: bundles that try to leave their folder, and jobs that try to leave their jail.
 
-Each goes through the worker as any job does: claimed, attested, decrypted, unpacked, run. G8: every one fails closed,
-in a signed statement that says what was refused, and leaves nothing behind on the worker's machine.
+The worker handles each like any job: it claims, attests, decrypts, unpacks and runs it. G8: each one fails closed, with
+a signed statement of what was refused, and leaves nothing on the worker's machine.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Malicious twins in ceremonies: custodians that lie in every way in every phase of every kind.
+"""Tests malicious twins in ceremonies: custodians that lie in every way, in every phase of every kind.
 
-Whatever they do, whoever is honest names them, the step and the cause, every earlier key derives as before, and the
-next honest ceremony succeeds.
+The honest parties always name the liar, the step and the cause. Every earlier key derives as before, and the next
+honest ceremony succeeds.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Malicious coordinators in ceremonies: they drop, reorder, repeat and swap messages, tell half of the custodians that
-it succeeded, and order what nobody signed. Custodians are asked directly, as it would.
+"""Tests custodians against malicious coordinators in ceremonies.
+
+The coordinators drop, reorder, repeat and swap messages, tell only half of the custodians that a ceremony succeeded,
+and order unsigned plans. The tests call the custodians directly, like such a coordinator would.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A hostile coordinator, and hostile custodians behind it, against the worker.
+"""Tests the worker against a hostile coordinator with hostile custodians behind it.
 
-Each twin owns everything that the worker's one connection reaches. None gets the worker to run what the owner did not
-sign, to believe a share that its custodian did not sign, or to keep quiet about who lied.
+Each twin controls everything that the worker's one connection reaches. None can make the worker run code that the owner
+did not sign, accept a share that its custodian did not sign, or fail to report who lied.
 """
 
 from __future__ import annotations

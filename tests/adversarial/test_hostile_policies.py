@@ -1,7 +1,8 @@
-"""Who would have a custodian release what its own policy denies: by an older bundle, another's, or a mere claim.
+"""Tests attempts to make a custodian release what its policy denies.
 
-Each attack is a class: it hands a running custodian something, as a file or through its operator's listener. The same
-request must be denied before and after, by the policy in force, and nothing recorded.
+The attacks use an older bundle, another custodian's bundle, or a mere claim. Each is a class that gives something to a
+running custodian, as a file or through its operator's listener. The current policy must deny the same request before
+and after, and nothing may be recorded.
 """
 
 from __future__ import annotations

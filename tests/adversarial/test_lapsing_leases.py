@@ -1,7 +1,7 @@
-"""A worker whose lease is not renewed: the job stops at the deadline, and plaintext and key are gone (G5).
+"""Tests that a job stops at the deadline if its lease is not renewed, and that plaintext and key are gone (G5).
 
-The lease's clock is the test's, so that nothing here waits for a lease to run out by itself. The coordinator is real
-gRPC over mTLS, and hostile.
+The test controls the lease's clock, so it never waits for a lease to expire. The coordinator is hostile, and uses real
+gRPC over mTLS.
 """
 
 from __future__ import annotations

@@ -1,11 +1,13 @@
-"""Every way in which a coordinator can show histories to honest custodians, on the real :class:`Witness` (G3).
+"""Explores every way in which a coordinator can show histories to honest custodians, on the real :class:`Witness` (G3).
 
-The coordinator has the log's keys, and an unqualified set of custodians that cosign anything for it. At every step it
-either lets half a day pass, or shows one honest custodian a further leaf, one of two that exclude each other. The rest
-only helps it, so that it always does it: everyone cosigns what it sees, and hears of all cosignatures that fit.
+The coordinator has the log's keys, and an unqualified set of custodians that cosign anything for it. At each step, it
+either lets half a day pass or shows one honest custodian another leaf, one of two conflicting ones. All other actions
+only help the coordinator, so they always happen: every custodian cosigns what it sees, and gets all matching
+cosignatures.
 
-States that differ only in names, or in ages beyond a day, are the same. There are finitely many, and the search visits
-all of them: what it does not find cannot happen with so few leaves. ``make explore`` takes more leaves.
+States are equal if they differ only in names, or in ages above one day. So the number of states is finite, and the
+search visits all of them. An attack that it does not find is impossible with this few leaves. ``make explore`` uses
+more leaves.
 """
 
 from __future__ import annotations

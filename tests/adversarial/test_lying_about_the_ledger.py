@@ -1,6 +1,7 @@
-"""Coordinators that lie about the log to owners and workers, one class for each lie, over real TLS.
+"""Tests coordinators that lie to owners and workers about the log, over real TLS. Each lie is a class.
 
-What they try on custodians is in ``test_forking_log.py``: together, no key and no result without its leaf (G3).
+``test_forking_log.py`` has the lies to custodians. Together they show that there is no key and no result without its
+leaf (G3).
 """
 
 from __future__ import annotations

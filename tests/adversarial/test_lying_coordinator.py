@@ -1,7 +1,7 @@
-"""Malicious coordinators, one class for each lie, over real TLS: until the job runs. Each is told by its reason code.
+"""Tests malicious coordinators up to the start of a job, over real TLS. Each lie is a class with its reason code.
 
-The coordinator sees and relays everything between an owner, custodians and workers. Guarantee G1 says that this gets it
-no key; what follows here besides is that it can withhold, but make nobody believe anything.
+The coordinator sees and relays everything between an owner, custodians and workers. Guarantee G1 says that it gets no
+key this way. These tests also show that it can withhold messages, but cannot make anyone accept a false one.
 """
 
 from __future__ import annotations

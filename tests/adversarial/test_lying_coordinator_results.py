@@ -1,6 +1,6 @@
-"""Malicious coordinators, one class for each lie, over real TLS: about a job that ran. Each is told by its reason code.
+"""Tests coordinators that lie about a finished job, over real TLS. Each lie is a class with its reason code.
 
-What came before is in ``test_lying_coordinator.py``.
+``test_lying_coordinator.py`` has the lies before a job runs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Malicious coordinators, one class for each lie, over real TLS: about a worker's telemetry. Each is found out."""
+"""Tests that a coordinator's lies about a worker's telemetry are detected, over real TLS. Each lie is a class."""
 
 from __future__ import annotations
 

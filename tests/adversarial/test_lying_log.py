@@ -1,6 +1,7 @@
-"""Malicious read sides of the ledger, one class for each lie; whoever runs one also holds the log's signing keys.
+"""Tests auditors against malicious read sides of the ledger that also hold the log's signing keys.
 
-Whatever an auditor asks for, no lie is believed and each is named: guarantee G3 as seen from outside.
+Each lie is a class. Whatever the auditor asks for, it detects and names the lie. This is guarantee G3, seen from
+outside.
 """
 
 from __future__ import annotations

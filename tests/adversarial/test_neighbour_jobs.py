@@ -1,4 +1,4 @@
-"""Two jobs that run at the same time on one machine."""
+"""Tests the isolation of two jobs that run at the same time on one machine."""
 
 import threading
 from concurrent.futures import ThreadPoolExecutor

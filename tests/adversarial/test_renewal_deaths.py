@@ -1,4 +1,4 @@
-"""A custodian killed at every step of renewing its keys: either the old set or the new one is whole."""
+"""Kills a custodian at every step of renewing its keys. Either the old or the new set of keys is always complete."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""A custodian restored from a backup, and everybody who would have it serve what is old: the coordinator that carries
-testimonies, peers that lie, its own twin from before.
+"""Tests attempts to make a restored custodian serve outdated state.
+
+The attackers are the coordinator that carries testimonies, lying peers, and the custodian's own old copy.
 """
 
 from __future__ import annotations

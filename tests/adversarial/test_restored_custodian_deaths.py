@@ -1,4 +1,4 @@
-"""A restored custodian killed at every write by which it comes back into service: it refuses, or it serves rightly."""
+"""Kills a restored custodian at every write on its way back into service. It then refuses, or serves correctly."""
 
 from __future__ import annotations
 

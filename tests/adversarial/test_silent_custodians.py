@@ -1,6 +1,6 @@
-"""A custodian whose connection stands and that says nothing: ceremonies go on without it where they may.
+"""Tests that ceremonies continue, where allowed, without a custodian that is connected but does not answer.
 
-Nothing is timed: a silent custodian is one that would answer only after the ceremony is over.
+Nothing depends on timing: a silent custodian would answer only after the ceremony is over.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""G1, from the coordinator's chair: everything that honest custodians ever say, before TLS hides it.
+"""G1, from the coordinator's view: searches all messages of honest custodians for secrets, before TLS encrypts them.
 
-Whoever owns the coordinator sees all of this in the clear. The whole ceremony and the releases to an owner and to a
-worker are run, every byte that leaves a custodian is kept, and the secrets are looked for in it.
+An attacker who controls the coordinator sees all of these messages in plaintext. The test runs the whole ceremony and
+releases to an owner and to a worker. It records every byte that leaves a custodian, and searches for the secrets.
 """
 
 from __future__ import annotations

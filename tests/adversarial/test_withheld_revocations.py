@@ -1,7 +1,7 @@
-"""A coordinator that does not pass on what the operators revoked, or passes on something else (G2).
+"""Tests a coordinator that withholds the operators' revocations, or passes on something else (G2).
 
-Each twin speaks to a real custodian process over mTLS, as the coordinator that the roster names. The operator
-has the signed document as a file; whatever the coordinator does, what it lists is refused from then on.
+Each twin talks to a real custodian process over mTLS, as the coordinator that the roster names. The operator has the
+signed document as a file. Whatever the coordinator does, everything that the document lists is refused from then on.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Real custodians whose state can be put back, and whose messages are the same in every order of events.
+"""Real custodians whose state can be restored, and whose messages are the same in every order of events.
 
-A search over all orders has to return to earlier states. A custodian's state is its keystore; it is saved and put back
-as SQLite's own image of the database. Keys, parts, signatures and sealed blobs are made once for each use and then
-repeated, so that one complete run of a ceremony yields every message that the coordinator can ever pass on.
+A search over all orders has to return to earlier states. A custodian's state is its keystore, which is saved and
+restored as SQLite's own image of the database. Keys, parts, signatures and sealed blobs are made once for each use and
+then reused. One complete run of a ceremony therefore yields every message that the coordinator can ever pass on.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The messages of a ceremony, from one run from end to end: all that a coordinator can send for it."""
+"""Records one complete run of a ceremony, to get all messages that a coordinator can send for it."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Honest custodians lose their disks, one after another, and return from backups that they made at the start.
+"""Extends the search with honest custodians that lose their disks in turn and are restored from initial backups.
 
-A custodian that was restored has new keys, which the next roster names. To return it needs the testimony of both
-others. The honest one testifies from what it knows at any moment; the coordinator can hold its testimony back and bring
-it later. The corrupt one testifies that nothing has happened since the backups.
+A restored custodian has new keys, which the next roster names. To return, it needs the testimony of both other
+custodians. The honest one testifies what it knows at any moment, and the coordinator can delay that testimony. The
+corrupt one testifies that nothing has happened since the backups.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Every order in which a hostile coordinator can pass on the messages of some ceremonies, among three custodians.
+"""Searches every order in which a hostile coordinator can deliver the messages of some ceremonies to three custodians.
 
 "2 of 3": two custodians are honest and run the real code (:mod:`machine`). The third is corrupt: it takes part in
 everything, forgets what it signed, and hands its answers to the coordinator. The coordinator can deliver, repeat, drop

@@ -1,7 +1,7 @@
-"""A search over all orders of messages finds nothing in the custodian's code. Without the rules that prevent them, it
-finds the known attacks.
+"""Tests that a search over all orders of messages finds no attack on the custodian's code.
 
-``make explore`` runs the longer searches.
+When the rules that prevent the known attacks are removed, the search must find those attacks. ``make explore`` runs the
+longer searches.
 """
 
 from __future__ import annotations

@@ -1,2 +1,5 @@
-"""Coverage-guided fuzzing of every parser: ``make fuzz``. What a parser may do with any bytes is return, or raise the
-typed error; an other exception, or ten seconds without an answer, is a finding."""
+"""Coverage-guided fuzzing of every parser: ``make fuzz``.
+
+For any input, a parser must return or raise its typed error. Any other exception is a finding, and so are ten seconds
+without an answer.
+"""

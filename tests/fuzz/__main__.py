@@ -1,7 +1,7 @@
-"""``python -m tests.fuzz [--seconds N] [TARGET …]``: fuzz each target in a process of its own, and say what came out.
+"""``python -m tests.fuzz [--seconds N] [TARGET …]``: fuzz each target in a separate process, and print the results.
 
-Needs atheris, which there is for Linux. The corpus grows under ``build/fuzz`` from seeds made at the start; findings
-are left there as files, to be replayed with ``--replay FILE TARGET``.
+This needs atheris, which is available for Linux. The corpus grows under ``build/fuzz`` from seeds made at the start.
+Findings are saved there as files. Replay one with ``--replay FILE TARGET``.
 """
 
 from __future__ import annotations

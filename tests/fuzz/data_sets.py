@@ -1,4 +1,4 @@
-"""The parsers of data sets and grants, which start from their vectors."""
+"""Fuzz targets for the parsers of data sets and grants. Their vectors are the seeds."""
 
 import io
 from functools import cache

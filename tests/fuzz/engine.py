@@ -1,6 +1,6 @@
-"""One target under atheris: ``python -m tests.fuzz.engine TARGET FOLDER LIBFUZZER-OPTION …``.
+"""Fuzzes one target with atheris: ``python -m tests.fuzz.engine TARGET FOLDER LIBFUZZER-OPTION …``.
 
-Our own code is instrumented for coverage as it is imported, so this module imports none of it before.
+The product's code is instrumented for coverage when it is imported, so this module must not import it earlier.
 """
 
 from __future__ import annotations

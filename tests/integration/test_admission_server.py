@@ -1,4 +1,4 @@
-"""The webhook as a process, over HTTPS: reviews as an API server sends them, bad ones, new certificates, its end."""
+"""Tests the webhook as a process, over HTTPS: valid and invalid reviews, new certificates, and shutdown."""
 
 from __future__ import annotations
 

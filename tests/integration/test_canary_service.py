@@ -1,4 +1,4 @@
-"""Faults for a canary at a serving custodian: who may inject them, and that nobody else's answers wait for them."""
+"""Tests canary faults at a running custodian: who may inject them, and that they delay no other answers."""
 
 from __future__ import annotations
 

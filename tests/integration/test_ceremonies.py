@@ -1,4 +1,4 @@
-"""Every kind of ceremony between a real coordinator and real custodians, and what nobody asked for but the policy."""
+"""Tests every kind of ceremony with a real coordinator and real custodians, including those that a policy orders."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a coordinator says of the cluster, over real custodians: at once after a ceremony, and when custodians go."""
+"""Tests the coordinator's cluster status with real custodians: right after a ceremony, and when custodians stop."""
 
 from __future__ import annotations
 

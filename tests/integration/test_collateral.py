@@ -1,4 +1,6 @@
-"""Collateral on its way from the vendors' services on loopback to a worker's evidence and a custodian's verdict."""
+"""Tests collateral all the way from fake vendor services on loopback to a worker's evidence and a custodian's
+verdict.
+"""
 
 import base64
 import json

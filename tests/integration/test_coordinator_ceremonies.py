@@ -1,4 +1,4 @@
-"""Generate ceremonies over real gRPC: keys made and listed, custodians that lie, refuse or vanish for a moment."""
+"""Tests generate ceremonies over gRPC: creating and listing keys, and custodians that lie, refuse or briefly vanish."""
 
 from __future__ import annotations
 

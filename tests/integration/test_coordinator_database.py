@@ -1,4 +1,4 @@
-"""The schema: migrations make what the models say, newer ones are refused, a failed write changes nothing."""
+"""Tests the database schema: migrations match the models, newer schemas are refused, failed writes change nothing."""
 
 from __future__ import annotations
 

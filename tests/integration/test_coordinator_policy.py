@@ -1,4 +1,4 @@
-"""The coordinator's seat: a bundle of its own, replaced while it runs, never rolled back; denials are in the ledger."""
+"""Tests the coordinator's own policy bundle: it can be replaced live but not rolled back. Denials go to the ledger."""
 
 from __future__ import annotations
 

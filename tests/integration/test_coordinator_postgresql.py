@@ -1,4 +1,4 @@
-"""Coordinators' databases on PostgreSQL: what breaks between them and the server, and what several do at once."""
+"""Tests coordinators on PostgreSQL: connection failures, and several coordinators working at the same time."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A worker whose attestation custodians find to have failed gets no more jobs, until an operator says otherwise."""
+"""Tests quarantine: a worker that fails attestation at the custodians gets no jobs until an operator allows it."""
 
 from __future__ import annotations
 

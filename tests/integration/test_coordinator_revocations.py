@@ -1,4 +1,4 @@
-"""The coordinator goes by what operators revoked, keeps it, hands it to every custodian, and tells the ledger."""
+"""Tests that the coordinator enforces and stores revocations, sends them to every custodian, and logs them."""
 
 from __future__ import annotations
 

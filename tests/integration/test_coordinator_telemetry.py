@@ -1,5 +1,8 @@
-"""Workers' telemetry at the coordinator: taken in order from who holds the job's key, told to the ledger, read by the
-owner, who finds out whatever is done to it on the way (adversarial: a coordinator that drops, reorders and forges)."""
+"""Tests workers' telemetry at the coordinator.
+
+The coordinator accepts it in order, from the worker that holds the job's key, and records it in the ledger. The owner
+reads it and detects any tampering (see tests/adversarial for a coordinator that drops, reorders and forges).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The coordinator between real custodians, an owner and a worker: keys that come out right, and nobody else's."""
+"""Tests the coordinator with real custodians, an owner and a worker: they get the right keys, and no one else does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The coordinator's ledger between real custodians: who was shown what, who cosigned, what happens when they differ."""
+"""Tests the coordinator's ledger with real custodians as witnesses: what each sees and cosigns, and disagreements."""
 
 from __future__ import annotations
 

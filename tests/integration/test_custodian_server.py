@@ -1,4 +1,4 @@
-"""A custodian as a real process over real mTLS: who may call what, what it answers, and how it ends."""
+"""Tests a custodian as a real process over mTLS: permissions, answers and shutdown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How soon each end of an idle stream notices that the other is gone without a word. Takes half a minute each."""
+"""Tests how soon each end of an idle stream notices that the other has silently gone. Each takes half a minute."""
 
 from __future__ import annotations
 

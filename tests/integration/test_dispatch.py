@@ -1,4 +1,4 @@
-"""Which worker gets a job: one that can run it, and only that one is woken."""
+"""Tests dispatch: a job goes to a worker that can run it, and only that worker is woken."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The drill *firmware* passes on sound custodians, fails on careless ones, and gives a coordinator nothing."""
+"""Tests the *firmware* drill: it passes on sound custodians, fails on careless ones, and gives a coordinator
+nothing.
+"""
 
 from keyquorum_core.attestation.development import DevelopmentVendor
 from keyquorum_core.attestation.sev_snp import appraisal

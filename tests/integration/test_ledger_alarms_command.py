@@ -1,4 +1,4 @@
-"""``keyquorum-custodian ledger alarms | clear``: at a custodian that runs, and in the folder of one that doesn't."""
+"""Tests ``keyquorum-custodian ledger alarms | clear``, on a running custodian and on a stopped one's folder."""
 
 from __future__ import annotations
 

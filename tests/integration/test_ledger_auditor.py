@@ -1,4 +1,4 @@
-"""An auditor before a coordinator's own read side: verified, followed while it grows, copied."""
+"""Tests an auditor against a coordinator's read side: verifying the log, following it as it grows, and copying it."""
 
 from __future__ import annotations
 

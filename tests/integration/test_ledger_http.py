@@ -1,4 +1,4 @@
-"""The log over HTTP, as C2SP tlog-tiles has it: paths, headers, and what is not there."""
+"""Tests serving the log over HTTP as C2SP tlog-tiles specifies: paths, headers and missing files."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""What the coordinator tells the ledger of what it does: submitted, denied, ended, made, in use. Once each, also after
-a kill or with a ledger that was away, and never a name."""
+"""Tests the leaves that the coordinator writes about its actions: submitted, denied, ended, made and in use.
+
+Each is written exactly once, even after a kill or a ledger outage. No leaf contains a name.
+"""
 
 from __future__ import annotations
 

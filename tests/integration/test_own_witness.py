@@ -1,4 +1,4 @@
-"""``keyquorum witness``: a witness that is no custodian, as a process and as a class."""
+"""Tests ``keyquorum witness``, a witness that is not a custodian, as a process and as a class."""
 
 from __future__ import annotations
 

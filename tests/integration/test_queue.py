@@ -1,4 +1,4 @@
-"""The order of jobs, their places, their lists, and what the coordinator keeps while they run."""
+"""Tests the queue: the order and position of jobs, job lists, and what the coordinator stores while they run."""
 
 import asyncio
 import time

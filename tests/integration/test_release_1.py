@@ -1,6 +1,6 @@
-"""Files that the first release wrote open with today's code, and a cluster goes on where that release left it.
+"""Tests that today's code opens the first release's files, and that a cluster continues from that state.
 
-``scripts/make_release_data.py`` wrote the files; the README beside them says what they hold.
+``scripts/make_release_data.py`` wrote the files. The README next to them describes their content.
 """
 
 from __future__ import annotations

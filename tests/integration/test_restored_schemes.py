@@ -1,4 +1,4 @@
-"""A custodian restored under another scheme than the one it was backed up from."""
+"""Tests restoring a custodian with a different sealing scheme than it had at the time of the backup."""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""A custodian restored under a coordinator that goes on with what it knew: how it is shown, brought back, and rid of an
-epoch that was destroyed while it was away."""
+"""Tests restoring a custodian while the coordinator keeps its state.
+
+The tests cover how the custodian is reported, how it returns to service, and how it erases an epoch that was destroyed
+while it was away.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Jobs on a retired epoch, by a real coordinator and real custodians: it shows them when each job began."""
+"""Tests jobs on a retired epoch with a real coordinator, which shows real custodians when each job began."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The sequencer on real stores: group commit, request ids, proofs, sealing, and everything that must stop it."""
+"""Tests the sequencer on real stores: group commit, request ids, proofs, sealing, and every fault that must stop it."""
 
 from __future__ import annotations
 

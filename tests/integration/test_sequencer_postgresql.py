@@ -1,4 +1,4 @@
-"""Several coordinators, one log: the sequencer on a real PostgreSQL, with its lock kept, lost and died with."""
+"""Tests several coordinators with one log on a real PostgreSQL: holding the lock, losing it, and dying with it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A custodian whose hardware module takes its time."""
+"""Tests a custodian whose hardware module is slow."""
 
 import asyncio
 import threading

@@ -1,7 +1,7 @@
-"""A custodian that computes in a ceremony serves meanwhile: releases, health checks and its operator.
+"""Tests that a custodian still serves releases, health checks and its operator while it computes a ceremony step.
 
-Of a key's ceremonies it goes through one step at a time, and stores nothing of one that its caller gave up on. Nothing
-is timed: either the step's work stands still until all else was answered, or answers are counted before it ends.
+It runs one step at a time per key, and stores nothing from a step that its caller abandoned. Nothing depends on timing:
+either the step is paused until everything else is answered, or answers are counted before the step ends.
 """
 
 from __future__ import annotations

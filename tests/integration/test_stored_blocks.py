@@ -1,4 +1,6 @@
-"""Blocks in a bucket behind a real coordinator: signed URLs, detours, permissions, a worker's download and cache."""
+"""Tests blocks in a bucket: signed URLs, falling back to the coordinator, permissions, worker downloads and the
+cache.
+"""
 
 import asyncio
 import hashlib

@@ -1,4 +1,4 @@
-"""A real TPM: enrolment with credential activation, quotes, and what must end a worker's standing."""
+"""Tests a real TPM (swtpm): enrolment with credential activation, quotes, and changes that must disqualify a worker."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A custodian whose seeds are keys of a PKCS#11 token (SoftHSM2), in every ceremony with others whose seeds are not."""
+"""Tests every ceremony with one custodian whose seeds are in a PKCS#11 token (SoftHSM2), among ordinary custodians."""
 
 from __future__ import annotations
 

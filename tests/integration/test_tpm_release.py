@@ -1,8 +1,8 @@
-"""A job's key goes to a worker on its TPM's word, and to nobody else's (guarantees G1 and G2).
+"""Tests that a job's key goes only to a worker that its own TPM attests (guarantees G1 and G2).
 
-All of it is real: the TPM (in software, through tpm2-pytss), its enrolment by the two people's commands, the operator's
-signed inventory, the custodians with their keystores, gates and ledger. Then the worker's host does what it can: it
-extends a PCR, resets the TPM, brings another TPM's quote, or an old one.
+Everything is real: the TPM (in software, through tpm2-pytss), the commands of the two people who enrol it, the
+operator's signed inventory, and the custodians with their keystores, gates and ledger. Then the worker's host attacks:
+it extends a PCR, resets the TPM, or presents an old quote or another TPM's quote.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""mTLS and the guard over real sockets: who gets in, what they may call, and which key exchange protects it (G4)."""
+"""Tests mTLS and the guard on real sockets: who may connect, what they may call, and the key exchange used (G4)."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""The worker against a coordinator over real TLS: a job from claim to signed statement, and every way it can be cut
-short with nothing left behind."""
+"""Tests the worker against a coordinator over real TLS: a job from the claim to the signed statement.
+
+The job is also interrupted in every possible way, and must leave nothing behind.
+"""
 
 from __future__ import annotations
 

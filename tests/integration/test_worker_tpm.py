@@ -1,7 +1,7 @@
-"""A worker and its TPM: a real one in software, through tpm2-pytss, from a fresh machine to quotes that are accepted.
+"""Tests a worker with a real TPM in software (through tpm2-pytss), from a fresh machine to accepted quotes.
 
-Two people take part, each with their own commands: the worker's operator (``keyquorum-worker tpm …``) and whoever keeps
-the inventory (``keyquorum attest enrol …``).
+Two people take part, each with their own commands: the worker's operator (``keyquorum-worker tpm …``) and the operator
+who maintains the inventory (``keyquorum attest enrol …``).
 """
 
 from __future__ import annotations

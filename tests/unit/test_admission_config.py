@@ -1,4 +1,4 @@
-"""admission.toml: strict, and every bad member named."""
+"""Tests that admission.toml is parsed strictly, and that errors name every bad member."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Mutation: what it adds, that it changes nothing there, that a second time adds nothing, that the result passes."""
+"""Tests the mutating webhook: it only adds to an object, it is idempotent, and its result passes validation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Reading an AdmissionReview: every malformation is denied, naming field, expected and actual, with the uid echoed."""
+"""Tests parsing an AdmissionReview.
+
+A malformed one is denied with its uid, the field, and expected and actual values.
+"""
 
 from __future__ import annotations
 

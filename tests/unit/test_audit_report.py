@@ -1,4 +1,4 @@
-"""``keyquorum audit report``: what it counts is what the log says, and each leaf in it is proven."""
+"""Tests ``keyquorum audit report``: its counts match the log, and each leaf in the report is proven."""
 
 from __future__ import annotations
 

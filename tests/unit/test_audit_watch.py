@@ -1,4 +1,4 @@
-"""``keyquorum audit watch``: it follows the log, alarms on what must not be, and survives restarts and bad networks."""
+"""Tests ``keyquorum audit watch``: it follows the log, raises alarms, and survives restarts and bad networks."""
 
 from __future__ import annotations
 

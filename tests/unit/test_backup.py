@@ -1,4 +1,4 @@
-"""A custodian's backup: made, verified, restored under new keys, and what is refused of it."""
+"""Tests making and verifying a custodian's backup, restoring it under new keys, and refusing bad backups."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The exact bytes of what a backup says of itself and of what peers say to one that was restored."""
+"""Pins the exact bytes of a backup's description of itself, and of peers' testimonies to a restored custodian."""
 
 from __future__ import annotations
 

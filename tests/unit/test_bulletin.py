@@ -1,4 +1,4 @@
-"""Bulletins: signed by enough operators, of the asked kind and cluster, in date, and never one step back."""
+"""Tests that a bulletin needs enough signatures, the right kind and cluster and valid dates, and never rolls back."""
 
 from __future__ import annotations
 

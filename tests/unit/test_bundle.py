@@ -1,4 +1,4 @@
-"""Bundles: one canonical tar per set of files, and nothing a hostile archive can smuggle past the reader."""
+"""Tests bundles: each set of files has one canonical tar, and the reader refuses hostile archives."""
 
 from __future__ import annotations
 

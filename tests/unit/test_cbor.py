@@ -1,4 +1,4 @@
-"""CBOR: what another implementation writes is read alike, and whatever has a second encoding is refused."""
+"""Tests the CBOR reader: it agrees with another implementation, and refuses anything that has a second encoding."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""The HPKE key that a custodian makes for one ceremony is erased when its part in the ceremony is over: from the
-keystore's tables, its file and its log."""
+"""Tests that a custodian erases a ceremony's HPKE key when its part in the ceremony is over.
+
+The key must be gone from the keystore's tables, its file and its log.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""A custodian's own Cedar policies have the last word in ceremonies: over operators' orders, over its own operator's
-approval, over a key's schedule; asked when a ceremony is proposed, and again before the step that binds."""
+"""Tests that a custodian's own Cedar policies have the final say in ceremonies.
+
+They override operators' orders, the approval of its own operator, and a key's schedule. They are evaluated when a
+ceremony is proposed, and again before the binding step.
+"""
 
 from __future__ import annotations
 

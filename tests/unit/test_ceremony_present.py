@@ -1,5 +1,7 @@
-"""Each step of a ceremony is checked against the present: the date, the roster, the approval, the epochs. A repeated
-request gets the stored answer, and only under the roster that it was given under."""
+"""Tests that each ceremony step is checked against the current date, roster, approval and epochs.
+
+A repeated request gets the stored answer, but only under the same roster as the first time.
+"""
 
 from __future__ import annotations
 

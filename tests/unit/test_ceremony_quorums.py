@@ -1,5 +1,8 @@
-"""Any quorum derives, and no other set learns anything that would help it: over random rules, before and after every
-ceremony, with whoever may be absent absent, and every set of custodians looked at, none left out."""
+"""Tests that any quorum derives the key, and that no other set of custodians learns anything useful.
+
+The tests use random rules, and check every set of custodians before and after every ceremony. Custodians that are
+allowed to be absent are absent.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/spec/vectors/ceremony.json, which another implementation can run as well, and the tables in it."""
+"""Tests the vectors and tables in docs/spec/vectors/ceremony.json, which other implementations can also run."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A custodian verifies an epoch certificate once, and another one that looks like it anew."""
+"""Tests that a custodian verifies an epoch certificate only once, but verifies a similar-looking one separately."""
 
 from __future__ import annotations
 

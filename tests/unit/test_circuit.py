@@ -1,4 +1,4 @@
-"""The circuit breaker, and the figures custodians are ranked and hedged by."""
+"""Tests the circuit breaker, and the statistics used to rank custodians and to hedge requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``keyquorum ledger``: for people, for scripts, and refusing."""
+"""Tests ``keyquorum ledger``: its output for people and for scripts, and its refusals."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``keyquorum operator``: documents made, signed one after another, shown; nothing unreadable is signed."""
+"""Tests ``keyquorum operator``: making, signing in turn and showing documents. It signs nothing unreadable."""
 
 from __future__ import annotations
 

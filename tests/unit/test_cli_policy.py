@@ -1,4 +1,4 @@
-"""``keyquorum policy``: shipped sets pass their scenarios, and each command is fit for a gate."""
+"""Tests ``keyquorum policy``: the shipped sets pass their scenarios, and each command can be used as a CI gate."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The command on a terminal and off one: bars, what others wrote, passphrase files, and the process it runs in."""
+"""Tests the command with and without a terminal: progress bars, untrusted text, passphrase files, and its process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Data files with the cluster: which key is asked for, what an epoch's state means, nothing half done."""
+"""Tests data files with a cluster: which key is requested, the effect of epoch states, and no partial results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Drills from the operator's side: a live timeline, a report that only the pinned identity can sign, a page, a leaf."""
+"""Tests the client's side of drills: the live timeline, the report from the pinned identity, its page and its leaf."""
 
 from __future__ import annotations
 

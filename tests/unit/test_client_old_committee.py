@@ -1,4 +1,4 @@
-"""A result whose release was vouched for by custodians that others took the place of since."""
+"""Tests opening a result whose release receipts come from custodians that have since been replaced."""
 
 from __future__ import annotations
 

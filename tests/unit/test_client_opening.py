@@ -1,4 +1,4 @@
-"""Submitting: from a folder to a committed job, with an honest coordinator over real TLS and custodians at fault."""
+"""Tests submitting, from a folder to a committed job, with an honest coordinator over TLS and faulty custodians."""
 
 from __future__ import annotations
 

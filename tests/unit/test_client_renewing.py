@@ -1,4 +1,4 @@
-"""What a renewal card may change in a roster, and what operators sign one after the other."""
+"""Tests what a renewal card may change in a roster, and how operators sign the change in turn."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Results: waited for, verified, decrypted, saved; failed jobs; results opened again later."""
+"""Tests waiting for, verifying, decrypting and saving results. Also covers failed jobs and reopening results later."""
 
 from __future__ import annotations
 

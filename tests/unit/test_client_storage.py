@@ -1,4 +1,4 @@
-"""A full disk at the owner: each place that writes says ``STORAGE`` and leaves nothing that looks whole."""
+"""Tests a full disk at the owner: every write fails with ``STORAGE`` and leaves no file that looks complete."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Transfers take as long as they take: one that stands still or finds the store full is tried again while there is
-time."""
+"""Tests that slow transfers are allowed, and that a stalled transfer or a full store is retried while time remains."""
 
 from __future__ import annotations
 

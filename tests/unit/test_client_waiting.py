@@ -1,4 +1,4 @@
-"""The client in services: many calls at once, coordinators that come and go, and errors that travel."""
+"""Tests the client in services: many calls at once, coordinators that stop and return, and errors that are pickled."""
 
 from __future__ import annotations
 

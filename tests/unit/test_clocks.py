@@ -1,4 +1,4 @@
-"""A wrong clock is named, by the side that can know it."""
+"""Tests that the side which can detect a wrong clock reports whose clock is wrong."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``keyquorum cluster status`` finds, over a coordinator in memory that says one thing or another."""
+"""Tests the findings of ``keyquorum cluster status`` for different answers of a fake coordinator."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""``keyquorum cluster status --watch`` on a terminal: the real command behind a pseudo-terminal, and what is on it.
+"""Tests the screen of the real ``keyquorum cluster status --watch`` on a pseudo-terminal.
 
-It is redrawn in place, on the alternate screen: nothing of what was there before is left over, nothing scrolls away,
-and what was on the terminal is there again afterwards.
+It redraws in place, on the alternate screen. Nothing remains of the previous frame and nothing scrolls away. The
+terminal's original content returns afterwards.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Nitro collection: the request to ``/dev/nsm`` byte for byte, and answers that are none."""
+"""Tests Nitro collection: the exact bytes of the request to ``/dev/nsm``, and invalid answers."""
 
 from __future__ import annotations
 

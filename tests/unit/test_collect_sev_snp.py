@@ -1,4 +1,4 @@
-"""SEV-SNP collection: configfs-tsm and ``/dev/sev-guest`` byte for byte, and what is said where they are missing."""
+"""Tests SEV-SNP collection: the exact bytes for configfs-tsm and ``/dev/sev-guest``, and errors if they are missing."""
 
 from __future__ import annotations
 

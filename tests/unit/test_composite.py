@@ -1,4 +1,4 @@
-"""Workers of several pieces of hardware: all present, all bound to one challenge and key, all of one machine."""
+"""Tests workers with several kinds of hardware: all must be present, bound to one challenge and key, in one machine."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A custodian's signed operator documents: the last good one stays, nothing older comes back, a crash loses nothing."""
+"""Tests a custodian's bulletins: it keeps the last good one, never rolls back, and loses nothing in a crash."""
 
 from __future__ import annotations
 

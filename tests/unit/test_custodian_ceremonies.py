@@ -1,4 +1,4 @@
-"""The generate ceremony at a custodian: only legal moves, every step repeatable, every lie caught, its author named."""
+"""Tests the generate ceremony at a custodian: only legal moves, repeatable steps, and every liar caught and named."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""custodian.toml, the files of trust beside it, and init: strict reading, whole writing."""
+"""Tests custodian.toml, the trust files next to it, and init. Files are parsed strictly and written completely."""
 
 from __future__ import annotations
 

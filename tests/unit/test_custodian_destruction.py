@@ -1,5 +1,8 @@
-"""Destruction at custodians: agreed by all before anybody erases, exclusive with releases, and nothing of a seed is
-left in the database or its log."""
+"""Tests destruction of an epoch at custodians.
+
+All must agree before any of them erases. It never overlaps with a release. No trace of a seed remains in the database
+or its log.
+"""
 
 from __future__ import annotations
 

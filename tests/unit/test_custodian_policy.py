@@ -1,4 +1,4 @@
-"""G2: a custodian decides by its own policy: installed, replaced while it runs, never rolled back, never another's."""
+"""G2: a custodian decides by its own policy. It can be replaced live, but not by an older or a foreign one."""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""Repair and replacement at custodians: the certificate decides, liars are named with what they signed, nothing is
-stored by halves, and a replaced custodian waits for everybody's operator."""
+"""Tests repair and replacement at custodians.
+
+The certificate decides which seeds are right. Liars are named, with what they signed. Nothing is stored partially. A
+replacement waits for the approval of every custodian's operator.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,8 @@
-"""Rotation at custodians: the next epoch takes the present one and fresh parts; an absent custodian stops nothing; the
-old epoch serves what began on it; nobody but operators or the key's policy orders it."""
+"""Tests rotation at custodians.
+
+The next epoch is made from the current one and fresh parts. An absent custodian does not block it. The old epoch still
+serves the jobs that began on it. Only operators or the key's policy can order it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Data files: bytes as the spec has them, nothing changed gets through, and whole files only."""
+"""Tests data files: their bytes match the spec, every change is detected, and only complete files are written."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Data notices: an epoch with registered files is not destroyed by its policy, and only the owner can end that."""
+"""Tests data notices: a policy cannot destroy an epoch with registered files. Only the owner can lift that."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The development vendor: evidence of the real shape, unmistakably named, and never trusted by itself."""
+"""Tests the development vendor: its evidence has the real format, is clearly marked, and is not trusted by default."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The manual: its links lead somewhere, and its table of reason codes is complete."""
+"""Tests the manual: its links resolve, and its table of reason codes is complete."""
 
 from __future__ import annotations
 

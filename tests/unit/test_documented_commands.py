@@ -1,4 +1,4 @@
-"""Every command in the documents exists, with the options that stand there, and can say what it does."""
+"""Tests that every command in the documentation exists, has the options shown there, and prints its help."""
 
 from __future__ import annotations
 

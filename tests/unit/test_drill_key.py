@@ -1,4 +1,4 @@
-"""The coordinator's drill identity: made once, read strictly, never over another."""
+"""Tests the coordinator's drill identity: it is created once, parsed strictly, and never overwritten."""
 
 from __future__ import annotations
 

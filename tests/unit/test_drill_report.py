@@ -1,4 +1,4 @@
-"""Drill reports: their exact bytes, and that none can say that a drill passed whose checks did not."""
+"""Tests drill reports: their exact bytes, and that a report cannot claim a pass if a check failed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Drills by the clock, and what their age looks like to whoever watches it. Times are passed in, unix seconds."""
+"""Tests scheduled drills, and how monitoring sees their age. Times are passed in as unix seconds."""
 
 from __future__ import annotations
 

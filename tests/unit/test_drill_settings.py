@@ -1,4 +1,4 @@
-"""What coordinator.toml may say of drills; and that the documents of a *revocation* do nothing else."""
+"""Tests the drill settings in coordinator.toml, and that the documents of a *revocation* drill do nothing else."""
 
 from __future__ import annotations
 

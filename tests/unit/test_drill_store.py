@@ -1,5 +1,8 @@
-"""Whose a drill is, by what is stored: one at a time over all coordinators, and its own coordinator's while that one
-says that it runs it. Times are passed in."""
+"""Tests which coordinator owns a drill, according to the database.
+
+Only one drill runs at a time across all coordinators. It belongs to its coordinator as long as that one reports that it
+is running the drill. Times are passed in.
+"""
 
 from __future__ import annotations
 

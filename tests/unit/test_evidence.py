@@ -1,4 +1,4 @@
-"""The evidence document and the binding: exact bytes, and everything that is not one of them refused."""
+"""Tests the evidence document and the binding: their exact bytes, and that all other input is refused."""
 
 from __future__ import annotations
 

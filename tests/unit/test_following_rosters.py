@@ -1,4 +1,4 @@
-"""``keyquorum roster follow`` and ``merge``: a profile goes to a later roster, also to one with other operators."""
+"""Tests ``keyquorum roster follow`` and ``merge``, which move a profile to a later roster, even with new operators."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The release gate: every check refuses by itself when all others would pass (guarantees G2 and G8).
+"""Tests the release gate: each check refuses on its own when all others would pass (guarantees G2 and G8).
 
-The requests here are what a malicious coordinator, owner or worker can send: each is right in everything but one point.
+The requests are ones that a malicious coordinator, owner or worker can send. Each is wrong in exactly one point.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The gate by the documents in force: reference values and inventory, replaced, expired, or never accepted (G2)."""
+"""Tests the gate when its reference values or inventory are replaced, expired, or were never accepted (G2)."""
 
 from __future__ import annotations
 

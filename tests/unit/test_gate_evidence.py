@@ -1,4 +1,4 @@
-"""The release gate on evidence: what a worker hands in, each time right in everything but one point."""
+"""Tests the release gate with worker evidence that is wrong in exactly one point."""
 
 from __future__ import annotations
 

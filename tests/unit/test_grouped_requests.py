@@ -1,4 +1,4 @@
-"""Requests that gather at the coordinator share a message, as far as the custodian takes such groups."""
+"""Tests that requests waiting at the coordinator share one message, up to the group size that the custodian accepts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How the coordinator asks witnesses that are no custodians, whatever they answer."""
+"""Tests how the coordinator asks independent witnesses (not custodians), and handles any answer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The jail: what the filter says about every call, what a job finds when it looks around, and that it fails closed."""
+"""Tests the jail: the filter's decision for every system call, what a job can see, and that the jail fails closed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Canonical JSON, written fast where that is safe: the same bytes, and the same refusals, as the library's."""
+"""Tests that the fast path of canonical JSON gives the same bytes and the same refusals as the library."""
 
 from __future__ import annotations
 

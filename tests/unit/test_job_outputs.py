@@ -1,4 +1,4 @@
-"""One unusable output costs only that output, and the result says which."""
+"""Tests that an unusable output does not affect the other outputs, and that the result names it."""
 
 import io
 import os

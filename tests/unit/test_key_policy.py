@@ -1,4 +1,4 @@
-"""What operators decide for a key: bounded, signed in the plan, known to every custodian that holds the epoch."""
+"""Tests key policies: they are bounded, signed in the plan, and known to every custodian that holds the epoch."""
 
 from __future__ import annotations
 

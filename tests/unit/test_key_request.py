@@ -1,4 +1,4 @@
-"""Key requests: valid or not made at all, bound to owner, purpose and name; and what the gate makes of them."""
+"""Tests key requests: only valid ones can be made, they bind owner, purpose and name, and the gate checks them."""
 
 from __future__ import annotations
 

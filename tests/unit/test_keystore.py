@@ -1,4 +1,4 @@
-"""The keystore: secrets only under the passphrase, changes whole or not at all, and errors that say what is wrong."""
+"""Tests the keystore: secrets are encrypted under the passphrase, changes are atomic, and errors name the problem."""
 
 from __future__ import annotations
 

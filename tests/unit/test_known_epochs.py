@@ -1,4 +1,4 @@
-"""Which epochs a new job is held against: what ceremonies here ended with, and what custodians describe."""
+"""Tests the epochs that new jobs are checked against: those from ceremonies here, and those that custodians report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""deploy/kubernetes/manifests: right by the API's own schemas, and what they promise."""
+"""Tests deploy/kubernetes/manifests against the API's own schemas, and tests the properties that they promise."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The worker's lease: a deadline that nobody can move but a quorum, and the task that renews it (G5)."""
+"""Tests the worker's lease: only a quorum can move its deadline. Also tests the task that renews it (G5)."""
 
 from __future__ import annotations
 

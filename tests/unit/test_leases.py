@@ -1,4 +1,4 @@
-"""Leases and quarantine at a custodian: renewals continue what was appraised, a failed one shuts a worker out (G5)."""
+"""Tests leases at a custodian: a renewal must continue what was appraised. A failed one quarantines the worker (G5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Leaves of the ledger: docs/spec/vectors/leaves.json replayed, the bytes pinned, and nothing in them but digests."""
+"""Tests the ledger's leaves against docs/spec/vectors/leaves.json: exact bytes, and only digests as content."""
 
 from __future__ import annotations
 

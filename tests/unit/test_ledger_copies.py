@@ -1,4 +1,4 @@
-"""Copies of leaves: segments prove their place, and a custodian keeps the newest without gaps."""
+"""Tests custodians' copies of leaves: segments prove their position, and the newest leaves are kept without gaps."""
 
 from __future__ import annotations
 

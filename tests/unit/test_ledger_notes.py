@@ -1,4 +1,4 @@
-"""Signed notes and verifier keys: one spelling each, and nothing in them is believed before it is verified."""
+"""Tests signed notes and verifier keys: each has one encoding, and no content is trusted before it is verified."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Compact ranges and tiles give the tree's own roots and proofs, whatever way they were put together."""
+"""Tests that compact ranges and tiles give the tree's roots and proofs, however they were assembled."""
 
 from __future__ import annotations
 

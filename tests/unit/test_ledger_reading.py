@@ -1,4 +1,4 @@
-"""Reading a log from outside: bounded, patient, deaf to redirects; verified, proven, copied."""
+"""Tests verifying, proving and copying a log from outside. The reader has limits, retries, and follows no redirects."""
 
 from __future__ import annotations
 

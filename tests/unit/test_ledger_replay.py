@@ -1,4 +1,4 @@
-"""A log verified from its leaves: what is served is the tree that was signed, or it is refused."""
+"""Tests verifying a log from its leaves: a log is refused unless it is exactly the tree that was signed."""
 
 from __future__ import annotations
 

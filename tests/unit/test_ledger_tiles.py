@@ -1,4 +1,4 @@
-"""Names and contents of tiles: one spelling each, nothing cut short, nothing left over."""
+"""Tests the names and contents of tiles: each has one encoding, and missing or extra bytes are refused."""
 
 from __future__ import annotations
 

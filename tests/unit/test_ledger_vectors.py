@@ -1,4 +1,4 @@
-"""docs/spec/vectors/ledger.json, replayed: one runner, one test a vector."""
+"""Runs each vector of docs/spec/vectors/ledger.json as a test."""
 
 from __future__ import annotations
 

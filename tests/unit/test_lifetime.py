@@ -1,4 +1,4 @@
-"""How services start and end. Each case changes its process, so it runs in one of its own."""
+"""Tests how services start and stop. Each case changes its process, so it runs in a separate one."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""What services log about exceptions that nobody expected."""
+"""Tests what services log about unexpected exceptions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Manifests, openings and result statements: valid or not made at all, and bound to owner, job and time."""
+"""Tests manifests, openings and result statements: only valid ones can be made, and they bind owner, job and time."""
 
 from __future__ import annotations
 

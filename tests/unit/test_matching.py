@@ -1,4 +1,4 @@
-"""Who can run a job, and who is the reason if somebody could not: both are pure functions."""
+"""Tests two pure functions: which workers can run a job, and who is at fault when a worker could not."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Long lists come in pages, and nothing of them is lost or repeated."""
+"""Tests that long lists are returned in pages, with no item lost or repeated."""
 
 from __future__ import annotations
 

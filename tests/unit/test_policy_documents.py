@@ -1,4 +1,4 @@
-"""What is refused when policies, bundles, lists, scenario tables and controls are read, and what is said about it."""
+"""Tests the errors for invalid policies, bundles, lists, scenario tables and controls."""
 
 from __future__ import annotations
 

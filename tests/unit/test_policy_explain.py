@@ -1,4 +1,4 @@
-"""What is said about a denial, and what can be found out about policies without asking anybody."""
+"""Tests the explanation of a denial, and the offline analysis of policies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/spec/vectors/policy.json: what another implementation must read, refuse and decide alike."""
+"""Runs docs/spec/vectors/policy.json: the cases that every implementation must read, refuse and decide alike."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client's own tests pass without what macOS and Windows lack. With KEYQUORUM_SOAK, all of them run."""
+"""Runs client tests without the features that macOS and Windows lack. With KEYQUORUM_SOAK, it runs all of them."""
 
 from __future__ import annotations
 

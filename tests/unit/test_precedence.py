@@ -1,4 +1,4 @@
-"""A ceremony's step waits for nothing where nobody asks for keys, and for a bounded time where many do."""
+"""Tests that a ceremony step does not wait when there are no releases, and waits a bounded time when there are many."""
 
 from __future__ import annotations
 

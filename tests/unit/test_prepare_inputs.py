@@ -1,4 +1,4 @@
-"""One table, saved in the usual ways. Each gives the same values, or an error with the cause and the setting."""
+"""Tests reading one table in the usual file formats. Each gives the same values, or an error with cause and setting."""
 
 import csv
 import hashlib

@@ -1,4 +1,4 @@
-"""What inputs may unpack to, how long their rows may be, and which thread reads them."""
+"""Tests the limits on the unpacked size and row length of inputs, and which thread reads them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The sealed mapping: tokens come back for their owner, and for nobody else."""
+"""Tests the sealed mapping: only the owner can turn tokens back into values."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pipelines: strict to the last member, and what each transform does to a column."""
+"""Tests pipelines: strict parsing of every member, and what each transform does to a column."""
 
 from __future__ import annotations
 

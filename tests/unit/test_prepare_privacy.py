@@ -1,4 +1,4 @@
-"""Noise and budget: bounds that hold, losses that add up, and a budget that nobody spends twice."""
+"""Tests noise and the privacy budget: bounds hold, losses add up, and no budget is spent twice."""
 
 from __future__ import annotations
 

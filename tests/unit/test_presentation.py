@@ -1,4 +1,4 @@
-"""A worker's word that it hands in evidence: its bytes, and everything that is not it."""
+"""Tests presentations, by which a worker signs that it submits evidence: exact bytes, and refusal of anything else."""
 
 from __future__ import annotations
 

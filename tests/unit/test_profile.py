@@ -1,4 +1,4 @@
-"""Profiles: what they pin holds, and what is wrong with one is said."""
+"""Tests profiles: their pins are enforced, and errors say what is wrong."""
 
 from __future__ import annotations
 

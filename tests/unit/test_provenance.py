@@ -1,4 +1,4 @@
-"""Provenance: what an owner says about prepared data, bound to the file it speaks of."""
+"""Tests provenance: an owner's statement about prepared data, bound to the file that it describes."""
 
 from __future__ import annotations
 

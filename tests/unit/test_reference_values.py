@@ -1,4 +1,4 @@
-"""Reference values and inventory: what loads, and how every missing, empty or doubtful member does not."""
+"""Tests loading reference values and inventories. Every missing, empty or doubtful member is refused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs written for an earlier release keep working: what they rely on may grow, and nothing of it goes away."""
+"""Tests that programs written for an earlier release keep working: interfaces may grow, but nothing is removed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Releases asked for together: judged one after the other, kept in one commit, and none answered that is not kept."""
+"""Tests releases requested together: they are judged in order, stored in one commit, and answered only if stored."""
 
 from __future__ import annotations
 

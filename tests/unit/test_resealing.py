@@ -1,4 +1,4 @@
-"""Changing a keystore's scheme: everything under the new key or nothing, whatever dies, and the old key is gone."""
+"""Tests changing a keystore's sealing scheme: the change is atomic even in a crash, and the old key is erased."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Revocations: what a document may say, what may follow it, and that a custodian goes by it alone (G2, G5)."""
+"""Tests revocations: valid documents, which may follow which, and that a custodian enforces them by itself (G2, G5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The runner: how jobs end, what is kept of them, and that nothing of them stays."""
+"""Tests the runner: how jobs end, which outputs are kept, and that nothing else is left behind."""
 
 from __future__ import annotations
 

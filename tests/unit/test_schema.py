@@ -1,4 +1,4 @@
-"""Keystores of earlier releases, brought to the present schema: small cases, state by state."""
+"""Tests migrating keystores of earlier releases to the current schema, with a small case for each state."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Handing shares out: one on the screen at a time, each proven to be written down, or each in a file of its own."""
+"""Tests handing out shares: on screen one at a time, with proof that each was written down, or in separate files."""
 
 from __future__ import annotations
 

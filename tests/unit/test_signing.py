@@ -1,4 +1,4 @@
-"""Hybrid signatures over DSSE: both halves always, exact bytes back, and nothing decided by a hint."""
+"""Tests hybrid DSSE signatures: both halves are required, the exact bytes are returned, and hints decide nothing."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""AMD certificate chains that the right keys signed and that are still wrong: extensions, names, powers, keys."""
+"""Tests AMD certificate chains that are correctly signed, but have wrong extensions, names, permissions or keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""JSON from others: nothing repeated, unknown, inexact or unbounded gets through."""
+"""Tests parsing untrusted JSON: repeated, unknown, inexact and unbounded values are refused."""
 
 from __future__ import annotations
 

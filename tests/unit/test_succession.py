@@ -1,4 +1,4 @@
-"""Which roster follows another: signed by both rules of operators, or by custodians in place of the first."""
+"""Tests which roster may follow another: the old and the new operators sign it, or custodians sign for the old ones."""
 
 from __future__ import annotations
 

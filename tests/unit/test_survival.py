@@ -1,4 +1,4 @@
-"""How many more losses an epoch survives, against trying out every loss there can be."""
+"""Tests how many more losses an epoch survives, by comparing with a search over all possible losses."""
 
 from __future__ import annotations
 

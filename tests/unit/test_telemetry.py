@@ -1,4 +1,4 @@
-"""Telemetry: exact bytes, and a chain that nothing can be taken from, put into or moved in."""
+"""Tests telemetry: its exact bytes, and that removing, inserting or moving a batch in the chain is detected."""
 
 from __future__ import annotations
 

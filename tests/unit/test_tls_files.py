@@ -1,4 +1,4 @@
-"""The TLS identity of a running process: files that are replaced, certificates that end, and what is said about it."""
+"""Tests the TLS identity of a running process: replaced files, expiring certificates, and the messages about them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A PKCS#11 token that goes away, hangs, or computes what it should not."""
+"""Tests a PKCS#11 token that disappears, hangs, or computes wrong results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The files of a TPM's enrolment: their bytes, and that nothing else is read as one."""
+"""Tests the files of a TPM's enrolment: their exact bytes, and that all other input is refused."""
 
 from __future__ import annotations
 

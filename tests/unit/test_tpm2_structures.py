@@ -1,4 +1,4 @@
-"""TPM 2.0 structures: each parses to its last byte, and nothing else is accepted as one."""
+"""Tests TPM 2.0 structures: each is parsed to its last byte, and all other input is refused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A start opens most epochs later, and verifies no certificate twice; nothing unverified is ever used."""
+"""Tests that a custodian opens most epochs lazily and verifies each certificate once, but uses nothing unverified."""
 
 from __future__ import annotations
 

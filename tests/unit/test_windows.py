@@ -1,4 +1,4 @@
-"""Windows: one nonce and one answer key each, certified by the custodian's identity; only the present two count."""
+"""Tests time windows: each has a nonce and an answer key that the custodian certifies. Only the latest two count."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Ports for later: free now, and not of the range that the system gives to clients."""
+"""Tests choosing ports for later use: they are free now, and outside the range that the system gives to clients."""
 
 from __future__ import annotations
 

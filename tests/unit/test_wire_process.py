@@ -1,4 +1,4 @@
-"""A hardened process: no core dump, memory closed to others; where that cannot be had, an error and no secret."""
+"""Tests process hardening: no core dumps, and memory closed to others. If it fails, there is an error and no secret."""
 
 from __future__ import annotations
 

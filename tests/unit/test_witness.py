@@ -1,4 +1,4 @@
-"""A custodian as witness: what moves it on, what it refuses, what is proof of a fork, and what stays on its disk."""
+"""Tests a custodian as a witness: which checkpoints it accepts and refuses, what proves a fork, and what it stores."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which cosignatures go into a checkpoint's note: all that there is room for, and always a quorum."""
+"""Tests which cosignatures go into a checkpoint's note: as many as fit, and always a quorum."""
 
 from __future__ import annotations
 

@@ -1,5 +1,7 @@
-"""A job begun under another rule than the worker's roster has: the coordinator brings the epoch's certificate, and the
-worker believes it by the roster it pinned or not at all."""
+"""Tests a job whose epoch has a different quorum rule than the worker's roster.
+
+The coordinator supplies the epoch's certificate. The worker trusts it only if its pinned roster confirms it.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The worker's side of a release, without a network: windows, evidence, answers, and what is said without a key."""
+"""Tests the worker's side of a release without a network: windows, evidence, answers, and errors when it gets no
+key.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the workspace promises about itself: the locks, the versions, and that core is pure."""
+"""Tests the workspace's own rules: the lock files, the versions, and that core is pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""YAML, JSON and TOML as people write and save them."""
+"""Tests reading YAML, JSON and TOML in the forms in which people write and save them."""
 
 import pytest
 

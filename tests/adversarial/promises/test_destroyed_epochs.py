@@ -1,4 +1,4 @@
-"""Promise: a destroyed epoch does not come back from what a coordinator recorded, whichever keys are seized later."""
+"""Promise: a coordinator's recordings cannot restore a destroyed epoch, whichever keys are seized later."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Promise: a destroyed epoch comes back from no backup, once the backups that the product finds are deleted."""
+"""Promise: no backup can restore a destroyed epoch, once the backups that the product finds are deleted."""
 
 from __future__ import annotations
 

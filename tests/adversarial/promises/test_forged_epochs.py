@@ -1,4 +1,4 @@
-"""Promise: custodians that are no quorum, with the coordinator, cannot put an epoch of their making into others."""
+"""Promise: the coordinator and less than a quorum of custodians cannot install a forged epoch at other custodians."""
 
 from __future__ import annotations
 

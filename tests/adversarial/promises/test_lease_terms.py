@@ -1,4 +1,4 @@
-"""Promise: custodians that are no quorum cannot change how long a worker may hold a key; whoever tries is named."""
+"""Promise: less than a quorum of custodians cannot change how long a worker may hold a key. Any that try are named."""
 
 from __future__ import annotations
 

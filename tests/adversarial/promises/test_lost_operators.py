@@ -1,6 +1,7 @@
-"""Promise: operators who lost their keys do not lock a cluster permanently, and their keys fall to no attacker.
+"""Promise: operators who lose their keys do not lock a cluster permanently, and no attacker can take their place.
 
-A deciding set of custodians, each asked by its own operator, installs new operators after a public waiting period.
+A deciding set of custodians installs new operators after a public waiting period. Each custodian acts on its own
+operator's request.
 """
 
 from __future__ import annotations

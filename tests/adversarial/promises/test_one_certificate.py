@@ -1,4 +1,4 @@
-"""Promise: a coordinator alone cannot have an epoch made twice, nor lock a key by giving up its ceremonies."""
+"""Promise: a coordinator alone cannot have an epoch made twice, or lock a key by abandoning its ceremonies."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Nobody can keep two ledgers alive: a history that others do not see ends after a day (docs/spec/ledger.md)."""
+"""Promise: two ledgers cannot both stay in use.
+
+A history that others do not see ends after a day (docs/spec/ledger.md).
+"""
 
 from __future__ import annotations
 

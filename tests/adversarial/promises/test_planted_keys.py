@@ -1,4 +1,4 @@
-"""Promise: custodians that are no quorum cannot pass a key of their making off as confirmed, nor have others blamed."""
+"""Promise: less than a quorum of custodians cannot make their own key look confirmed, or get others blamed."""
 
 from __future__ import annotations
 

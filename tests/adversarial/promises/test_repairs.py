@@ -1,4 +1,4 @@
-"""Promise: seeds go only to the custodian that the roster in force names, on its own recent request."""
+"""Promise: seeds go only to the custodian that the current roster names, and only on its own recent request."""
 
 from __future__ import annotations
 

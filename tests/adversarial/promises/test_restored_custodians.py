@@ -1,6 +1,6 @@
-"""Promise: a custodian restored from an old backup serves nothing that was over since, and signs nothing twice.
+"""Promise: a custodian restored from an old backup serves nothing that has ended since, and signs nothing twice.
 
-An unqualified set of custodians lies to it, and the coordinator holds back whatever testimony it likes.
+An unqualified set of custodians lies to it, and the coordinator withholds any testimony it chooses.
 """
 
 from __future__ import annotations
