@@ -92,7 +92,7 @@ ATTACKS: dict[str, tuple[str, Callable[[Object], Any]]] = {
     "a_companion_without_an_image": ("IMAGE", lambda s: own(s).pop("image")),
     "an_init_container_by_tag": ("IMAGE", lambda s: s.update(initContainers=[{"name": "i", "image": "app"}])),
     "an_image_volume_by_tag": ("IMAGE", lambda s: volume(s, image={"reference": "registry.example/data:1"})),
-    # keys in the plain
+    # keys in plaintext
     "a_key_from_a_secret": ("SECRET", lambda s: env(own(s), name="X", valueFrom=SECRET_REF)),
     "a_key_from_a_secret_for_the_worker": ("SECRET", lambda s: env(worker_of(s), name="X", valueFrom=SECRET_REF)),
     "a_key_from_a_secret_for_an_init_container": (
@@ -286,7 +286,7 @@ def test_refused(attack: str, kind: str) -> None:
 
 @pytest.mark.parametrize("attack", ATTACKS)
 def test_mutation_does_not_make_an_attack_pass(attack: str) -> None:
-    """What mutation may fill in is what was absent; after it the attack is gone or refused, never let in."""
+    """Mutation only fills in missing values. Afterwards the attack is either gone or refused, but never admitted."""
     rule, change = ATTACKS[attack]
     tried = completed(pod())
     change(spec_of(tried))
@@ -428,7 +428,7 @@ def test_an_unmarked_pod_in_a_namespace_that_requires_it_is_refused_even_when_mu
 
 @pytest.mark.parametrize("kind", [each for each in KINDS if each != "Pod"])
 def test_a_mark_on_the_workload_alone_reaches_its_pods(kind: str) -> None:
-    """A template without the mark would make pods that nothing holds to it."""
+    """If the template lacked the mark, its pods would not be checked."""
     tried = wrap(kind, pod(marked=False))
     tried["metadata"]["labels"] = {MARK: "true"}
     assert "MARK" in rules(ask(Seat.VALIDATE, review(tried)))
@@ -494,7 +494,7 @@ def test_a_pod_that_was_scheduled_may_name_its_node_and_cannot_move() -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_object_on_its_way_out_is_let_go_unless_its_pod_changes(kind: str) -> None:
-    before = wrap(kind, pod())  # was there before the webhook: would never be admitted now
+    before = wrap(kind, pod())  # older than the webhook; it would not be admitted now
     before["metadata"]["finalizers"] = ["foregroundDeletion"]
     after = copy.deepcopy(before)
     after["metadata"]["finalizers"] = []
@@ -508,7 +508,7 @@ def test_an_object_on_its_way_out_is_let_go_unless_its_pod_changes(kind: str) ->
 
 
 def test_a_pod_from_before_its_namespace_was_marked_can_finish_and_not_change() -> None:
-    """The Job's controller takes its finalizer off; anything more, and the pod is judged."""
+    """The Job's controller may remove its finalizer. Any other change causes the pod to be checked."""
     before = pod(marked=False)
     before["metadata"]["finalizers"] = ["batch.kubernetes.io/job-tracking"]
     after = copy.deepcopy(before)

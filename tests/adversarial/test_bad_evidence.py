@@ -64,7 +64,7 @@ def test_padded(kind: str) -> None:
 
 @every_type
 def test_concatenated(kind: str) -> None:
-    # Two of NVIDIA's reports are larger than any report may be, which is found out first.
+    # Two NVIDIA reports together exceed the size limit, and the size is checked first.
     expected = Reason.TOO_LARGE if kind == "nvidia-gpu" else Reason.MALFORMED
     refused(with_signed(kind, signed(kind) * 2), expected)
 
@@ -102,7 +102,7 @@ def test_another_vendors_chain() -> None:
 
 
 def test_a_valid_chain_to_a_root_that_is_not_pinned() -> None:
-    """Whole and consistent, and nobody named its root: as it is for anyone without our reference values."""
+    """The chain is complete and consistent, but its root is not pinned, as for anyone without our reference values."""
     chip = vendor.development_chip()
     now = vendor.CREATED_AT + 1000
     refused(judge_sev_snp(signed("sev-snp"), chip.endorsements, now=now), Reason.ROOT_NOT_PINNED)
@@ -120,7 +120,7 @@ def test_a_valid_chain_to_a_root_that_is_not_pinned() -> None:
 
 @cache
 def namesake() -> DevelopmentVendor:
-    """Has our vendor's names on every certificate, and its two keys the other way round."""
+    """A vendor with our vendor's names on every certificate, but with its two keys swapped."""
     real = vendor.development_vendor()
     return DevelopmentVendor.create(now=vendor.CREATED_AT, ark_key=real.ask_key, ask_key=real.ark_key)
 
@@ -135,7 +135,7 @@ def test_a_certificate_with_a_matching_name_and_another_key(part: str) -> None:
 
 
 def test_a_gpus_certificate_with_a_matching_name_and_another_key() -> None:
-    """The chain of another maker with NVIDIA's names, hung below the pinned root."""
+    """Another maker's chain with NVIDIA's names, attached below the pinned root."""
     gpu = OWN["nvidia-gpu"]()
     forged = nvidia.device_chain()
     chain = {f"certificate {index}": der for index, der in enumerate(forged.ders[:4])}
@@ -156,7 +156,7 @@ WINDOWS = {
     "nvidia-gpu": (nvidia.CREATED_AT, 11 * 365 * 86400),
     "nitro": (nitro_vendor.NOW - 3600, 4 * 3600),
 }
-"""By type: when its certificates begin, and how many seconds later one of them is over."""
+"""By type: when its certificates become valid, and how many seconds later one of them expires."""
 
 
 @pytest.mark.parametrize("kind", WINDOWS)
@@ -175,7 +175,7 @@ def test_collateral_older_than_is_accepted() -> None:
     refused(at("tdx", intel_vendor.NOW + 10 * 86400), Reason.STALE)
 
 
-# What it says
+# The claims in the evidence
 
 
 def test_a_zero_chip_id_with_a_vcek() -> None:
@@ -218,7 +218,7 @@ def test_duplicated_gpus() -> None:
 
 @pytest.mark.parametrize("lines", [[], None])
 def test_an_empty_rim(lines: list[str] | None) -> None:
-    """No golden value at all, and sixty-four that are not active."""
+    """One RIM has no golden value at all. The other has 64, and none of them is active."""
     maker = nvidia.rim_maker()
     empty = maker.sign(maker.xml(nvidia.VBIOS, lines=lines))
     refused(OWN["nvidia-gpu"]().with_part("VBIOS RIM", empty), Reason.MEASUREMENT)

@@ -20,7 +20,7 @@ from tests.support.genuine import OWN, REAL, Genuine
 
 EVERY_BIT = bool(os.environ.get("KEYQUORUM_EVERY_BIT"))
 FLIPS = 2_000
-"""Of each type's signed regions. A prime step spreads them, so that all eight bits of a byte get their turn."""
+"""How many bits to flip in each type's signed regions. A prime step spreads them over all eight bits of a byte."""
 UNSIGNED_FLIPS = 500
 
 
@@ -54,7 +54,7 @@ class TamperedEvidence:
         return not verdict.ok and not verdict.verified and bool(verdict.reason)
 
     def has_effect(self, name: str, bit: int) -> bool:
-        """Neither refused nor judged as before, claim by claim."""
+        """Whether the evidence is not refused after the flip, but its verdict or one of its claims differs."""
         verdict = self.genuine.with_part(name, self.flip(name, bit))
         if not verdict.ok and verdict.reason != self._before[1]:
             return False
@@ -62,13 +62,13 @@ class TamperedEvidence:
 
 
 def sample(bits: list[tuple[str, int]], count: int) -> Iterator[tuple[str, int]]:
-    """``count`` different ones, spread over all; or all."""
+    """Yield ``count`` different bits, evenly spread. Yield all if there are no more, or with ``EVERY_BIT``."""
     if EVERY_BIT or len(bits) <= count:
         yield from bits
         return
     step = len(bits) // count
     for number in range(count):
-        # The offset inside each stretch changes, so that no bit of a byte is left out for the step's sake.
+        # The offset within each stretch varies, so that the step size does not skip any bit position of a byte.
         yield bits[number * step + number * 5 % step]
 
 

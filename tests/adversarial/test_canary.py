@@ -115,7 +115,7 @@ def test_what_was_lost_is_repaired_and_an_injection_repeated_loses_nothing_older
     assert node.keystore.epoch(CANARY, 2) is None
     assert scene.release(request, epoch=2)[1][LIAR].reason is Reason.KEY_STATE
     refusal(Reason.KEY_STATE, inject, node, "lost")  # epoch 1 is retired: it stays
-    refusal(Reason.KEY_STATE, make.activate_one, LIAR)  # what it once confirmed brings no seed back
+    refusal(Reason.KEY_STATE, make.activate_one, LIAR)  # its earlier confirmation restores no seed
     assert [held.epoch for held in node.epochs.all() if held.key_id == CANARY] == [1]
     scene.committee.nodes.pop(LIAR).close()
     node = scene.committee.open(LIAR)  # and it starts
@@ -278,7 +278,7 @@ def test_drills_rotate_and_destroy_without_waiting_and_nothing_else_may(scene: C
 
 
 def test_a_canary_s_leaf_over_another_key_s_manifest_is_refused_like_any_other(scene: CanaryScene, node: Node) -> None:
-    """What keeps an answer back looks at the leaf; what releases looks at what the owner signed."""
+    """The fault that withholds answers looks at the leaf. The release looks at the manifest that the owner signed."""
     inject(node, "silent")
     request = scene.request(REAL)
     claimed = dataclasses.replace(request, leaf=request.leaf.replace(REAL.encode(), CANARY.encode()))

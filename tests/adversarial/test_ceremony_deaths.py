@@ -54,7 +54,7 @@ class SturdyMake(Make):
 
 
 def asked_until_approved(committee: Committee, name: str, step: Callable[[], Any]) -> Any:
-    """Propose; where its operator has to approve, it does. Any of it may kill the custodian."""
+    """Propose, and approve as the custodian's operator if needed. The custodian may die at any of these steps."""
     try:
         return survive(committee, name, step)
     except StateError as error:
@@ -93,7 +93,7 @@ class SturdyDestroy(Destroy):
 
 
 class Case(ABC):
-    """A kind of ceremony: ``prepare`` a committee on disk once, then ``run`` it as often as there are deaths."""
+    """A kind of ceremony. ``prepare`` sets up a committee on disk once, and ``run`` is called once for each death."""
 
     def prepare(self, committee: Committee) -> None:
         committee.generate()
@@ -101,14 +101,14 @@ class Case(ABC):
 
     @abstractmethod
     def run(self, committee: Committee) -> Any:
-        """To the end, whoever dies on the way; returns the ceremony."""
+        """Run the ceremony to its end, whichever custodian dies on the way, and return it."""
 
     def parts(self, committee: Committee) -> dict[str, list[str]]:
-        """Who plays which part; the suite kills the first of each."""
+        """Return the custodians by role. The suite kills the first of each role."""
         return {"each": ["is-1", *(name for name in committee.ids if name != "is-1")]}
 
     def epochs(self) -> tuple[int, ...]:
-        """Those that derive afterwards."""
+        """Return the epochs that can derive keys afterwards."""
         return (1, 2)
 
 
@@ -231,8 +231,11 @@ EXPECTED = {
     ("replaces", "a co-holder"): 4,
     ("destroys", "each"): 6,
 }
-"""Writes in each part: steps, what is put before the operator and decided, an earlier roster that is learned, the file
-overwritten once the ceremony's key is erased, and, of *erase*, tables, file and receipt."""
+"""The number of writes in each role.
+
+These count: the steps, each request to the operator and its decision, learning an earlier roster, and overwriting the
+file after the ceremony's key is erased. *erase* writes the tables, the file and the receipt.
+"""
 
 
 @pytest.mark.parametrize("which", WHICH)
@@ -267,7 +270,7 @@ def test_killed_at_any_write_of_any_ceremony_a_custodian_finishes_it(
 
 
 def check_finished(committee: Committee, case: Case, ceremony: Any, before: dict[int, bytes]) -> None:
-    """Now, and after everyone was started anew."""
+    """Check that the ceremony is finished, now and again after restarting all custodians."""
     for _ in range(2):
         for name in committee.ids:
             row = committee.open(name).keystore.ceremony(ceremony.id)
@@ -287,7 +290,7 @@ def check_finished(committee: Committee, case: Case, ceremony: Any, before: dict
 
 
 class GivenUpError(Exception):
-    """What an operator decides when a custodian died of a ceremony."""
+    """The operator gives the ceremony up, because a custodian died during it."""
 
 
 def give_up(committee: Committee, name: str, step: Callable[[], Any]) -> Any:
@@ -302,7 +305,7 @@ def give_up(committee: Committee, name: str, step: Callable[[], Any]) -> Any:
 def test_killed_at_any_write_before_it_is_binding_it_can_be_given_up(
     templates: Callable[[str, str], Committee], tmp_path: Path, what: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Every custodian cancels where the ceremony stood; then everything is as it was, and the same can be done anew."""
+    """Every custodian cancels at the current step. Then everything is as before, and the ceremony can be repeated."""
     case, template = CASES[what], templates("2 of 3", what)
     binding = {"rotates": 5, "repairs": 2, "destroys": 4}[what]
     name = next(iter(case.parts(template).values()))[0]

@@ -33,8 +33,12 @@ SOAK = bool(os.environ.get("KEYQUORUM_SOAK"))
 
 @dataclass(frozen=True)
 class Case:
-    """``writes``: the order, who waits for its operator and no longer does, and every move. ``calls``: by step, to each
-    that takes part in it, those to be approved twice; and where a certificate is asked for, that."""
+    """The expected numbers of writes and calls in one kind of ceremony.
+
+    ``writes`` counts the order, each change in which custodians wait for their operators, and every move. ``calls``
+    counts, by step, one call to each participant, or two if it needs approval. It also counts requests for a
+    certificate.
+    """
 
     kind: Kind
     writes: int
@@ -56,7 +60,7 @@ CASES = {
 
 
 def mortal(fuse: Fuse) -> type[DirectLink]:
-    """Links whose coordinator dies at a call, before it leaves or with the answer in hand."""
+    """Return links whose coordinator dies at a call, either before sending it or after receiving the answer."""
 
     class MortalLink(ApprovingLink):
         async def call(self, method: str, request: Any) -> Any:
@@ -80,7 +84,7 @@ def operators_are_awake(monkeypatch: pytest.MonkeyPatch) -> None:
 async def killed(
     committee: Committee, database_file: Path, plan: bytes, at_write: Fuse, link: type[DirectLink] = ApprovingLink
 ) -> None:
-    """Drive a ceremony until the coordinator dies, or to its end; nothing of it is left but its files."""
+    """Run a ceremony until it ends or the coordinator dies. Only the coordinator's files remain."""
     asyncio.get_running_loop().set_exception_handler(_unless_death)
     database = coordinator_database(committee, database_file)
     database.fuse = at_write
@@ -96,13 +100,13 @@ async def killed(
 
 
 def _unless_death(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """A dead coordinator's tasks have nobody to tell what they died of."""
+    """Ignore the simulated death in a dead coordinator's tasks, and report every other exception."""
     if not isinstance(context.get("exception"), Death):
         loop.default_exception_handler(context)
 
 
 async def started_again(committee: Committee, database_file: Path, plan: bytes) -> Database:
-    """What `serve` does, and then what a caller does whose call broke off."""
+    """Resume like `serve` does. Then repeat the call, like a caller whose call was interrupted."""
     database: Database = coordinator_database(committee, database_file)
     ceremonies = Ceremonies(database, DirectFanout(committee, ApprovingLink))  # type: ignore[arg-type]
     await ceremonies.resume()

@@ -38,7 +38,7 @@ class Scene:
         self.call_anew()
 
     def call_anew(self) -> None:
-        """Callers with connections of their own: the old ones would wait out their pause before they try again."""
+        """Create callers with new connections. The old ones would wait for their backoff before they reconnect."""
         self.alice = Caller(self.config, "owner", "alice")
         self.worker = Caller(self.config, "worker", "w1")
         self.operator = Caller(self.config, "operator", "root")
@@ -98,7 +98,7 @@ async def test_killed_in_every_step_of_a_job_it_goes_on_from_where_it_was(scene:
     submitted = await scene.interrupted(lambda: scene.alice.jobs.Submit(pb.SubmitRequest(manifest=manifest)), after)
     assert submitted.job_id == job
     scene.slow_down(0.2)
-    assert len(await scene.interrupted(lambda: scene.alice.open(job), 0.1)) == 5  # while custodians think
+    assert len(await scene.interrupted(lambda: scene.alice.open(job), 0.1)) == 5  # while custodians are working
     scene.slow_down(0)
     await scene.interrupted(lambda: scene.alice.upload(job, "bundle", BUNDLE), after)
     opening = scene.owner.opening(job, BUNDLE)
@@ -205,8 +205,8 @@ async def test_killed_in_each_step_of_a_ceremony_the_same_plan_makes_the_key(sce
     assert events[-1].step == "done"
     assert all(each.active for each in scene.ceremonies.values())
     assert not any("cancel" in each.calls for each in scene.ceremonies.values())
-    # A step's answers are stored together once enough are in: those of the steps before are not asked for again,
-    # and the step that was broken off is asked for again, of everyone.
+    # A step's answers are stored together once there are enough. So the earlier steps are not repeated, and the
+    # interrupted step is repeated at every custodian.
     others = [each.calls for name, each in scene.ceremonies.items() if name != "jp-1"]
     before = STEPS[: STEPS.index(step)]
     assert [[calls.count(each) for each in before] for calls in others] == [[1] * len(before)] * 4

@@ -126,7 +126,7 @@ class Driver:
 
 
 async def test_a_custodian_killed_at_any_step_of_a_ceremony_finishes_it(committee: Committee) -> None:
-    """One process per death: each is armed for a commit of the next ceremony, after finishing the present one."""
+    """Each death needs one process. It finishes the current ceremony, and then dies at a commit of the next one."""
     moments = [(number, when) for when in ("before", "after") for number in range(1, len(STEPS) + 1)]
     custodian = MortalCustodian(committee, ME)
     await custodian.start(*moments[0], "hold")
@@ -188,8 +188,10 @@ async def test_a_custodian_killed_between_recording_and_answering_answers_the_ne
 async def test_a_custodian_killed_while_it_keeps_a_group_answered_none_of_it(
     committee: Committee, number: int, when: str, kept: int
 ) -> None:
-    """Dead between two records, before the commit or after it: the coordinator has no answer, and gets all the next
-    time; each release is recorded once."""
+    """The custodian dies between two records, or before or after the commit.
+
+    The coordinator gets no answer, and gets all answers the next time. Each release is recorded once.
+    """
     committee.generate()
     committee.nodes.pop(ME).close()
     custodian = MortalCustodian(committee, ME)
@@ -225,8 +227,11 @@ async def test_a_custodian_killed_while_it_keeps_a_group_answered_none_of_it(
 async def test_a_custodian_killed_while_it_accepts_a_bulletin_has_the_old_one_or_the_new_one(
     committee: Committee, when: str, version: int
 ) -> None:
-    """It notices the file by itself, and dies at the commit. The file is gone at the next start: only the keystore can
-    say which document is in force; then the file is back, and it is the new one either way."""
+    """The custodian notices the file by itself, and dies at the commit.
+
+    The file is missing at the next start, so only the keystore can say which document is in force. When the file is
+    back, the new document is in force in both cases.
+    """
     custodian = MortalCustodian(committee, ME)
     await custodian.start(2, when)  # the first commit keeps the time
     path = committee.directory(ME) / "bulletins" / "inventory.json"

@@ -32,7 +32,7 @@ class Mortal(MortalCustodian):
         self.committee = committee
 
     async def ask(self, message: pb.ReleaseRequest) -> pb.ReleaseAnswer:
-        """Raises :class:`UnavailableError` when the custodian died of it."""
+        """Raises :class:`UnavailableError` if the custodian died during the call."""
 
         async def release(channel: grpc.aio.Channel) -> pb.ReleaseAnswer:
             call = rpc.CustodianStub(channel).Release(timeout=10)

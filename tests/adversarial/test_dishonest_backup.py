@@ -43,7 +43,7 @@ MADE_UP = [
 
 
 PASSES = {
-    "file": {"name", "data"},  # refused when restored, or by whoever reads it
+    "file": {"name", "data"},  # refused on restore, or when it is read
     "checkpoint": {"accepted_at"},
     "bulletin": {"accepted_at"},
     "epoch": {"activated_at"},
@@ -55,7 +55,10 @@ PASSES = {
     "alarm": {"kind", "raised_at"},
     "accusation": {"ceremony_id", "custodian", "found_at", "what"},
 }
-"""Nothing in a backup says what they have to be: by kind, members that may be empty, and be so in a wrong one only."""
+"""By kind, the members that can be emptied without notice, because nothing in a backup says what they must be.
+
+Only a dishonest backup has them empty.
+"""
 
 
 @pytest.fixture(scope="module")
@@ -77,7 +80,7 @@ def honest(committee: Committee) -> tuple[list[Record], Statement]:
 
 
 def signed(committee: Committee, records: Iterable[Record], statement: Statement) -> bytes:
-    """What the custodian's own machine makes of these records."""
+    """Return a backup of these records, signed like the custodian's own machine would sign it."""
     sink = io.BytesIO()
     writer = BackupWriter(sink, [KEY.public], cluster=statement.cluster, custodian=ME)
     for record in sorted(records, key=lambda each: list(SHAPES).index(each.kind.replace("seeds", "epoch"))):
@@ -94,7 +97,7 @@ def signed(committee: Committee, records: Iterable[Record], statement: Statement
 
 
 def verified(committee: Committee, data: bytes) -> bool:
-    """Raises what no backup may bring about."""
+    """Verify a backup. Raises only exceptions that no backup should be able to cause."""
     reader = BackupReader(io.BytesIO(data))
     check = BackupCheck(reader.opening.cluster, ME)
     operators = load_operators(committee.folder / "operators.json")
@@ -151,7 +154,7 @@ def test_what_is_left_out_is_missed_where_others_speak_of_it(committee: Committe
 
 
 def test_an_emptied_member_is_refused_where_it_means_something(committee: Committee, honest: Honest) -> None:
-    """What passes is only told to people, or left to the peers' testimony."""
+    """The members that pass when empty are only shown to people, or are covered by the peers' testimony."""
     records, statement = honest
     passes: dict[str, set[str]] = {}
     for record in [*records, *MADE_UP]:

@@ -35,9 +35,9 @@ pytestmark = pytest.mark.timeout(3600 if SOAK else 180)
 SETTLED_SECONDS = 60
 QUORUM = 3
 LEAST = 3
-"""What can be died of at the least: a drill begins, something is done and undone, and it ends."""
+"""The minimum number of points to die at: a drill begins, something is done and undone, and it ends."""
 DOES_NOTHING = {"forged-evidence"}
-"""Kinds that only ask: they begin, and they end."""
+"""Kinds of drill that only send requests. Their only writes are the beginning and the end."""
 
 
 class Deaths:
@@ -48,7 +48,7 @@ class Deaths:
         self.keys = scene.keys
         self.process = Process(scene.running.config)
         self.left = ""
-        """The drill of which something may be in force."""
+        """The id of the drill whose faults may still be active."""
 
     async def start(self, phase: str = "drill", number: int = 0, when: str = "before") -> None:
         directory = str(self.process.config.directory)
@@ -59,7 +59,10 @@ class Deaths:
         return Caller(self.process.config, role, name)
 
     async def dies(self, kind: str, number: int, when: str) -> DrillReport | None:
-        """Start it, see that the last drill is undone, and run one: None when it died of it, else its report."""
+        """Start the coordinator, check that the last drill is undone, and run a drill.
+
+        Return its report, or None if the coordinator died.
+        """
         await self.start("drill", number, when)
         await self.well()
         operator = self.caller("operator", "olga")
@@ -78,7 +81,7 @@ class Deaths:
             if error.code() is not grpc.StatusCode.UNAVAILABLE:
                 raise
         await operator.close()
-        # Where it dies once the report is stored, the report may have left first.
+        # If it dies after storing the report, it may already have sent the report.
         if report is not None and not await self.dead(1.0):
             await self.process.terminate()
             return report
@@ -87,7 +90,7 @@ class Deaths:
         return None
 
     async def dead(self, seconds: float) -> bool:
-        """Whether it is, of SIGKILL, within that time."""
+        """Whether the process dies of SIGKILL within that time."""
         try:
             async with asyncio.timeout(seconds):
                 code = await self.process.ended()
@@ -97,7 +100,7 @@ class Deaths:
         return True
 
     async def well(self) -> None:
-        """The drill that the last one died of is over, and all is as it was before."""
+        """Assert that the drill in which the last process died is over, and that everything is as before."""
         operator, owner = self.caller("operator", "olga"), self.caller("owner", "alice")
         nodes = self.scene.committee.nodes.values()
         deadline = time.monotonic() + SETTLED_SECONDS
@@ -123,7 +126,9 @@ class Deaths:
         self.left = ""
 
     async def over(self, operator: Caller) -> bool:
-        """It is reported, no fault is in force, no ceremony is left, and all hold the canary's newest epoch."""
+        """Whether the drill is reported, no fault or ceremony is left, and all custodians hold the canary's newest
+        epoch.
+        """
         nodes = self.scene.committee.nodes.values()
         listed = await operator.drills.List(pb.ListDrillsRequest())
         state = next((each.state for each in listed.runs if each.drill_id == self.left), "never began")
@@ -168,7 +173,7 @@ async def test_killed_at_any_point_of_a_drill_a_coordinator_undoes_it(deaths: De
         pytest.skip("make soak goes through all of them, below")
     for kind, number, when in SOME:
         assert await deaths.dies(kind, number, when) is None
-    # And killed again while it undoes that: it has been told that the custodians lifted it, and has not stored it.
+    # Kill it again during the cleanup: the custodians have reported the fault as lifted, but it has not stored that.
     await deaths.start("undo", 4, "after")
     assert await deaths.dead(20.0)
     report = await deaths.dies("restore", 0, "before")

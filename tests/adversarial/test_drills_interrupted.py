@@ -46,7 +46,7 @@ async def no_fault(drill: Rehearsal, custodian: str, fault: str, **options: Any)
 
 
 async def as_the_owner(forger: object) -> list[defences.Forgery]:
-    """Not forged at all: whoever gets a share with this would have got it with a forgery."""
+    """Return a request that is not forged at all, so the custodians answer as if they had accepted a forgery."""
     return [defences.Forgery("nothing forged", b"", b"", Reason.ROOT_NOT_PINNED)]
 
 
@@ -83,7 +83,7 @@ async def test_each_kind_fails_where_what_it_asserts_does_not_happen(
         (part,) = report.parts
         assert (kind, report.outcome, part.outcome) == (kind, Outcome.FAILED, Outcome.FAILED), report
         assert part.cause
-    # Custodians that refuse any evidence whatever: that says nothing of what is wrong with this.
+    # Custodians that refuse all evidence prove nothing about this forgery.
     with monkeypatch.context() as patched:
         patched.setattr(Appraisals, "appraise", expired)
         report = await scene.drill("forged-evidence")
@@ -144,10 +144,10 @@ async def test_only_a_dead_coordinator_s_drill_is_undone_by_another(
     for kind in ("slow-custodian", "coordinator-loss"):
         async for event in scene.drills.run(Order(secrets.token_hex(16), kind, CANARY)):
             assert await other.resume() == 0
-            if event.moment.step == "inject":  # nor is the ceremony taken up that the drill left lying
+            if event.moment.step == "inject":  # nor does it resume the drill's unfinished ceremony
                 assert await ceremonies.resume() == 0
         assert open_report(event.report, scene.keys.identity.public).passed
-    # And when the first one stalls for longer than it may, by the other's clock: it is undone, and both know it.
+    # If the first one stalls too long by the other's clock, the drill is undone, and both know that.
     drill_id = secrets.token_hex(16)
     events = scene.drills.run(Order(drill_id, "split-view", CANARY))
     async for event in events:

@@ -29,7 +29,8 @@ def test_at_any_kill_the_file_is_whole_and_a_rerun_ends_what_was_begun(tmp_path:
     assert done.returncode == 0, done.stderr.decode()
     original = (tmp_path / ORIGINAL).read_bytes()
     graves = sorted(each for each in tmp_path.iterdir() if each.is_dir())
-    # A name, the preamble, three pieces of the artifact, two syncs, a rename; and those that nobody killed.
+    # The changes are a name, the preamble, three pieces of the artifact, two syncs and a rename. Runs that were not
+    # killed do not count.
     assert len([each for each in graves if not each.name.startswith("done")]) == 2 * 8
     found = set()
     for grave in graves:

@@ -29,7 +29,7 @@ ROOT = Path(__file__).parents[2]
 
 @pytest.fixture(scope="module")
 def graves() -> Iterator[Path]:
-    # What a killed process wrote is the kernel's, on whatever file system: one in memory lets more of them die.
+    # The kernel keeps a killed process's writes on any file system. One in memory is faster, which allows more kills.
     with tempfile.TemporaryDirectory(dir="/dev/shm" if Path("/dev/shm").is_dir() else None) as name:
         folder = Path(name)
         _bury(folder)
@@ -86,8 +86,8 @@ def _resurrect(folder: Path) -> HandedOut:
 @pytest.mark.parametrize("when", ["before", "after"])
 def test_killed_at_any_write_the_log_goes_on_from_what_it_handed_out(graves: Path, when: str) -> None:
     places = sorted(graves.glob(f"{when}-*"), key=lambda place: int(place.name.rpartition("-")[2]))
-    # At least: the two stores made; leaves, checkpoint and cosignatures of each batch; two tiles and two bundles; what
-    # they replace.
+    # The minimum: creating the two stores; the leaves, checkpoint and cosignatures of each batch; two tiles and two
+    # bundles; and the data that they replace.
     assert len(places) >= 2 + 3 * len(BATCHES) + 4 + 1
     known = [len(_resurrect(place).places) for place in places]
     assert known == [LEAVES] * len(places)

@@ -49,13 +49,16 @@ def committee(tmp_path: Path, clock: Clock) -> Iterator[Committee]:
 
 
 def unlogged(committee: Committee) -> ReleaseRequest:
-    """A request whose leaf nobody entered anywhere."""
+    """Return a request whose leaf is in no log."""
     envelope = manifest.sign_manifest(committee.manifest(), committee.owner.identity)
     return ReleaseRequest(envelope, b"", committee.leaf(envelope, b"").to_bytes())
 
 
 def answers(committee: Committee, request: ReleaseRequest, only: str = "") -> dict[str, Reason | None]:
-    """What each custodian, or one, says: None for a share, or the reason of its refusal, which must be the ledger's."""
+    """Return the answer of each custodian, or of one: None for a share, or else the reason.
+
+    Only the ledger check may refuse.
+    """
     out: dict[str, Reason | None] = {}
     for name, node in committee.nodes.items():
         if only in ("", name):
@@ -76,7 +79,7 @@ def answer(node: Node, request: ReleaseRequest) -> Reason | None:
 
 
 class Attack(ABC):
-    """``refusal``: what every custodian answers to what :meth:`send` makes of an unlogged request."""
+    """An attack on an unlogged request. ``refusal`` is every custodian's answer to the result of :meth:`send`."""
 
     refusal: Reason
     halts = False
@@ -87,7 +90,7 @@ class Attack(ABC):
 
     @abstractmethod
     def send(self, request: ReleaseRequest) -> ReleaseRequest:
-        """What goes to every custodian."""
+        """Return the request that the attacker sends to every custodian."""
 
 
 class HidesTheLog(Attack):
@@ -122,7 +125,7 @@ class ReplaysAnOldCheckpoint(Attack):
 
 
 class InflatesTheSize(Attack):
-    """Names a tree that no checkpoint was shown for, with the proof that it would take."""
+    """Names a tree for which no checkpoint was shown, with a proof that would fit that tree."""
 
     refusal = Reason.LEDGER_CONFLICT
 
@@ -133,7 +136,7 @@ class InflatesTheSize(Attack):
 
 
 class SignsALargerTreeThatDoesNotExtend(Attack):
-    """The log's real signatures on a history that dropped what custodians saw, with the best proof there is."""
+    """Signs a history that lacks leaves the custodians saw, with the log's real keys and the best possible proof."""
 
     refusal = Reason.LEDGER_PROOF
 
@@ -232,7 +235,7 @@ class ShowsHalfOfThemAFork:
         return self.fork if name in self.deceived else self.honest
 
     def release(self, name: str, request: ReleaseRequest) -> Reason | None:
-        """One custodian is asked, with the leaf in its branch; each branch is cosigned by those who are kept on it."""
+        """Ask one custodian, with the leaf in its branch. Each branch is cosigned by the custodians that are on it."""
         node, log = self.committee.nodes[name], self.of(name)
         inclusion = log.append(request.leaf)
         on_it = [each for each in self.committee.ids if self.of(each) is log]
@@ -243,13 +246,13 @@ class ShowsHalfOfThemAFork:
 
 
 def test_g3_a_fork_shown_to_half_of_the_custodians_runs_dry(committee: Committee, clock: Clock) -> None:
-    """Two of three are a quorum here, so one custodian alone on its branch is vouched for by nobody."""
+    """The quorum is two of three, so a custodian that is alone on its branch gets no other cosignature."""
     liar = ShowsHalfOfThemAFork(committee, deceived=("no-1",))
     clock.now += 601
     assert liar.release("no-1", unlogged(committee)) is Reason.LEDGER_UNWITNESSED
     assert liar.release("ch-1", unlogged(committee)) is None
     assert liar.release("is-1", unlogged(committee)) is None
-    # The moment the branches meet, the fork is proven, whichever way round.
+    # As soon as the branches meet, in either direction, the fork is proven.
     witness = committee.nodes["no-1"].witness
     there = witness.size
     with pytest.raises(KeyquorumError) as caught:
@@ -277,7 +280,7 @@ def test_g3_the_quorums_word_on_one_branch_does_not_vouch_for_the_other(committe
 
 
 class OmitsCosignatures:
-    """Shows an honest log and nobody's word on it: custodians that were cut off could be on a branch of their own."""
+    """Shows an honest log without cosignatures. Custodians that are cut off like this could be on a separate branch."""
 
     def __init__(self, committee: Committee) -> None:
         self.log = committee.ledger
@@ -294,13 +297,16 @@ def test_g3_a_log_that_no_quorum_cosigned_in_time_releases_nothing(committee: Co
     clock.now += 601
     assert liar.send(node, unlogged(committee)) is Reason.LEDGER_UNWITNESSED
     liar.log.fill(1)
-    update = liar.log.update(node.witness.size, cosigned=stale)  # an old word, once more
+    update = liar.log.update(node.witness.size, cosigned=stale)  # replay an old cosignature
     assert answer(node, dataclasses.replace(unlogged(committee), update=update)) is Reason.LEDGER_UNWITNESSED
     assert set(answers(committee, committee.owner_request()).values()) == {None}
 
 
 def test_g3_a_custodian_whose_disk_was_turned_back_stops_when_it_meets_its_own_word(committee: Committee) -> None:
-    """The log forks from where the restored custodian is; its own cosignature on what it forgot gives that away."""
+    """The log forks at the restored custodian's position.
+
+    Its own cosignature on a checkpoint it forgot reveals that.
+    """
     node = committee.nodes["ch-1"]
     row = node.keystore.select("SELECT * FROM ledgers")[0]
     before = node.witness.size

@@ -259,7 +259,7 @@ async def test_memory_hogs_are_ended(machine: Machine) -> None:
 
 
 async def test_memory_filled_as_files_counts_too(machine: Machine) -> None:
-    """The job's own /tmp and /dev/shm are memory: what both and its processes hold is within one limit."""
+    """The job's /tmp and /dev/shm are in memory. They share one limit with the job's processes."""
     job = machine.job(
         """
         import os, time

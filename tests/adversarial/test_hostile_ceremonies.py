@@ -30,7 +30,7 @@ WHERE_FOUND = {
     Step.DELIVER: ("deliver", "confirm"),
     Step.GIVE: ("give", "restore"),
 }
-"""A lie is found in its own step, or where others use what it said."""
+"""A lie is detected in its own step, or in the step where other custodians use it."""
 FOUR = (*THREE, ("se-1", "SE"))
 """Any three of them can decide on an epoch, if any two can use it."""
 
@@ -65,7 +65,7 @@ class Scene:
 async def scenes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Callable[[Committee], Scene]]:
     monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver._RETRIES", ())
     monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.APPROVAL_POLL", 0.0)
-    # Nobody waits for one that fell silent once its operator approved.
+    # Do not wait for a custodian that goes silent after its operator approved.
     monkeypatch.setattr(
         "keyquorum_coordinator.ceremonies.driver.phase", lambda *which: replace(phase_of(*which), patience=0)
     )
@@ -94,13 +94,16 @@ def test_there_is_a_lie_of_every_kind_in_every_phase_of_every_ceremony_or_a_reas
 
 
 def goes_on(phase: Phase, behaviour: Behaviour) -> bool:
-    """The rest can do without it: a rotation without who says nothing, any making once its certificate is whole."""
+    """Whether the ceremony continues without the liar.
+
+    A rotation can do without a silent custodian, and any new epoch can once its certificate is complete.
+    """
     unheard = behaviour in (Behaviour.SILENT, Behaviour.LATE)
     return phase.step is Step.ACTIVATE or (phase.kind is Kind.ROTATE and phase.step is Step.PROPOSE and unheard)
 
 
 def binds(phase: Phase, behaviour: Behaviour) -> bool:
-    """Something is other than before when it is over."""
+    """Whether the ceremony changes any state."""
     return goes_on(phase, behaviour) or phase.step in (Step.RESTORE, Step.ERASE)
 
 
@@ -161,7 +164,7 @@ def check_made_by_the_rest(committee: Committee, ordered: Ordered, phase: Phase)
     honest = [name for name in committee.ids if name != phase.liar]
     assert all(committee.open(name).epochs.active(plan.key_id, plan.epoch) for name in honest)
     made = derived_by_holders(committee, plan.epoch, plan.key_id)
-    if phase.step is Step.ACTIVATE:  # it is told once more, by whoever has the certificate
+    if phase.step is Step.ACTIVATE:  # it is told again, by a party that has the certificate
         row = committee.open(VICTIM).keystore.epoch(plan.key_id, plan.epoch)
         assert row is not None
         committee.open(phase.liar).ceremonies.activate(plan.ceremony_id, row.certificate)
@@ -172,7 +175,7 @@ def check_made_by_the_rest(committee: Committee, ordered: Ordered, phase: Phase)
 
 
 def check_given_up(committee: Committee, ordered: Ordered) -> None:
-    """By everyone that had not done its part."""
+    """Assert that every custodian that had not done its part has given the ceremony up."""
     plan = ordered.plan
     for node in committee.nodes.values():
         row = node.keystore.ceremony(plan.ceremony_id)
@@ -183,7 +186,10 @@ def check_given_up(committee: Committee, ordered: Ordered) -> None:
 
 
 async def check_honest(scene: Scene, phase: Phase, behaviour: Behaviour, lied: Ordered) -> None:
-    """An honest one of the same kind succeeds: a destruction that some began goes on, everything else begins anew."""
+    """Assert that an honest ceremony of the same kind succeeds.
+
+    A destruction that has begun continues, and every other kind starts again.
+    """
     plan, honest, committee = lied.plan, scene.ceremonies(), scene.committee
     if phase.step is Step.ERASE:
         assert (await end_of(honest, lied.envelope)).step == "done"
@@ -203,7 +209,7 @@ async def check_honest(scene: Scene, phase: Phase, behaviour: Behaviour, lied: O
 async def test_a_late_custodian_changes_nothing_once_the_others_gave_up(
     templates: Callable[[Kind], Committee], scenes: Callable[[Committee], Scene]
 ) -> None:
-    """Its answer to *deliver* comes when everyone has cancelled: nobody goes on with it, nor does it by itself."""
+    """It answers *deliver* after all others have cancelled. Neither they nor the late custodian continue."""
     committee = scenes(templates(Kind.ROTATE)).committee
     make, others = Make.rotate(committee, "key-1").share(), [name for name in committee.ids if name != LIAR]
     for name in others:

@@ -115,7 +115,7 @@ def test_a_coordinator_that_swaps_steps_between_kinds_is_refused(committee: Comm
 
 
 def test_a_coordinator_that_tells_half_that_it_succeeded_splits_nothing(committee: Committee) -> None:
-    """One is told to activate, the others to cancel: the certificate still binds them, and jobs of before still run."""
+    """One custodian is told to activate, the others to cancel. The certificate still binds them, and old jobs run."""
     before = derived(committee, 1)
     make = Make.rotate(committee, "key-1").confirm()
     make.activate_one(ONE)
@@ -145,7 +145,10 @@ def test_half_erased_by_a_coordinator_an_epoch_does_not_count_as_destroyed(commi
 def test_a_coordinator_that_helps_a_custodian_to_say_two_things_gets_no_certificate(
     committee: Committee, what: str
 ) -> None:
-    """One hears the liar's honest commitments, another the others; the rest of the ceremony is told the truth."""
+    """One custodian gets the liar's honest commitments, and another gets false ones.
+
+    The rest of the ceremony is honest.
+    """
     make = Make.rotate(committee, "key-1").deliver()
     phase = Phase(Kind.ROTATE, Step.DELIVER)
     twin = Twin(committee, make.plan, phase, LIES[phase][Behaviour.EQUIVOCATING][f"about {what}"])
@@ -182,7 +185,7 @@ def test_in_a_repair_a_coordinator_gains_nothing_by_what_it_drops_reorders_repea
     receipt = target.restore(one.id, one.certificate, one.gifts[::-1])
     assert target.restore(one.id, one.certificate, one.gifts) == receipt
     assert derived(committee, 2)
-    # The target is told that it was given up, the co-holders that it went on: nobody is the worse for it.
+    # The target is told that the repair was given up, and the co-holders that it continued. This does no harm.
     target.cancel(two.id)
     refused(Reason.STATE, target.restore, two.id, two.certificate, two.gifts)
     refused(Reason.STATE, giver.cancel, two.id)

@@ -43,7 +43,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def attack(twin: type[FakeCluster], tmp_path: Path, others: int = 0) -> tuple[FakeCluster, FakeJob, JobEnd]:
-    """One job, claimed by a worker of the twin's; ``others`` jobs are there besides."""
+    """Have a worker claim one job from the twin. There are also ``others`` further jobs."""
     cluster = twin()
     await cluster.start()
     scratch = tmp_path / "scratch"
@@ -81,7 +81,7 @@ class SwapsManifest(FakeCluster):
 
 
 class SignsManifestItself(FakeCluster):
-    """Its own identity in an otherwise equal manifest: another job, then."""
+    """Puts its own identity into an otherwise equal manifest, which makes it a different job."""
 
     def claimed(self, job: FakeJob) -> pb.Job:
         mine = Identity.generate()
@@ -292,7 +292,7 @@ class OneLiesOnce(OneLies):
 
 
 async def test_a_lie_that_two_others_could_have_put_on_its_author_blames_nobody(tmp_path: Path) -> None:
-    """Four custodians answered. Two of them can make a third look like the liar, with lies that cancel each other."""
+    """Four custodians answered. Two of them could frame a third, with lies that cancel each other out."""
     _, job, end = await attack(OneLiesOnce, tmp_path)
     assert (end.outcome, end.blamed) == ("completed", ())
     assert "ch-1" not in end.custodians
@@ -398,7 +398,7 @@ async def test_one_reason_of_all_custodians_is_the_jobs(tmp_path: Path) -> None:
 
 
 class OpeningOfAnotherKey(FakeCluster):
-    """Even the owner's word does not make a wrong key right: its key check is not met by what the custodians hold."""
+    """Even the owner's signature does not make a wrong key valid: the custodians' shares fail its key check."""
 
     def claimed(self, job: FakeJob) -> pb.Job:
         opening = open_opening(job.opening, self.owner.public, job.id)

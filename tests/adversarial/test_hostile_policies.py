@@ -37,7 +37,7 @@ class Target:
         return self.node.config.path(self.node.config.bulletins) / "policy.json"
 
     def bundle(self, **changes: object) -> bytes:
-        """A lenient one, signed by whom the custodian trusts, unless ``changes`` say otherwise."""
+        """Return a lenient bundle, signed by operators that the custodian trusts, unless ``changes`` say otherwise."""
         members: dict[str, object] = {
             "signers": [self.committee.operator.identity],
             "custodians": ["ch-1"],
@@ -96,7 +96,7 @@ class AnothersBundle:
 
 
 class TheCoordinatorsBundle(AnothersBundle):
-    """The coordinator's own seat, which only decides what it takes in."""
+    """A bundle for the coordinator, whose policy only decides which jobs it accepts."""
 
     def forge(self, target: Target) -> bytes:
         return target.bundle(custodians=[])
@@ -169,7 +169,7 @@ def test_a_hostile_bundle_changes_nothing(target: Target, attack: RollsBack) -> 
     target.file.write_bytes(forged)
     target.denies()
     assert any(str(attack.reason) in warning for warning in target.node.warnings())
-    if not isinstance(attack, AnotherKindOfDocument):  # a list it would take, as a list
+    if not isinstance(attack, AnotherKindOfDocument):  # it would accept a list as a list
         with pytest.raises(KeyquorumError) as caught:
             target.node.bulletins.accept(forged)
         assert caught.value.reason is attack.reason
@@ -187,7 +187,7 @@ def test_an_older_bundle_does_not_come_back_with_a_restart(target: Target) -> No
 
 
 def test_a_coordinator_that_claims_a_permit_is_not_heard(target: Target) -> None:
-    """There is no place in a request for anybody's verdict; one that is written into the leaf makes it no leaf."""
+    """A request has no field for a verdict. Writing a verdict into the leaf makes the leaf invalid."""
     request = target.request()
     target.denies(request)
     leaf = {**json.loads(request.leaf), "policy": "permit", "decision_sha256": "ab" * 32}

@@ -102,7 +102,7 @@ async def scene(twin: type[FakeCluster], folder: Path) -> AsyncIterator[Scene]:
 
 
 def lapsed(scene: Scene, job: FakeJob, end: JobEnd) -> None:
-    """The job is over, nothing of it is left, and the coordinator was told why, after that."""
+    """Assert that the job is over, that nothing of it is left, and that the coordinator was then told why."""
     assert (end.outcome, end.exit_code) == (LAPSED, 126)
     assert end.reason.startswith("LEASE: ")
     assert scene.left() == []
@@ -110,7 +110,7 @@ def lapsed(scene: Scene, job: FakeJob, end: JobEnd) -> None:
     assert job.artifacts == {}
     assert job.error is not None
     assert job.error.reason is Reason.LEASE
-    # It says so itself, signed with the key that its evidence binds, to the owner alone.
+    # The worker itself reports this, readable only by the owner, and signs with the key that its evidence binds.
     chain, records = job.records()
     assert chain.complete
     assert chain.last is not None
@@ -241,7 +241,7 @@ async def test_custodians_that_are_no_quorum_cannot_make_the_lease_longer(certif
 
 
 async def test_an_owner_s_terms_are_no_worker_s(tmp_path: Path) -> None:
-    """A custodian that grants no lease at all answers for it: its share does not count."""
+    """A custodian that grants no lease at all is at fault, and its share does not count."""
     async with scene(FakeCluster, tmp_path) as here:
         here.cluster.custodians["ch-1"].lease = LeaseTerms(0, 0)
         job = here.cluster.submit({"main.py": SHORT})

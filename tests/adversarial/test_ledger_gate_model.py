@@ -54,7 +54,7 @@ class Clock:
 
 @dataclass(frozen=True)
 class Signer:
-    """A cosigner that signs the same once: a search asks for it thousands of times."""
+    """A cosigner that caches its signatures, because a search asks for the same ones thousands of times."""
 
     inner: Cosigner
 
@@ -93,7 +93,7 @@ class Trust(LogTrust):
 
 
 class Store(ScratchLedgerStore):
-    """One that remembers who vouched."""
+    """A store that remembers which custodians vouched."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -122,7 +122,11 @@ class Node:
 
 
 class Committee:
-    """``laws`` has the jurisdiction of each custodian; those at the places in ``corrupt`` work for the coordinator."""
+    """A committee to search.
+
+    ``laws`` has each custodian's jurisdiction, and ``corrupt`` has the positions of those that work for the
+    coordinator.
+    """
 
     def __init__(self, rule: Mapping[str, object], laws: Sequence[str], corrupt: Collection[int], leaves: int) -> None:
         self.clock = Clock()
@@ -173,7 +177,7 @@ class Committee:
         node.history, node.accepted = history, (*node.accepted, self.clock.now)
 
     def tell(self, nodes: list[Node]) -> None:
-        """Everyone cosigns what it sees, and hears of everyone else's cosignatures on parts of that."""
+        """Have every custodian cosign its history, and show it the others' cosignatures on prefixes of that history."""
         for node in nodes:
             update = CheckpointUpdate(len(node.history), (), self.checkpoint(node.history).encode())
             node.signed[node.history] = node.witness.serve(update, cosign=True)
@@ -222,7 +226,9 @@ class Committee:
         return self.laws[node.name], node.history, ages
 
     def canonical(self, nodes: list[Node]) -> tuple[Past, ...]:
-        """The same for states that differ in names only: of custodians under one law, and of leaves."""
+        """Return one key for all states that differ only in the names of leaves, or of custodians in one
+        jurisdiction.
+        """
         pasts = [self.past(node) for node in nodes]
         swapped = [(law, history.translate(_SWAP), ages) for law, history, ages in pasts]
         return min(tuple(sorted(pasts)), tuple(sorted(swapped)))
@@ -249,7 +255,7 @@ class Committee:
         return node.history[: 1 + sum(at < self.clock.now - DAY for at in node.accepted)]
 
     def undecided(self, nodes: list[Node]) -> bool:
-        """A custodian releases, and some old part of its history was not cosigned by enough to decide for everybody."""
+        """Whether a custodian releases although no deciding set cosigned some old part of its history."""
         return any(
             self.releases(node)
             and not self.trust.decides(
@@ -259,12 +265,12 @@ class Committee:
         )
 
     def two_ledgers(self, nodes: list[Node]) -> bool:
-        """Two custodians release, and have seen different histories for more than a day."""
+        """Whether two custodians release although they have seen different histories for more than a day."""
         old = [self.old(node) for node in nodes if self.releases(node)]
         return any(not (a.startswith(b) or b.startswith(a)) for a, b in permutations(old, 2))
 
     def hidden(self, nodes: list[Node]) -> bool:
-        """Auditors accept a history, and a leaf that an honest custodian saw more than a day ago is not in it."""
+        """Whether auditors accept a history that lacks a leaf which an honest custodian saw more than a day ago."""
         for history in {node.history[:size] for node in nodes for size in range(1, len(node.history) + 1)}:
             times = dict.fromkeys(self.corrupt, self.clock.now)
             for node in nodes:
@@ -283,14 +289,14 @@ TWO_LAWS = {"at_least": 2, "jurisdictions": 2}, ("CH", "CH", "IS", "NO")
 
 
 def search(committee: Committee, *wrong: Callable[[list[Node]], bool], states: int) -> None:
-    """Nothing that is ``wrong`` in any of more than so many states."""
+    """Assert that no state is ``wrong``, and that the search visited more than ``states`` states."""
     found, way = committee.search(lambda nodes: any(each(nodes) for each in wrong))
     assert way is None
     assert found > states
 
 
 def test_two_of_three_with_a_corrupt_one_keep_one_ledger() -> None:
-    """Every leaf that a key was released for is in what a deciding set cosigns a day later, and auditors see it."""
+    """Every leaf with a released key is in the history that a deciding set cosigns a day later, so auditors see it."""
     committee = Committee(*TWO_OF_THREE, leaves=2)
     search(committee, committee.undecided, committee.two_ledgers, committee.hidden, states=300)
 
@@ -302,7 +308,7 @@ def test_larger_committees_keep_one_ledger(committee: tuple[Mapping[str, object]
 
 
 def test_in_three_of_five_a_custodian_can_be_deceived_for_a_day() -> None:
-    """What it releases then no auditor ever sees: the claim is weaker than for two of three."""
+    """No auditor ever sees the releases of that day. The guarantee is weaker than for two of three."""
     committee = Committee(*THREE_OF_FIVE, leaves=1)
     _, way = committee.search(committee.hidden)
     assert way is not None
@@ -310,7 +316,7 @@ def test_in_three_of_five_a_custodian_can_be_deceived_for_a_day() -> None:
 
 @pytest.mark.parametrize("what", ["undecided", "two_ledgers"])
 def test_a_quorums_word_alone_keeps_two(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """So the search finds a rule that is too weak."""
+    """This shows that the search can find a rule that is too weak."""
     monkeypatch.setattr(Vouchers, "require", lambda self, now: None)
     committee = Committee(*TWO_OF_THREE, leaves=1)
     _, way = committee.search(getattr(committee, what))
@@ -319,7 +325,7 @@ def test_a_quorums_word_alone_keeps_two(what: str, monkeypatch: pytest.MonkeyPat
 
 
 def test_fresh_cosignatures_on_an_old_part_are_too_weak(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The public ledger stands still, and another one grows in secret."""
+    """The public ledger stops growing, and another one grows in secret."""
     monkeypatch.setattr(Vouchers, "_went_on", lambda self, size: START + 1000 * DAY)
     committee = Committee(*TWO_OF_THREE, leaves=1)
     _, way = committee.search(committee.undecided)

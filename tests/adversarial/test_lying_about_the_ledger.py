@@ -36,7 +36,7 @@ def world() -> World:
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody waits for a quorum that does not come."""
+    """Shorten the waits for a quorum that will never come."""
     monkeypatch.setattr("keyquorum.aio.COSIGNED_SECONDS", 0.2)
     monkeypatch.setattr(
         "keyquorum_gpu_worker.worker.Surroundings", lambda **parts: Surroundings(**parts, release_patience=0.0)
@@ -54,11 +54,11 @@ class Liar(FakeCoordinator, ABC):
 
     @abstractmethod
     def proof(self, leaf: bytes) -> bytes:
-        """Instead of the honest one."""
+        """Return the proof to send instead of the honest one."""
 
 
 class HidesTheRelease(Liar):
-    """Says that cosignatures are still to come, for ever."""
+    """Always says that the cosignatures have not arrived yet."""
 
     def proof(self, leaf: bytes) -> bytes:
         return b""
@@ -88,7 +88,7 @@ class LacksAQuorum(Liar):
 
 
 class LacksThePostQuantumCosignatures(Liar):
-    """All custodians cosigned, with Ed25519 alone: what a quantum computer could make up."""
+    """All custodians cosigned, but only with Ed25519, which a quantum computer could forge."""
 
     def proof(self, leaf: bytes) -> bytes:
         proof = TlogProof.parse(self.ledger.shown(leaf))

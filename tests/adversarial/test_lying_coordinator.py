@@ -79,7 +79,7 @@ async def test_g1_nothing_that_passes_through_the_coordinator_holds_key_contribu
 
 
 class NamesItselfAsRecipient(FakeCoordinator):
-    """Asks custodians to seal to its own key, with a leaf to match, and hands the owner what they say to that."""
+    """Asks custodians to seal to its own key, with a matching leaf, and passes their answers to the owner."""
 
     own = RecipientKey.generate()
 
@@ -92,7 +92,7 @@ async def test_g1_a_coordinator_that_names_its_own_key_as_recipient_is_caught(wo
 
 
 class PlantsAKey(FakeCoordinator):
-    """Seals contributions of its own choice to the owner, which anybody can, so as to know the job's key."""
+    """Seals contributions of its own choice to the owner, which anyone can do, so that it knows the job's key."""
 
     key = Ed25519PrivateKey.generate()
 
@@ -109,7 +109,7 @@ async def test_g1_a_coordinator_cannot_plant_a_key_of_its_own(world: World, tmp_
 
 
 def stranger(name: str) -> FakeCustodian:
-    """Somebody in a custodian's name."""
+    """Return an impostor that uses a custodian's name."""
     return FakeCustodian(
         name, Identity.generate(), RecipientKey.generate(), Cosigner.generate(witness_name(CLUSTER, name))
     )
@@ -346,7 +346,7 @@ class AnswersForAnotherEpoch(FakeCoordinator):
 
 
 class AnswersInOneCustodiansName(FakeCoordinator):
-    """One custodian's answer, said to be everybody's."""
+    """Presents one custodian's answer as the answer of every custodian."""
 
     def answers(self, job: JobRecord, leaf: Leaf, recipient: bytes) -> Iterable[pb.AnswerEvent]:
         events = list(super().answers(job, leaf, recipient))
@@ -455,7 +455,7 @@ async def test_a_coordinator_that_spoils_some_answers_is_survived_and_they_are_n
 
 
 def test_certificates_of_the_fake_are_real(world: World) -> None:
-    """Else the lies above would be caught for the wrong reason."""
+    """Otherwise the lies above would be caught for the wrong reason."""
     signers = {each.id: each.identity for each in world.roster.custodians}
     payload, signed = open_multi(world.certificates["demo"], CERTIFICATE_TYPE, signers, 5, "certificate")
     assert signed == world.quorum.ids

@@ -126,7 +126,7 @@ class ShowsReceiptsOfTheOwnersOpening(FakeCoordinator):
 
 
 class ShowsTheOwnersReleaseAsTheWorkers(ShowsReceiptsOfTheOwnersOpening):
-    """And its leaf."""
+    """Also shows the leaf of the release to the owner."""
 
     def outcome(self, job: JobRecord) -> pb.Outcome:
         out = super().outcome(job)
@@ -163,14 +163,14 @@ class FailsWithoutALog(NamesNoArtifacts):
 
 
 class CallsDevelopmentHardwareGenuine(FakeCoordinator):
-    """With custodians that sign for it."""
+    """Labels development hardware as genuine, with custodians that sign the false leaf."""
 
     def leaf_for_worker(self, job: JobRecord, worker: Worker) -> Leaf:
         return replace(super().leaf_for_worker(job, worker), development=False)
 
 
 class ReleasesBeforeTheManifest(FakeCoordinator):
-    """With custodians that sign for it."""
+    """Dates the release before the manifest is valid, with custodians that sign the false leaf."""
 
     def leaf_for_worker(self, job: JobRecord, worker: Worker) -> Leaf:
         return replace(super().leaf_for_worker(job, worker), time=job.manifest.not_before - 1)
@@ -365,7 +365,7 @@ async def test_an_artifact_that_the_worker_did_not_sign_is_refused(
 
 
 async def test_what_a_second_worker_made_itself_opens(world: World, tmp_path: Path) -> None:
-    """So that it is the ciphertext of the first that the tests above refuse."""
+    """This shows that the tests above fail only because the ciphertext is the first worker's."""
     async with deceived(PresentsAnothersArtifacts(world), tmp_path) as client:
         job = await submit(client, tmp_path)
         assert (await client.result(job)).log == b"ran\n"

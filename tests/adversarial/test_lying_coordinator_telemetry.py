@@ -141,7 +141,7 @@ class ForgesAll(FakeCoordinator):
 
 
 class CutsShort(FakeCoordinator):
-    """Keeps the newest back. It can, but not say that nothing follows."""
+    """Withholds the newest batch. It can do that, but it cannot claim that the chain is complete."""
 
     def telemetry(self, job: JobRecord) -> list[pb.TelemetryBatch]:
         return super().telemetry(job)[:-1]

@@ -35,7 +35,10 @@ LEAVES = [release(number) for number in range(700)]
 
 
 class LyingLog(ABC):
-    """Serves the log of ``desk`` after it was verified once, changed by :meth:`lie`. ``reasons``: what may be said."""
+    """Serves the log of ``desk``, changed by :meth:`lie` after it was verified once.
+
+    ``reasons`` are the reason codes that the auditor may report.
+    """
 
     reasons: tuple[str, ...] = ("LEDGER_PROOF",)
 
@@ -92,7 +95,7 @@ class SwapsTiles(LyingLog):
 
 
 class RepeatsATile(LyingLog):
-    """Serves a bundle and its tile twice: a release stands in the log a second time."""
+    """Serves a bundle and its tile twice, so that a release appears in the log a second time."""
 
     def lie(self) -> None:
         for kind in ("tile/entries", "tile/0"):
@@ -143,7 +146,7 @@ class SignsWithoutACustodian(LyingLog):
 
 
 class CountsACustodianTwice(LyingLog):
-    """Two custodians' lines, one pair a second time under another name."""
+    """Has cosignatures of two custodians, and repeats one pair of lines under another name."""
 
     reasons = ("NO_QUORUM",)
 
@@ -176,7 +179,7 @@ class SignsAsAnotherLog(LyingLog):
 
 
 SEEN_BY_A_MONITOR = (SignsWithoutACustodian, CountsACustodianTwice, DropsThePostQuantumLine, SignsAsAnotherLog)
-"""Lies about what a monitor has not read yet; of the leaves that it verified before, nothing can be changed for it."""
+"""The lies about data that a monitor has not read yet. Leaves that it has already verified cannot be changed for it."""
 LIES = [
     HidesARelease,
     ChangesALeafAndItsTile,
@@ -242,7 +245,7 @@ def test_no_lie_of_the_log_is_believed(at: Desk, tmp_path: Path, lie: type[Lying
 
 
 def test_half_the_auditors_are_shown_another_log_and_find_out(at: Desk, tmp_path: Path) -> None:
-    """The log forks, a quorum's cosignatures on both trees. Each half verifies; their checkpoints together don't."""
+    """The log forks, and a quorum cosigns both trees. Each tree verifies alone, but their checkpoints conflict."""
     one, other = (tmp_path / name for name in ("one", "other"))
     forked = TestLog(at.world, [*LEAVES[:300], release(9999), *LEAVES[301:], release(701)], int(time.time()))
     assert asked(at, at.log.files, "ledger", "verify", "--save", str(one))[0] == 0

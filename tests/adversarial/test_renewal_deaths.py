@@ -37,8 +37,10 @@ def committee(tmp_path: Path) -> Iterator[Committee]:
 
 
 def dies(work: Callable[[Callable[[Keystore], None]], object], number: int) -> bool:
-    """Do ``work`` in another process, which is killed before its ``number``-th change to a file, or to a keystore that
-    it watches. False: it came to its end first."""
+    """Run ``work`` in another process, and kill it before its ``number``-th change to a file or a watched keystore.
+
+    Return False if it finished first.
+    """
     child = os.fork()
     if not child:
         left = number

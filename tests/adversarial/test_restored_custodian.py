@@ -62,7 +62,10 @@ def refused(action: Callable[[], object], reason: Reason, match: str | None = No
 
 
 def brought_back(committee: Committee, backup: bytes = b"", rosters: Mapping[int, bytes] = {}) -> Node:
-    """Restored, enrolled, approved; not proved. ``rosters``: versions between the backup's and the one in force."""
+    """Return the custodian restored, enrolled and approved, but not yet proved.
+
+    ``rosters`` are the versions between the backup's roster and the current one.
+    """
     wreck_and_restore(committee, ME, backup)
     for version, envelope in rosters.items():
         (committee.directory(ME) / "rosters" / f"{version}.json").write_bytes(envelope)
@@ -182,7 +185,10 @@ def test_an_answer_that_came_too_late_is_refused(original: Committee, tmp_path: 
 
 
 def test_keeping_the_one_back_who_knows_more_does_not_help(committee: Committee) -> None:
-    """Three cosigned something newer. Whichever testimony a coordinator keeps back, the custodian does not return."""
+    """Three custodians cosigned a newer checkpoint.
+
+    Whichever testimony is withheld, the restored one does not return.
+    """
     backup = back_up(committee, ME)
     node = brought_back(committee, backup)
     # Three of the others cosign something newer; the coordinator shows the restored one nothing of it.
@@ -331,7 +337,7 @@ def test_one_lying_peer_may_stop_it_and_no_more(committee: Committee) -> None:
     for known, said in lies:
         lie = _lie(committee, "de-1", nonce, **known)
         refused(lambda lie=lie: node.restoration.vouch(nonce, [lie, *three]), Reason.RESTORED, said)  # type: ignore[misc]
-    # Saying less than it knows changes nothing for the others' word.
+    # A custodian that testifies less than it knows does not weaken the others' testimony.
     nothing = Known(truth.roster_version, truth.roster_digest, {}, {}, truth.log, signed={})
     silent = sign_testimony(
         Said("de-1", ME, nonce.hex(), NOW, False, nothing), committee.nodes["de-1"].keystore.identity()

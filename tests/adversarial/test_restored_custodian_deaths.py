@@ -27,8 +27,10 @@ ME = "ch-1"
 
 @pytest.fixture
 def committee(tmp_path: Path) -> Iterator[Committee]:
-    """Of which one custodian was restored and approved. Since its backup one epoch was retired, one destroyed, and the
-    operators revoked something."""
+    """A committee with one restored and approved custodian.
+
+    Since its backup, one epoch was retired, one was destroyed, and the operators revoked something.
+    """
     built = build_committee(tmp_path)
     built.open_all()
     built.generate("key-1")
@@ -69,7 +71,7 @@ async def vouch(committee: Committee, custodian: MortalCustodian) -> pb.VouchRes
 
 
 def look(committee: Committee, *, proved: bool, document: bool) -> None:
-    """What is on the disk, and that nothing is released against it."""
+    """Check the state on disk, and that no release contradicts it."""
     node = committee.open(ME)
     assert node.standing.restored is not proved
     assert (node.keystore.bulletin(REVOCATIONS.name) is not None) is document
@@ -95,7 +97,7 @@ def released(committee: Committee, node: Node, key_id: str) -> Reason | None:
 
 
 async def test_a_death_before_or_after_any_of_these_writes(committee: Committee) -> None:
-    """The first write accepts a document, and the second leaves the restored state behind, all of it or nothing."""
+    """The first write accepts a document. The second ends the restored state, atomically."""
     custodian = MortalCustodian(committee, ME)
     for number, when, proved, document in (
         (1, "before", False, False),

@@ -48,7 +48,7 @@ def no_patience(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def links(step: str) -> tuple[type[DirectLink], asyncio.Event, list[str]]:
-    """Links on which one custodian says nothing in one step before the event; and what became of its calls."""
+    """Return links on which one custodian is silent in one step until the event is set, and how its calls ended."""
     over, ends = asyncio.Event(), list[str]()
 
     class Link(DirectLink):
@@ -102,7 +102,7 @@ async def test_a_repair_goes_on_without_a_co_holder_that_nobody_needs(
 
 
 async def test_whoever_waits_for_its_operator_is_not_silent(committee: Committee, database: MortalDatabase) -> None:
-    """Not even two that begin and end to wait at the same time, while an answer is there to be stored."""
+    """This holds even if two custodians start and stop waiting at the same time, while an answer waits to be stored."""
     asked = {"is-1": 0, SILENT: 0}
 
     class Link(DirectLink):
@@ -126,7 +126,9 @@ async def test_whoever_waits_for_its_operator_is_not_silent(committee: Committee
 async def test_who_is_restarted_while_its_operator_is_asked_is_waited_for(
     committee: Committee, database: MortalDatabase, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """For longer than one that was never asked would be: it remembers what it was asked."""
+    """The coordinator waits longer than for a custodian that was never asked, because this one remembers the
+    request.
+    """
     monkeypatch.setattr(driver, "_RETRIES", ())
     monkeypatch.setattr(driver, "APPROVAL_POLL", 0.01)
     asked = 0

@@ -81,7 +81,7 @@ def take(committee: Committee, folder: Path, version: int, *arguments: str) -> d
 
 
 class Coordinator:
-    """Holds the TLS key that the roster names, and does as it likes."""
+    """A malicious coordinator that holds the TLS key that the roster names."""
 
     def __init__(self, committee: Committee, process: CustodianProcess) -> None:
         self.committee = committee
@@ -96,7 +96,7 @@ class Coordinator:
             return answer.version, answer.digest
 
     async def release(self) -> KeyquorumError | None:
-        """Ask for the owner's share; the reason it is refused for."""
+        """Ask for the owner's share, and return the reason of the refusal."""
         async with self.committee.channel(NAME, self.process.address) as channel:
             call = rpc.CustodianStub(channel).Release()
             await call.write(self.committee.message(NAME, self.committee.owner_request()))
@@ -122,7 +122,7 @@ async def test_a_coordinator_that_relays_something_else_or_nothing(
     error = await coordinator.release()
     assert error is not None
     assert (error.reason, error.details["check"]) == (Reason.REVOKED, "revocation")
-    # It relays the version before, one of its own making, one with an entry more, or a document of another kind.
+    # It relays the previous version, a forged one, one with an extra entry, or a document of another kind.
     assert await refused(coordinator, document(committee, 1)) is Reason.ROLLBACK
     stranger = Identity.generate()
     assert await refused(coordinator, document(committee, 3, signer=stranger)) is Reason.SIGNATURE
@@ -135,7 +135,7 @@ async def test_a_coordinator_that_relays_something_else_or_nothing(
     again = await coordinator.release()
     assert again is not None
     assert again.reason is Reason.REVOKED
-    # What is genuine it may relay, twice too.
+    # It may relay the genuine document, even twice.
     assert (await coordinator.relay(document(committee, 2)))[0] == 2
     assert (await coordinator.relay(document(committee, 2)))[0] == 2
 

@@ -47,9 +47,11 @@ _QUERIES = [f"SELECT {what} ORDER BY 1" for what in _FACTS.values()]
 
 @dataclass(frozen=True, eq=False)
 class State:
-    """What a custodian remembers, without its secrets. States with the same facts behave alike, and are one object.
-    ``roster``: which one is in force. ``answered``: every step that it ever answered. The coordinator has the answers.
-    ``image``: the keystore."""
+    """A custodian's state, without its secrets. States with the same facts behave alike, and are one object.
+
+    ``roster`` is the number of the current roster. ``answered`` has every step that the custodian ever answered; the
+    coordinator has those answers. ``image`` is the keystore.
+    """
 
     roster: int
     facts: tuple[tuple[tuple[Any, ...], ...], ...]
@@ -61,13 +63,16 @@ class State:
 
     @property
     def waits(self) -> bool:
-        """It was restored from a backup, and has not returned yet."""
+        """Whether the custodian was restored from a backup and is not back in service yet."""
         return any(not proved_at for proved_at, _ in self.rows("restored"))
 
 
 class Machine:
-    """One custodian. ``nodes``: as it serves under each of the rosters, in order. ``restored``: from which roster on it
-    is one that was restored from a backup; 0 for never. ``opened`` are the states that the nodes were opened in."""
+    """One custodian in the search.
+
+    ``nodes`` has its node under each roster, in order, and ``opened`` has the nodes' initial states. ``restored`` is
+    the first roster under which it is a restored custodian, or 0 if it never is.
+    """
 
     def __init__(self, nodes: Sequence[Node], restored: int = 0) -> None:
         self.name = nodes[0].config.id
@@ -130,7 +135,7 @@ class Machine:
 
 @contextmanager
 def repeatable() -> Iterator[None]:
-    """Inside, what a custodian draws, signs or seals for one purpose is the same each time."""
+    """In this context, a custodian always draws, signs or seals the same value for the same purpose."""
     make_key, propose = Making._make_key, Rebuilding.propose
     made: dict[tuple[str, str], Any] = {}
     signed: dict[tuple[str, str, bytes], bytes] = {}

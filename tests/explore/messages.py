@@ -21,8 +21,11 @@ __all__ = ["Move", "Written", "write_making"]
 
 @dataclass(frozen=True)
 class Move:
-    """One message to one custodian. ``needs``: what custodians have to have answered for it. ``never``: it must be
-    refused in every state."""
+    """One message to one custodian.
+
+    ``needs`` has the answers that the coordinator needs before it can send the message. If ``never`` is set, the
+    message must be refused in every state.
+    """
 
     name: str
     call: Callable[[Ceremonies, str], Any]
@@ -54,7 +57,9 @@ class Written:
         return frozenset((name, self.id, step) for name in self.keys)
 
     def moves(self, others: Iterable[Written] = ()) -> Iterator[Move]:
-        """What can be sent for this ceremony; also messages of ``others`` in the place of its own."""
+        """Yield the messages that can be sent for this ceremony, including messages of ``others`` in place of its
+        own.
+        """
         me = self.id
         yield Move("propose", lambda custodian, _: custodian.propose(self.envelope))
         yield Move("cancel", lambda custodian, _: custodian.cancel(me))
@@ -92,7 +97,7 @@ class Written:
 def write_making(
     machines: Mapping[str, Machine], states: Mapping[str, State], plan: CeremonyPlan, envelope: bytes
 ) -> Written:
-    """Run an honest *generate* or *rotate* once, from these states, and keep what was said."""
+    """Run an honest *generate* or *rotate* once, from these states, and record its messages."""
     assert plan.kind in MAKING
     states = dict(states)
 

@@ -29,7 +29,7 @@ __all__ = ["SearchWithRestores", "after_losses", "replacement", "serving"]
 
 
 def after_losses(committee: Committee, names: Sequence[str]) -> list[Committee]:
-    """The committee, and what it is each time that one more of ``names`` was restored; all open."""
+    """Return the committee, and a copy of it after each of ``names`` was restored in turn. All are open."""
     backups = {name: back_up(committee, name) for name in names}
     committee.close()
     rosters = [committee]
@@ -48,8 +48,10 @@ def after_losses(committee: Committee, names: Sequence[str]) -> list[Committee]:
 
 
 def serving(machines: Mapping[str, Machine], roster: int, made: Written | None = None) -> dict[str, State]:
-    """Everyone under that roster. Those that were restored have returned. Nothing was done since the start, except that
-    ``made`` was made under the first roster."""
+    """Return all custodians' states under that roster, with the restored ones back in service.
+
+    Nothing else has happened since the start, except the ceremony ``made`` under the first roster.
+    """
     states = {name: machine.opened[0] for name, machine in machines.items()}
     if made is not None:
         states = made.done(machines, states)
@@ -118,7 +120,7 @@ def _vouch(machine: Machine, state: State, said: Sequence[bytes]) -> tuple[State
 
 
 class SearchWithRestores(Search):
-    """``corrupt`` signs what it knew at the start."""
+    """A search with restores. The ``corrupt`` custodian testifies only what it knew at the start."""
 
     def __init__(
         self,
@@ -157,7 +159,7 @@ class SearchWithRestores(Search):
         return self._words[state, subject]
 
     def _return(self, machine: Machine, state: State, word: bytes) -> State:
-        """With this testimony, if there is one, and that of the corrupt custodian."""
+        """Try to return a restored custodian to service with this testimony, if any, and the corrupt custodian's."""
         if (state, word) not in self._returned:
             lie = self._testimony(self._corrupt, self._corrupt.opened[state.roster], machine.name)
             self._returned[state, word], _ = _vouch(machine, state, [each for each in (word, lie) if each])

@@ -24,15 +24,17 @@ class Violation(AssertionError):
 
 
 class Joint(NamedTuple):
-    """The honest custodians, and what else the coordinator has. ``kept``: answers of custodians that have lost their
-    disk since. ``word``: a testimony."""
+    """The honest custodians' states, and what else the coordinator has.
+
+    ``kept`` has answers from custodians that have since lost their disk. ``word`` is a testimony.
+    """
 
     states: tuple[State, ...]
     kept: frozenset[Answer] = frozenset()
     word: bytes = b""
 
     def put(self, place: int, state: State) -> Joint:
-        """One custodian is in another state."""
+        """Return a copy in which one custodian has another state."""
         return self._replace(states=(*self.states[:place], state, *self.states[place + 1 :]))
 
     @property
@@ -42,7 +44,7 @@ class Joint(NamedTuple):
 
 
 class Search:
-    """``honest`` run the real code. ``moves``: everything that can be sent to any of them, by ceremony."""
+    """A search in which ``honest`` run the real code. ``moves`` has all messages that can be sent, by ceremony."""
 
     def __init__(
         self, honest: Sequence[Machine], moves: Mapping[str, Sequence[Move]], written: Sequence[Written]

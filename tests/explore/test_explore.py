@@ -145,7 +145,7 @@ def test_without_signed_numbers_it_finds_an_epoch_made_twice(committee, monkeypa
 
 
 def test_without_checks_of_repeated_messages_it_finds_seeds_given_to_a_stranger(committee, monkeypatch):
-    """A co-holder that gave once gives again, to the custodian that the present roster names."""
+    """A co-holder that has already given its seeds gives them again, to the custodian that the current roster names."""
 
     async def give(self, ceremony_id, request):
         seat, row = self._seat, self._seat.row(ceremony_id)

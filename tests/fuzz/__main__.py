@@ -15,13 +15,13 @@ from pathlib import Path
 
 FOLDER = Path(__file__).resolve().parents[2] / "build" / "fuzz"
 HANG_SECONDS = 10
-"""One input. Everything here answers within milliseconds."""
+"""The time limit for one input. Every parser here normally answers within milliseconds."""
 _EXECUTIONS = re.compile(r"stat::number_of_executed_units: +(\d+)")
 _COVERAGE = re.compile(r"cov: (\d+) ft: (\d+)")
 
 
 def fuzz_one(name: str, seconds: int) -> bool:
-    """Whether nothing was found. Prints one line."""
+    """Fuzz one target and print one line. Return True if nothing was found."""
     folder = FOLDER / name
     command = [sys.executable, "-m", "tests.fuzz.engine", name, str(folder), f"-max_total_time={seconds}",
                f"-timeout={HANG_SECONDS}", "-rss_limit_mb=2048", "-print_final_stats=1",

@@ -205,7 +205,7 @@ def test_a_resumed_snapshot_loses_its_key_and_gets_no_other(cluster, submit):
         assert copy.expect("job claimed")["job"] == fresh, "so it has given up the first job"
         end = copy.expect("job done")
     assert "key combined" not in copy.console.read_text()
-    # The copy's clock is late. If only by little, it asks, and the custodians see that its TPM went back.
+    # The copy's clock is behind. If the difference is small, the copy asks, and custodians see that its TPM went back.
     assert any(words in json.dumps(end) for words in ("reset counter went back", "clock", "NOT_YET_VALID")), end
 
 

@@ -77,12 +77,12 @@ class Webhook:
         (self.folder / f"{name}.new").replace(self.folder / name)
 
     def trusting(self) -> httpx.Client:
-        """A client that believes the certificate at hand and no other."""
+        """Return a client that trusts only the current certificate."""
         context = ssl.create_default_context(cafile=str(self.folder / "tls.crt"))
         return httpx.Client(base_url=self.url, verify=context, trust_env=False)
 
     def serial(self) -> int:
-        """Of the certificate that a new connection is shown."""
+        """Return the serial number of the certificate that a new connection gets."""
         host, port = self.url.removeprefix("https://").split(":")
         pem = ssl.get_server_certificate((host, int(port)), timeout=10)
         return x509.load_pem_x509_certificate(pem.encode()).serial_number
@@ -239,7 +239,7 @@ def test_a_new_certificate_is_taken_up_and_a_broken_one_is_not(tmp_path: Path) -
         webhook.replace("tls.crt", b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
         webhook.until("certificate.refused")
         assert webhook.serial() == 1
-        webhook.replace("tls.crt", certificate(2)[0])  # of another key than the one beside it
+        webhook.replace("tls.crt", certificate(2)[0])  # does not match the key next to it
         webhook.until("cannot be used")
         assert webhook.serial() == 1
         assert webhook.client.get("/metrics").text.count("keyquorum_admission_certificate_refused 1.0") == 1

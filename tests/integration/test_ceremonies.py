@@ -61,7 +61,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver.APPROVAL_POLL", 0.05)
 
     async def never(self: Tending) -> None:
-        """The tests say when to look."""
+        """Do nothing: the tests trigger each round themselves."""
 
     monkeypatch.setattr(Tending, "forever", never)
 
@@ -287,7 +287,10 @@ async def test_another_coordinator_learns_of_keys_and_goes_on_with_them(scene: C
 async def test_another_coordinator_finishes_what_the_first_began(
     scene: CeremonyScene, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
-    """The first one is lost with its disk in the middle of a step, and one custodian is absent from the ceremony."""
+    """The first coordinator and its disk are lost in the middle of a step.
+
+    One custodian is absent from the ceremony.
+    """
     await scene.generate()
     await scene.down("is-1")
     plan = await scene.plan(Kind.ROTATE)

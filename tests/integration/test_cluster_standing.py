@@ -23,7 +23,7 @@ def template(tmp_path_factory: pytest.TempPathFactory) -> Committee:
 @pytest.fixture
 async def scene(template: Committee, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[CeremonyScene]:
     async def never(self: Tending) -> None:
-        """Nobody repairs what the test leaves."""
+        """Do nothing, so that no automatic repair changes what the test set up."""
 
     monkeypatch.setattr(Tending, "forever", never)
     async with open_scene(template.copy(tmp_path / "custodians"), tmp_path / "coordinator") as opened:

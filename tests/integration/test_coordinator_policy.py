@@ -44,7 +44,7 @@ class Clock:
 
 
 class Desk:
-    """A seat on a folder and a database of its own; :meth:`again` is a restart."""
+    """The coordinator's policy with its own folder and database. :meth:`again` restarts it."""
 
     def __init__(self, folder: Path, committee: FakeCommittee) -> None:
         self.committee = committee
@@ -193,7 +193,7 @@ def test_the_command_installs_and_refuses(desk: Desk, committee: FakeCommittee, 
 
 
 def test_a_bundle_that_could_not_be_kept_does_not_decide(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What would be forgotten by a crash is not in force; once it can be kept, it is."""
+    """A bundle that a crash would lose is not in force. It takes effect once it can be stored."""
     monkeypatch.setattr(
         "keyquorum_protos.wire.file_stamps._SETTLED_NS", -(10**18)
     )  # no file is too new to be remembered

@@ -26,7 +26,7 @@ JOB = new_job()
 
 
 class Scene:
-    """One database, which a coordinator reaches over a wire, and we directly."""
+    """One database. The coordinator reaches it through a :class:`Wire`, and the test reaches it directly."""
 
     def __init__(self, server: Postgres) -> None:
         url = server.database()

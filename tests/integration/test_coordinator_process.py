@@ -86,7 +86,7 @@ async def test_stopping_sends_those_who_wait_away_at_once(
     watching = asyncio.create_task(refusal(alice.watch(job)))
     claiming = asyncio.create_task(refusal(claim(worker, wait=60)))
     await asyncio.sleep(0.1)
-    await running.server.stop(3600)  # whoever used up that grace would never see the test's end
+    await running.server.stop(3600)  # if it waited that long, the test would never end
     for waiting in (watching, claiming):
         assert isinstance(await waiting, UnavailableError)
     for caller in running.callers:

@@ -86,7 +86,7 @@ async def test_a_worker_that_enough_custodians_quarantined_loses_its_jobs_and_ge
     assert (alarm.alarm, alarm.seat) == (ALARM, "coordinator")
     assert (await claim(w2, job)).job_id == job
     assert await w2.report(job, "running")
-    # It stays so, and once, until it is lifted.
+    # It stays in quarantine, with one entry, until that is lifted.
     await running.server.quarantine.put("w1", Reason.TCB, "again")
     status, found = command(running, "list")
     (entry,) = found["entries"]

@@ -113,7 +113,7 @@ async def test_a_revoked_owner_loses_its_jobs_and_submits_none(running: Running)
     # It is the identity that is revoked, not the name.
     anew = await alice.jobs.Submit(pb.SubmitRequest(manifest=Owner().manifest()[1]))
     assert anew.state == "submitted"
-    # Lifted, it may submit again; what was ended stays so.
+    # After the revocation is lifted, the owner may submit again. Ended jobs stay ended.
     lifted = (entry("owner", owner.identity.public.fingerprint, "it was a mistake"),)
     await accept(ops, signed(running, 2, lifted=lifted))
     again = await alice.jobs.Submit(pb.SubmitRequest(manifest=owner.manifest()[1]))
@@ -151,7 +151,7 @@ async def test_what_a_worker_showed_is_revoked_and_it_gets_no_jobs_until_that_is
     assert (await refusal(claim(w1))).reason is Reason.QUARANTINED
     (made,) = await running.server.database.read(entries)
     assert (made.worker, made.revoked, made.reason) == ("w1", f"{target} {subject}", "REVOKED")
-    # Whoever comes with evidence of the same is put beside it.
+    # Another worker that shows evidence of the same thing is shut out too.
     await claim(w2, job)
     error = await refusal(_release(w2, job, worker.evidence(statements)))
     assert error.reason is Reason.REVOKED
@@ -213,7 +213,7 @@ async def test_a_custodian_that_was_away_is_given_the_present_version(running: R
     first.behaviour.revoke_error = None
     await running.server.withdrawals.relay_once()
     assert set(has(running).values()) == {1}
-    # One that lost what it had says so when it describes itself, and is given it again.
+    # A custodian that lost the document says so when it describes itself, and gets it again.
     first.revocations = (0, "")
     await running.server.fanout.links[first.id].probe()
     await running.server.withdrawals.relay_once()
@@ -233,7 +233,7 @@ async def test_a_custodian_with_a_newer_version_is_left_alone_and_said(running: 
 
 
 async def test_killed_between_storing_and_handing_on_it_goes_on_from_there(running: Running) -> None:
-    """The transaction is all that counts: a coordinator that starts on it relays, refuses, and tells the ledger."""
+    """Only the transaction matters: a coordinator that starts after it relays the document, enforces it and logs it."""
     assert isinstance(running.committee, FakeCommittee)
     for custodian in running.committee.custodians.values():
         custodian.behaviour.revoke_error = UnavailableError(Reason.UNAVAILABLE, "the coordinator died before")

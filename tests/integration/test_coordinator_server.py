@@ -241,7 +241,7 @@ async def test_two_of_five_down_still_opens_and_three_is_a_refusal_naming_them(
 async def _challenge(running: Running) -> pb.GetChallengeResponse:
     for link in running.server.fanout.links.values():
         if not link.connected:
-            link._latest = None  # a statement at hand is good until its window ends: as if it had
+            link._latest = None  # act as if the cached statement's window had ended
     return await running.caller("worker", "w1").workers.GetChallenge(pb.GetChallengeRequest())
 
 

@@ -161,7 +161,10 @@ async def test_a_custodian_that_was_away_is_brought_up_to_date(scene: Scene) -> 
 
 
 async def test_custodians_that_somebody_else_moved_on_are_asked_again_from_where_they_are(scene: Scene) -> None:
-    """Another coordinator on the same log spoke to them: the first answer is where they are, the second a share."""
+    """Another coordinator on the same log has updated the custodians.
+
+    They first answer with their position, and then with a share.
+    """
     await scene.release()
     for number in range(3):
         entry = await scene.sequencer.append(b"of another coordinator %d" % number, b"%d" % number)
@@ -196,7 +199,7 @@ async def test_a_coordinator_that_starts_anew_goes_on(scene: Scene) -> None:
 
 
 async def test_an_alarm_stops_one_custodian_and_comes_to_be_in_the_ledger(scene: Scene) -> None:
-    """It holds proof that the log forked; the others go on, and the log itself says what one of them saw."""
+    """One custodian has proof that the log forked. The others continue, and the log itself records the alarm."""
     await scene.release()
     witness = scene.witness("no-1")
     fork = MemoryLog(scene.committee.log, time.time)
@@ -312,7 +315,7 @@ async def test_independent_witnesses_are_asked_and_custodians_and_readers_hear_o
             assert (found.name, found.problem) == ("w1", "")
             assert found.cosigned_at >= min(first.values())
 
-            async def published() -> bool:  # the log stands still, so that they are on the same checkpoint
+            async def published() -> bool:  # the log is not growing, so all are on the same checkpoint
                 cosignatures = made.running.server.cosignatures
                 return "w1" in cosigners(
                     trust(committee), cosignatures.complete(await made.sequencer.published()).encode()
@@ -329,7 +332,7 @@ async def test_independent_witnesses_are_asked_and_custodians_and_readers_hear_o
 
 
 async def test_the_last_word_of_a_custodian_that_is_down_outlives_the_coordinator(tmp_path: Path) -> None:
-    """Custodians need it for a day, also one that starts only now and was never told."""
+    """Custodians need its last cosignature for a day, including one that starts only now and has never seen it."""
     committee = await FakeCommittee.start()
     trust = committee.roster.log_trust()
     assert trust is not None

@@ -43,7 +43,7 @@ from tests.support.vendor import bulletin, reference_json
 
 NAME = "ch-1"
 SECRETS: list[bytes] = []
-"""Of the custodian under test, to look for where they must not be."""
+"""The secrets of the custodian under test. Tests search for them in places where they must not appear."""
 
 
 @pytest.fixture(scope="module")
@@ -243,7 +243,7 @@ async def test_the_work_between_requests_goes_on_after_a_failure(
 
 def test_a_serving_custodian_is_hardened(process: CustodianProcess) -> None:
     assert re.search(r"Max core file size +0 +0", Path(f"/proc/{process.pid}/limits").read_text())
-    # What serves was given the passphrase through a pipe: it stands neither in its arguments nor in its environment.
+    # The server got the passphrase through a pipe, so it is in neither its arguments nor its environment.
     for place in ("cmdline", "environ"):
         try:
             assert PASSPHRASE.encode() not in Path(f"/proc/{process.pid}/{place}").read_bytes()
@@ -277,7 +277,7 @@ async def test_reflection_lists_the_services(channel: grpc.aio.Channel) -> None:
 
 
 async def test_a_ceremony_runs_over_the_wire(committee: Committee, process: CustodianProcess) -> None:
-    """One custodian is the real process, the other two are here: what they say to each other is the same."""
+    """One custodian is the real process, and the other two run in this process. They exchange the same messages."""
     plan = committee.plan("wire-key")
     envelope = committee.sign_plan(plan)
     others = {name: committee.open(name) for name in committee.ids if name != NAME}
@@ -504,7 +504,7 @@ async def test_a_custodian_that_ends_answers_what_is_under_way(committee: Commit
             stopping = asyncio.create_task(asyncio.to_thread(started.stop, 50))
             assert await call.read() is grpc.aio.EOF
             assert await call.code() is grpc.StatusCode.OK
-            # Within `stop`'s patience: the stream that its caller never ends did not use up the grace.
+            # It ends before `stop` times out: the stream that the caller leaves open did not use up the grace period.
             assert await stopping == 0
     finally:
         started.kill()

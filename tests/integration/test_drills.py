@@ -70,7 +70,7 @@ async def test_no_drill_touches_a_key_that_is_not_a_canary(scene: DrillScene, mo
             await scene.drill(kind, REAL)
         assert (caught.value.reason, driven) == (Reason.CANARY, [])
     assert not await scene.drills.runs()
-    # Nor would a custodian have let it, whatever the coordinator says.
+    # A custodian would not have allowed it either, whatever the coordinator says.
     request = pb.InjectFaultRequest(drill_id="0d" * 16, key_id=REAL, fault="silent", seconds=60)
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await scene.running.server.fanout.links["ch-1"].canary.Inject(request)

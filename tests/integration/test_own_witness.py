@@ -113,7 +113,7 @@ def test_its_folder_is_for_one_process_one_passphrase_and_the_keys_it_knows(fold
 
 
 def test_a_log_with_one_key_will_do(folder: Path, log: MemoryLog) -> None:
-    """As public logs have."""
+    """Public logs have only one key."""
     keys = (log.signer.keys.ed25519,)
     with open_witness(folder, SECRET, [keys], clock) as witness:
         signed = log.checkpoint()

@@ -46,8 +46,11 @@ UNDER_WAY = {
     ("destroy", "consented"): "done",
     ("destroy", "unwanted"): "propose",
 }
-"""The ceremonies that the release's coordinator had begun, and how each ends: those that had to exchange further parts
-are given up, those that can only go forward do, and one still waits for the custodians' operators."""
+"""The ceremonies that the release's coordinator had begun, and how each ends.
+
+Those that still had to exchange parts are given up. Those that can only go forward finish. One still waits for the
+custodians' operators.
+"""
 
 
 @pytest.fixture

@@ -55,7 +55,7 @@ class Scene:
 
     @asynccontextmanager
     async def coordinator(self, state: str = "current") -> AsyncIterator[Running]:
-        """Started, and in this state."""
+        """Start the coordinator, and wait until it is in this state."""
         running = await Running.again(self.config, self.committee)
         try:
             await eventually(lambda: running.server.confirmation.state == state)

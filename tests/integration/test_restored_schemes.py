@@ -43,7 +43,7 @@ def committee(tmp_path: Path) -> Iterator[Committee]:
 
 
 def wrecked(committee: Committee, tmp_path: Path) -> tuple[bytes, dict[int, bytes]]:
-    """Its backup, beside which lie the recipient's key and the passphrases; and its seeds."""
+    """Return the custodian's backup and its seeds. The recipient's key and the passphrases are next to the backup."""
     backup = back_up(committee, ME)
     store = committee.open(ME).keystore
     seeds = store.seeds(store.epochs()[0])

@@ -35,7 +35,7 @@ async def _destroy(scene: CeremonyScene, epoch: int) -> list[pb.CeremonyEvent]:
 
 
 async def _restore(scene: CeremonyScene, backup: bytes, *, without: str = "") -> Node:
-    """The custodian comes back from its backup, and the cluster with it, but for one that stays away."""
+    """Restore the custodian from its backup and restart the cluster, except for one custodian that stays down."""
     committee = scene.committee
     await scene.running.stop()
     for name in committee.ids:

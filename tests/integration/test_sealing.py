@@ -92,7 +92,7 @@ def status(committee: Committee, name: str = NAME) -> dict[str, Any]:
 
 
 async def refusals(committee: Committee, process: CustodianProcess) -> set[Reason]:
-    """Why a coordinator gets nothing, by everything that it could ask."""
+    """Try every request that a coordinator can make, and return the reasons of the refusals."""
     found = set()
     async with committee.channel(NAME, process.address) as channel:
         custodian, ceremonies = rpc.CustodianStub(channel), rpc.CeremoniesStub(channel)
@@ -239,7 +239,7 @@ def test_a_passphrase_custodian_starts_sealed_and_forgets_when_sealed(committee:
         assert command("seal", "--dir", str(committee.directory(name))).returncode == 0
         found = status(committee, name)
         assert (found["sealed"], found["sealing"]["failed_attempts"]) == (True, 0)
-        if can_read_memory(process.pid):  # nothing of it at all, not even what an interpreter forgets to overwrite
+        if can_read_memory(process.pid):  # no trace at all, not even in memory that Python has freed
             assert find_in_memory(process.pid, secrets) == set()
         assert officer(committee, name=name, KEYQUORUM_PASSPHRASE=PASSPHRASE)["open"]
     finally:

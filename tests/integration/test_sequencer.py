@@ -253,7 +253,7 @@ class BrokenObjects:
 
 
 def copy(config: CoordinatorConfig, *names: str) -> Callable[[], None]:
-    """A backup of these files; calling it puts it back in place of what is there then."""
+    """Back up these files. Return a function that restores the backup over the current files."""
     backup = config.directory / "backup"
     backup.mkdir(exist_ok=True)
     for name in names:
@@ -303,7 +303,7 @@ def test_a_rolled_back_checkpoint_is_a_refusal_to_start(tmp_path: Path) -> None:
 
 
 def test_a_checkpoint_rolled_back_by_its_last_write_is_like_a_kill_before_it(tmp_path: Path) -> None:
-    """Nothing tells the two apart, and nothing needs to: the same leaves come into the checkpoint again."""
+    """The two cases cannot be told apart, and need not be: the same leaves go into the checkpoint again."""
     config, log = make_log(tmp_path)
     handed_out = HandedOut()
     add(log, *range(10))

@@ -91,8 +91,10 @@ def test_coordinators_take_turns_and_write_one_log(shared: tuple[CoordinatorConf
 
 
 def test_a_lost_lock_cannot_fork_the_log(server: Postgres, shared: tuple[CoordinatorConfig, Log, Log]) -> None:
-    """The first coordinator loses its session between writing leaves and storing the checkpoint over them; the second
-    goes on meanwhile; then the first one wakes."""
+    """The first coordinator loses its session after writing leaves and before storing their checkpoint.
+
+    The second continues meanwhile. Then the first one resumes.
+    """
     _, first, second = shared
     handed_out = HandedOut()
     handed_out.take(0, add(first, 0)[0], first.keys)
@@ -122,7 +124,7 @@ def test_a_lost_lock_cannot_fork_the_log(server: Postgres, shared: tuple[Coordin
 def test_both_without_a_lock_still_write_one_log(
     server: Postgres, shared: tuple[CoordinatorConfig, Log, Log], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What decides is the primary key and the compare-and-swap, not the lock."""
+    """The primary key and the compare-and-swap keep the log consistent, even without the lock."""
     _, first, second = shared
     for log in (first, second):
         monkeypatch.setattr(log._leaves, "exclusive", contextlib.nullcontext)
@@ -133,7 +135,7 @@ def test_both_without_a_lock_still_write_one_log(
     def work(log: Log, numbers: range) -> None:
         try:
             for number in numbers:
-                for _ in range(100):  # out of turn too often is an error that says: ask again
+                for _ in range(100):  # after too many lost races, the error says to ask again
                     try:
                         (entry,) = log.add([request(number)])
                     except UnavailableError:

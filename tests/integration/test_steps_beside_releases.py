@@ -38,7 +38,7 @@ KEY = "key-1"
 
 
 class Held(WorkThread):
-    """Work stands still while ``go`` is not set; ``entered`` says that there is some."""
+    """A work thread that pauses while ``go`` is not set. ``entered`` is set when work has arrived."""
 
     def __init__(self) -> None:
         super().__init__("ceremonies")
@@ -117,7 +117,7 @@ def parts_to(make: Make, name: str) -> list[pb.SealedParts]:
 
 
 async def rotation_at(served: Served, step: Step) -> tuple[Make, Callable[[], Awaitable[Any]]]:
-    """A rotation that has come to a step at the custodian that is served, and that step."""
+    """Advance a rotation to a step at the served custodian. Return the rotation and a call for that step."""
     make = Make.rotate(served.committee, KEY)
     calls = served.ceremonies
     if step is Step.PROPOSE:
@@ -186,7 +186,7 @@ async def test_a_key_s_next_step_waits_for_the_one_under_way(served: Served) -> 
     first = asyncio.ensure_future(deliver())
     await work.entered.wait()
     again = asyncio.ensure_future(deliver())
-    await served.answers_everything()  # asked after it, and answered: so it has come as far as it can
+    await served.answers_everything()  # sent later and answered, so the step has got as far as it can
     cancel = asyncio.ensure_future(served.ceremonies.Cancel(pb.CancelRequest(ceremony_id=make.id, cause="enough")))
     await served.answers_everything()
     assert not cancel.done()
@@ -200,7 +200,7 @@ async def test_a_key_s_next_step_waits_for_the_one_under_way(served: Served) -> 
 
 
 async def test_another_key_s_step_does_not_wait(served: Served) -> None:
-    """For its turn: what it computes comes after what was begun, in the one thread there is for that."""
+    """It does not wait for the other key's step to finish. Only its computation queues, in the single work thread."""
     other = Make(served.committee, served.committee.plan("key-2"))
     _, deliver = await rotation_at(served, Step.DELIVER)
     work = held(served)
@@ -294,7 +294,10 @@ def _identity(committee: Committee, name: str) -> Identity:
 
 
 def _made_elsewhere(committee: Committee) -> tuple[EpochCertificate, bytes, dict[int, bytes]]:
-    """An epoch that all made together, one would think: what it is certified as, the envelope, and every seed of it."""
+    """Fake an epoch that looks as if all custodians made it.
+
+    Return its certificate, the envelope, and all its seeds.
+    """
     plan = committee.plan("key-2")
     seeds = {index: os.urandom(32) for index in range(committee.quorum.seed_count)}
     made = EpochCertificate(plan, tuple(commitments_to(plan.ceremony_id, seeds).values()))

@@ -44,7 +44,7 @@ def tpm(manufacturer: Manufacturer) -> Iterator[Swtpm]:
 
 @pytest.fixture(scope="module")
 def other_tpm(manufacturer: Manufacturer, tpm: Swtpm) -> Iterator[Swtpm]:
-    """Of the same maker, booted alike."""
+    """A second TPM from the same maker, booted in the same way."""
     made = manufacturer.make("b")
     try:
         made.boot(BOOT)
@@ -111,7 +111,7 @@ def reference() -> Tpm2ReferenceValues:
 
 
 def accept(raw: bytes, enrolled: EnrolledKey, previous: QuoteState | None = None) -> QuoteState:
-    """All that a custodian asks of a worker's quote."""
+    """Run all checks that a custodian makes on a worker's quote."""
     verified = verify(raw)
     findings, _ = evaluate(verified, reference(), now=int(time.time()))
     own = [check_enrolled(verified, {enrolled.ak_fingerprint}), check_binding(verified, qualifying_data(BINDING))]

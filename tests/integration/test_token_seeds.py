@@ -136,7 +136,7 @@ def test_generate_release_rotate_repair_and_destroy_with_seeds_in_the_token(comm
     committee.open_all()  # every seed is checked against its certificate again
     assert (derived(committee, 1), derived(committee, 2)) == (before, after)
 
-    # It cannot give; who lacks an epoch gets it from those who can, and so does it.
+    # It cannot give seeds. A custodian that lacks an epoch gets it from the others, and so does this one.
     leave_behind(committee, "no-1", "key-2")
     lacking = Rebuild(committee, "key-2", 2, "no-1")
     error = refusal(Reason.UNSUPPORTED, lacking.propose_one, ME)
@@ -250,7 +250,7 @@ def test_seeds_in_a_token_do_not_follow_to_another_scheme(committee: Committee, 
     error = refusal(Reason.STATE, reseal, store, PassphraseWrapping("new", 1, 8 << 10))
     assert "cannot be exported" in error.message
     assert store.token is not None
-    reseal(store, TokenWrapping(store.token, Scheme.PKCS11_SEEDS))  # a new key beside the same seeds
+    reseal(store, TokenWrapping(store.token, Scheme.PKCS11_SEEDS))  # a new key for the same seeds
     store.close()
     committee.open_all()
     derived(committee, 1)

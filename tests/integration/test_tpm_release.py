@@ -86,7 +86,7 @@ def stranger(manufacturer: Manufacturer) -> Iterator[Machine]:
 def enrolled(
     manufacturer: Manufacturer, committee: Committee, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Machine]:
-    """Enrolled by credential activation; what follows from it is that the operator signs an inventory with its key."""
+    """A machine enrolled by credential activation. As a result, the operator signs an inventory with its key."""
     made = machine(manufacturer, "worker")
     try:
         made.worker("tpm", "create-ak")
@@ -108,7 +108,7 @@ def enrolled(
 
 @pytest.fixture
 def worker(enrolled: Machine) -> Iterator[Machine]:
-    """The enrolled machine, booted as it should be; whatever a test does to it, the next test finds it so again."""
+    """The enrolled machine, correctly booted. It is reset and booted again after each test."""
     yield enrolled
     enrolled.tpm.reset()
     enrolled.tpm.boot(BOOT)
@@ -161,7 +161,7 @@ class Release:
         return self.key(self.committee.owner_request(self.envelope), self.committee.owner.recipient)
 
     def appraised(self, evidence: bytes) -> Appraisal:
-        """What one custodian makes of it."""
+        """Return one custodian's appraisal of the evidence."""
         node = self.committee.nodes["ch-1"]
         tpms = Tpms(node.keystore)
         appraisals = Appraisals(node.bulletins, "ch-1", node.windows, node.keystore, tpms)
@@ -169,7 +169,7 @@ class Release:
         return appraisals.appraise(evidence, digest, self.types, int(self.committee.clock()))
 
     def refusals(self, evidence: bytes) -> set[Reason]:
-        """What the custodians say, each for itself."""
+        """Return the reasons for which the custodians refuse the evidence."""
         request, reasons = self.request(evidence), set()
         for node in self.committee.nodes.values():
             with pytest.raises(KeyquorumError) as caught:
@@ -197,8 +197,10 @@ def test_after_a_pcr_extends_no_key_is_released(committee: Committee, worker: Ma
 
 
 def test_after_a_reset_no_key_is_released_and_the_worker_does_not_go_on(committee: Committee, worker: Machine) -> None:
-    """The host resets the TPM, and then measures again just what a good boot would have measured: a machine that did
-    that is a new worker, with keys of its own, and never the one that was appraised."""
+    """The host resets the TPM, and then measures exactly what a good boot would have measured.
+
+    Such a machine counts as a new worker with its own keys, never as the one that was appraised.
+    """
     release = Release(committee, worker)
     before = release.appraised(release.evidence())
     worker.tpm.reset()
@@ -211,7 +213,7 @@ def test_after_a_reset_no_key_is_released_and_the_worker_does_not_go_on(committe
 
 
 def test_another_tpms_quote_is_refused(committee: Committee, worker: Machine, stranger: Machine) -> None:
-    """By itself, and in place of the enrolled one's in a document of its worker's."""
+    """The quote is refused on its own, and also inside the enrolled worker's document in place of the right quote."""
     release = Release(committee, worker)
     assert release.refusals(release.evidence(stranger)) == {Reason.PROVENANCE}
     ours, theirs = EvidenceDocument.parse(release.evidence()), EvidenceDocument.parse(release.evidence(stranger))

@@ -186,7 +186,7 @@ async def test_only_this_one_path_and_method(listening: Listening) -> None:
 
 
 async def test_many_at_once_leave_one_history(listening: Listening) -> None:
-    """Whoever comes first moves the witness on; the others conflict, and nobody gets a cosignature of two histories."""
+    """The first request advances the witness, and the others conflict. The witness never cosigns two histories."""
     log = listening.log
     log.fill(1)
     assert (await listening.ask(0, log.checkpoint())).status_code == 200

@@ -152,7 +152,7 @@ async def test_failing_job_uploads_its_log_and_a_signed_statement(
 async def test_broken_transfers_go_on_where_they_stopped(
     cluster: FakeCluster, tmp_path: Path, scratch: Path, code: str
 ) -> None:
-    """Whatever gRPC calls it: without the coordinator's own word, the call broke on the way."""
+    """Whatever its gRPC status code, an error that the coordinator did not send means that the connection broke."""
     job = cluster.submit(FILES)
     cluster.break_with = grpc.StatusCode[code]
     cluster.break_downloads = cluster.break_uploads = 2
@@ -181,7 +181,10 @@ async def test_coordinator_restarted_in_the_middle_is_waited_for(
 async def test_release_that_the_coordinator_lost_is_repeated_for_the_same_keys(
     cluster: FakeCluster, tmp_path: Path, scratch: Path
 ) -> None:
-    """It was killed after the shares left and before it wrote the release down: no owner could verify the statement."""
+    """The coordinator was killed after it sent the shares and before it recorded the release.
+
+    Without a repeat, no owner could verify the statement.
+    """
     job = cluster.submit({"main.py": b"print('once')"})
     cluster.lose_records = 1
     end = await do(cluster, tmp_path, scratch, job)
@@ -482,7 +485,7 @@ async def test_worker_killed_at_any_step_is_restarted_and_does_the_job(
 async def test_worker_writes_no_plaintext_and_no_key_to_its_log(
     cluster: FakeCluster, start: Start, tmp_path: Path, scratch: Path
 ) -> None:
-    """Of a job that completes, one that fails with a traceback, and one whose bundle is refused."""
+    """This covers a job that completes, one that fails with a traceback, and one whose bundle is refused."""
     secret = os.urandom(32)
     show = f"secret = bytes.fromhex('{secret.hex()}')\nprint(secret.hex(), secret)\n".encode()
     jobs = [
@@ -513,7 +516,7 @@ def check_closed(pid: int) -> None:
     limits = Path(f"/proc/{pid}/limits").read_text()
     core = next(line for line in limits.splitlines() if line.startswith("Max core"))
     assert core.split()[4:6] == ["0", "0"]
-    # What belongs to a process that is not dumpable belongs to root.
+    # The /proc files of a process that is not dumpable belong to root.
     assert Path(f"/proc/{pid}/environ").stat().st_uid == 0
     if os.geteuid() != 0:
         with pytest.raises(PermissionError):

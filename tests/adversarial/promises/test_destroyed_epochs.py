@@ -13,7 +13,7 @@ from tests.support.promises import open_committee
 
 
 def seize(committee, make):
-    """Every key that custodians keep, tried on every part that was recorded; and the keys of the ceremony."""
+    """Try every key that custodians keep on every recorded part, and check that the ceremony's keys are gone."""
     for name, node in committee.nodes.items():
         refused(Reason.STATE, node.keystore.ceremony_key, make.id)
         for sender, shared in make.shared.items():

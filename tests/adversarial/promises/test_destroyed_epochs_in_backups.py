@@ -20,7 +20,7 @@ from tests.support.restoring import KEY, back_up, wreck_and_restore
 
 
 def seeds_in(vault, epoch):
-    """What a thief of a recipient's key reads in all backups of a folder."""
+    """Return the seeds that a thief of a recipient's key can read from all backups in a folder."""
     found = {}
     for path in vault.iterdir():
         for record in BackupReader(io.BytesIO(path.read_bytes())).records(KEY):

@@ -18,7 +18,7 @@ from tests.support.promises import open_committee
 
 
 def forge(committee, liars, *, rule=None, epoch=2, absent=None, signers=None):
-    """A rotation that never was: signed by ``liars``, who say that the others were absent."""
+    """Forge a rotation that never happened. ``liars`` sign it, and claim that the others were absent."""
     plan = committee.plan(
         "key-1",
         epoch,

@@ -62,7 +62,7 @@ def test_a_lease_is_that_of_the_policy_and_liars_are_named(tmp_path, size, liars
 
 
 def test_a_key_without_a_lease_that_a_quorum_states_is_not_used(tmp_path):
-    """Nobody certified the terms, and the coordinator lets two liars answer first, each on terms of its own."""
+    """The terms are not certified. The coordinator lets two liars answer first, each with different terms."""
     with open_committee(tmp_path, 5, POLICY) as (committee, _):
         corrupt(committee, {"ch-1": SHORT, "ch-2": LONG})
         worker = Worker(committee, None)

@@ -76,7 +76,7 @@ def deciding(template: tuple[Committee, int], committee: Committee) -> tuple[str
 
 @pytest.fixture
 def per(committee: Committee) -> LoadedKeys:
-    """Who is to be operator in olga's place."""
+    """The operator who will replace olga."""
     return save_keys(committee.folder, "per", "operator")
 
 
@@ -92,7 +92,7 @@ def released(committee: Committee) -> None:
 
 
 def in_vault(committee: Committee, name: str) -> Any:
-    """A custodian's identity, as its owner, or a thief with the passphrase, can use it: without the product's rules."""
+    """Return a custodian's identity for direct use, outside the product's rules, as its operator or a thief could."""
     store = Keystore.open(load_config(committee.directory(name)).keystore, PASSPHRASE)
     identity = store.identity()
     store.close()
@@ -100,7 +100,7 @@ def in_vault(committee: Committee, name: str) -> Any:
 
 
 def corrupt(committee: Committee, envelope: bytes, names: Iterable[str]) -> bytes:
-    """The malicious twins of custodians: they sign what they like, when they like."""
+    """Sign as malicious custodians, which sign anything at any time."""
     roster = peek_roster(envelope)
     return merge(
         [envelope, sign_roster(roster, [in_vault(committee, name) for name in names])], "roster", 2 * MAX_ROSTER
@@ -154,7 +154,7 @@ def test_one_custodian_less_than_a_deciding_set_installs_nobody(
     announce_all(committee, envelope, deciding[1:])
     clock.now += WAITING_SECONDS
     signed = sign_all(committee, envelope, deciding[1:])
-    assert committee.quorum.is_qualified(deciding[1:])  # a quorum uses keys; it decides nothing
+    assert committee.quorum.is_qualified(deciding[1:])  # a quorum can use keys, but not decide
     refusal(Reason.SIGNATURE_MISSING, open_successor, signed, committee.roster)
     refusal(Reason.SIGNATURE_MISSING, read_next, committee.directory("ch-1"), signed)
 
@@ -195,7 +195,7 @@ def test_no_custodian_signs_before_the_waiting_period_is_over(
     clock.now += WAITING_SECONDS - 1
     with offline(committee, "ch-1") as recovery:
         refusal(Reason.STATE, recovery.sign, envelope)
-        recovery.announce(envelope)  # the same again does not begin a new period
+        recovery.announce(envelope)  # announcing it again does not restart the period
         clock.now += 1
         recovery.sign(envelope)
 
@@ -233,7 +233,7 @@ def test_a_changed_date_in_the_keystore_s_file_does_not_shorten_the_wait(committ
 
 
 def test_of_two_recoveries_at_the_same_time_at_most_one_succeeds(committee: Committee, per: LoadedKeys) -> None:
-    """Corrupt custodians sign both. Each honest one has announced one, and refuses the other."""
+    """Corrupt custodians sign both recoveries. Each honest custodian has announced one, and refuses the other."""
     eva = save_keys(committee.folder, "eva", "operator")
     rosters = next_roster(committee, per), next_roster(committee, eva)
     with offline(committee, "ch-1") as recovery:
@@ -272,7 +272,7 @@ def test_custodians_cannot_change_anything_else_that_way(committee: Committee, p
 
 
 def test_a_roster_of_the_old_operators_ends_the_recovery(committee: Committee, clock: Clock, per: LoadedKeys) -> None:
-    """olga found her key in time. What custodians announced, and had signed before, is worth nothing then."""
+    """olga finds her key in time. The custodians' earlier announcements and signatures then no longer count."""
     old, names = committee.roster, committee.ids
     envelope = next_roster(committee, per)
     announce_all(committee, envelope, names)
@@ -299,7 +299,10 @@ def test_a_roster_of_the_old_operators_ends_the_recovery(committee: Committee, c
 def test_signatures_of_some_operators_and_some_custodians_do_not_add_up(
     committee: Committee, deciding: tuple[str, ...], per: LoadedKeys
 ) -> None:
-    """Two operators were needed; one is left. With a deciding set of custodians her signature is not in the way."""
+    """Two operators were required, and one is left.
+
+    Her signature does no harm if a deciding set of custodians signs.
+    """
     eva = save_keys(committee.folder, "eva", "operator")
     olga = committee.operator
     people = tuple(Operator(each.name, each.identity.public) for each in (eva, olga))

@@ -37,7 +37,7 @@ def test_each_custodian_signs_one_certificate_for_an_epoch_number(tmp_path, size
         second = next_one(committee, refusal, again)
         second.confirm()
         second.cancel()
-        # Whatever is activated where: each number stands for one epoch, and all custodians can have both.
+        # Wherever each is activated, every number means one epoch, and all custodians can hold both.
         for name, make in zip(committee.ids, [first, second] * size, strict=False):
             make.activate_one(name)
         for make in (second, first):
@@ -47,7 +47,7 @@ def test_each_custodian_signs_one_certificate_for_an_epoch_number(tmp_path, size
             states = [(row.epoch, row.state) for row in committee.nodes[name].keystore.epochs("key-1")]
             assert states == [(1, "retired"), (2, "retired"), (3, "active")]
         assert derived(committee, 2) != derived(committee, 3)
-        # The key goes on: by the newest epoch, and old ones go when they are due.
+        # The key stays usable: it rotates from the newest epoch, and old epochs are removed when they are due.
         clock.now += 3600
         Make.rotate(committee, "key-1", ordered_by=OrderedBy.POLICY).activate()
         clock.now += 600

@@ -43,7 +43,7 @@ def attacked(
     built = build_committee(folder, committee, rule, clock=clock)
     built.open_all()
     built.generate()
-    built.owner_request()  # a past that everybody shares
+    built.owner_request()  # a history that all custodians share
     try:
         yield TwoFaced(built, corrupt), clock
     finally:
@@ -65,7 +65,10 @@ def test_a_hidden_ledger_ends_after_a_day(tmp_path: Path) -> None:
 
 
 def test_a_ledger_does_not_go_on_in_secret_while_the_public_one_stands_still(tmp_path: Path) -> None:
-    """no-1 cosigns the public ledger every hour. All of that is a part of the hidden one, and vouches for no more."""
+    """no-1 cosigns the public ledger every hour.
+
+    That ledger is a prefix of the hidden one, so the cosignatures vouch only for the prefix.
+    """
     with attacked(tmp_path, ("is-1",)) as (liar, clock):
         public = liar.committee.ledger
         hidden = public.fork(public.size)
@@ -99,7 +102,9 @@ def test_in_a_larger_committee_the_deceived_custodian_stops_and_the_others_go_on
 
 
 def test_in_a_larger_committee_nothing_goes_on_in_secret_either(tmp_path: Path) -> None:
-    """3 of 5. The public ledger stands still for everybody but ch-1, so that nobody contradicts anybody."""
+    """3 of 5. The public ledger stops growing for all custodians except ch-1, so no two of them contradict each
+    other.
+    """
     with attacked(tmp_path, ("is-1", "jp-1"), FIVE, THREE_OF_FIVE) as (liar, clock):
         public = liar.committee.ledger
         hidden = public.fork(public.size)
@@ -142,8 +147,11 @@ def test_an_independent_witness_stands_in_for_a_custodian_that_is_down(tmp_path:
 
 
 def test_a_witness_and_a_deciding_set_cannot_each_keep_a_ledger_alive(tmp_path: Path) -> None:
-    """3 of 5, two of them corrupt. The witness is honest, and is shown the ledger that only ch-1 sees. The other two
-    honest custodians and the corrupt ones would be a deciding set; beside a witness, all five are needed."""
+    """3 of 5, with two corrupt custodians and an honest witness that is shown the ledger that only ch-1 sees.
+
+    The other two honest custodians and the corrupt ones would normally be a deciding set. When there is a witness, a
+    deciding set without it needs all five.
+    """
     with (
         attacked(tmp_path, ("is-1", "jp-1"), FIVE, THREE_OF_FIVE) as (liar, clock),
         with_a_witness(liar, tmp_path / "w", clock) as witness,
@@ -173,7 +181,7 @@ def test_a_restart_gives_a_hidden_ledger_no_more_time(tmp_path: Path) -> None:
 
 
 def test_a_custodian_that_is_down_stops_nobody_for_a_day(tmp_path: Path) -> None:
-    """2 of 3 without an attacker: a restart of those that are up does not shorten the day either."""
+    """2 of 3, without an attacker. Restarting the running custodians does not shorten the day either."""
     with attacked(tmp_path, ()) as (coordinator, clock):
         committee = coordinator.committee
         down = clock.now

@@ -23,7 +23,7 @@ from tests.support.promises import open_committee
 
 @pytest.fixture(params=[3, 5])
 def committee(request, tmp_path):
-    """Two operators, olga and per, of whom both have to sign a roster."""
+    """A committee with two operators, olga and per. Both must sign a roster."""
     with open_committee(tmp_path, request.param) as (committee, _):
         committee.close()
         per = LoadedKeys("per", "operator", Identity.generate(), RecipientKey.generate())
@@ -77,7 +77,7 @@ def test_one_operator_rotates_and_protects_more(committee):
     stronger = KeyPolicy(lease_seconds=600, reattest_seconds=300, rotate_after_seconds=86400, absent_at_most=0)
     make = by_olga_alone(committee, Make.rotate(committee, "key-1", policy=stronger))
     assert make.activate()
-    # What has become stricter takes both to undo.
+    # Undoing a stricter policy requires both operators.
     back = by_olga_alone(committee, Make.rotate(committee, "key-1", policy=KeyPolicy()))
     refused(Reason.SIGNATURE_MISSING, back.propose_one, "ch-1")
 

@@ -24,8 +24,11 @@ def request(identity, recipient, plan, time):
 
 
 def test_an_old_repair_does_not_serve_a_rejected_replacement(tmp_path):
-    """is-1 was down and was repaired. Later another machine takes its place in the roster, and every operator rejects
-    that it gets the seeds. The coordinator repeats the old repair with the newcomer's request."""
+    """is-1 was down and was repaired.
+
+    Later another machine replaces it in the roster, but every operator refuses to give it the seeds. The coordinator
+    then replays the old repair with the new machine's request.
+    """
     with open_committee(tmp_path, 5) as (committee, clock):
         Make.rotate(committee, "key-1", present=PRESENT).activate()
         routine = Rebuild(committee, "key-1", 2, "is-1", ordered_by=OrderedBy.POLICY)

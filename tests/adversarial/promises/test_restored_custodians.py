@@ -28,7 +28,7 @@ def returned(committee, backup):
 
 
 def old_word(committee, name, nonce, known):
-    """What a liar signs: what it knew at the time of the backup."""
+    """Return a liar's signed testimony, which states only what it knew at the time of the backup."""
     roster = committee.roster
     known = dataclasses.replace(known, roster_version=roster.version, roster_digest=roster.digest)
     said = Said(name, ME, nonce.hex(), int(committee.clock()), False, known)
@@ -58,7 +58,7 @@ def test_liars_and_a_withheld_testimony_do_not_bring_a_destroyed_epoch_back(tmp_
         said += all_say(committee, ME, nonce, *honest) if honest else []
         assert refused(Reason.RESTORED, node.restoration.vouch, nonce, said).details == {}
         refused(Reason.RESTORED, releases(committee, node))
-        # With the testimony of the one who knows, it returns without that epoch.
+        # With the testimony of the custodian that erased the epoch, it returns without that epoch.
         proof = node.restoration.vouch(nonce, [*said, *all_say(committee, ME, nonce, witness)])
         assert proof.withhold == {("key-1", 1): (witness,)}
         refused(Reason.KEY_STATE, releases(committee, node))
@@ -103,7 +103,7 @@ def test_an_approval_covers_exactly_the_missing_testimonies_and_they_are_heard_l
             "- no-1 did not testify",
         )
         node.ceremonies.approvals.decide(question.request_id, question.subject, approve=True)
-        # Another custodian is away by now: that is another question.
+        # Now a different custodian is absent, which needs a separate approval.
         assert question.request_id not in refused(Reason.RESTORED, vouch, "ch-2", "is-1").next_step
         (worse,) = node.ceremonies.approvals.pending()
         assert worse.difference[0].endswith("without the testimony of jp-1, no-1")

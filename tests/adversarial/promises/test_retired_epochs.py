@@ -52,7 +52,10 @@ class Job:
 
 
 def pass_time(committee, seconds):
-    """So many seconds go by, and one more. The open custodians hear that a quorum cosigned the ledger after each."""
+    """Advance the clock by ``seconds``, and then by one more second.
+
+    After each step, the open custodians learn that a quorum cosigned the ledger.
+    """
     for step in (seconds, 1):
         committee.clock.now += step
         committee.ledger.append(b"another leaf")
@@ -106,7 +109,10 @@ def test_a_custodian_that_was_down_when_the_job_began_serves_it_weeks_after_the_
 
 
 def test_custodians_that_were_down_after_the_rotation_keep_running_jobs_and_take_no_new_ones(committee):
-    """They learn the ledger's size too late. The time in the leaf still tells an honest coordinator's jobs apart."""
+    """The custodians learn the ledger's size too late.
+
+    With an honest coordinator, the leaf's time still separates old jobs from new ones.
+    """
     job, start = Job(committee), committee.clock.now
     Make.rotate(committee, "key-1").activate()
     stop(committee, *committee.ids)
@@ -131,7 +137,7 @@ def test_an_owner_cannot_backdate_a_job_onto_a_retired_epoch(committee):
 
 
 def test_a_false_time_in_a_leaf_begins_no_job_on_a_retired_epoch(committee):
-    """The owner and the coordinator work together. The leaf's place in the ledger shows it, also after restarts."""
+    """The owner and the coordinator collude. The leaf's index in the ledger exposes them, also after restarts."""
     before = committee.clock.now - 10
     Make.rotate(committee, "key-1").activate()
     pass_time(committee, START_GRACE)
@@ -155,7 +161,9 @@ def test_another_jobs_first_leaf_shows_nothing(committee):
 
 
 def test_a_place_in_a_new_ledger_says_nothing_about_the_one_before(committee):
-    """The roster names another log than when the epoch was retired: every index in it is of a later time."""
+    """The roster names a new log since the epoch was retired, so every index in that log is later than the
+    retirement.
+    """
     node = committee.nodes["ch-1"]
     with node.keystore.transaction():
         node.keystore.change("INSERT INTO closed_epochs VALUES ('key-1', 1, 'the log before', 1000000)")

@@ -67,8 +67,11 @@ def test_a_copy_fetches_the_seeds_of_later_epochs_only_until_the_keys_are_renewe
 
 @pytest.mark.parametrize(("size", "victims", "owned"), [(3, ("no-1", "is-1"), "ch-1"), (5, ("no-1", "is-1"), "ch-1")])
 def test_custodians_copied_one_after_the_other_are_never_a_quorum_together(tmp_path, size, victims, owned):
-    """Each was renewed before the next was copied. At last the thief owns another custodian, so that it has had enough
-    custodians for a quorum, but never at the same time."""
+    """Each custodian is renewed before the next is copied.
+
+    Finally the thief controls another custodian. It has now had enough custodians for a quorum, but never at the same
+    time.
+    """
     with open_committee(tmp_path / "all", size) as (committee, clock):
         thieves = []
         for name in victims:
@@ -96,7 +99,7 @@ def test_a_copy_that_answers_and_cosigns_counts_for_nobody_who_has_the_new_roste
         renew(committee, "no-1")
         wanted = committee.manifest()
         request = committee.owner_request(sign_manifest(wanted, committee.owner.identity))
-        committee.ledger.bring(thief.witness)  # it still takes the log's word
+        committee.ledger.bring(thief.witness)  # it still trusts the log
         answer, window = thief.gate.release(request), thief.windows.current().statement
         binding = JobBinding(job_id(payload(wanted)), subject(payload(wanted)), "key-1", 1)
         for roster, counts in ((before, ["no-1"]), (committee.roster, [])):
