@@ -122,7 +122,7 @@ def _openssl_speed() -> dict[str, float]:
 
 
 def _timed(action: Callable[[], float], amount: int) -> float:
-    """Returns the GB/s of ``action``. It returns the seconds to subtract."""
+    """Returns the GB/s of ``action``. The action returns a number of seconds, which is subtracted from its time."""
     start = time.perf_counter()
     foreign = action()
     return amount / (time.perf_counter() - start - foreign) / 1e9

@@ -36,7 +36,7 @@ class _Discard:
 
 
 def _timed(work: Callable[..., object], *arguments: object) -> tuple[float, float]:
-    """Seconds on the clock, and of CPU."""
+    """Returns the wall time and the CPU time of ``work``, in seconds."""
     wall, cpu = time.perf_counter(), time.process_time()
     work(*arguments)
     return time.perf_counter() - wall, time.process_time() - cpu

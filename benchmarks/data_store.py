@@ -95,7 +95,7 @@ def _run(*command: object, environment: dict[str, str] | None = None) -> None:
 
 
 def _interrupted(layout: Layout, *call: object) -> int:
-    """The most memory during the transfer, in MiB."""
+    """Returns the peak memory during the transfer, in MiB."""
     peak = 0
     for sixth in range(1, 7):
         command = (sys.executable, "-c", _KILLED, layout.profile, layout.owner_passphrase, sixth / 6, *call)

@@ -106,7 +106,7 @@ def measure(scratch: Path, *, scale: float = 1.0) -> dict[str, object]:
     (job / "run.py").write_text("print('hello')\n")
     (job / "job.toml").write_text('entrypoint = ["python", "run.py"]\nclassification = "research"\n')
     cluster, have, sides = Cluster(layout), NOTHING, []
-    cluster.start([*cluster.custodians.values(), cluster.coordinator])  # it makes what only a first start makes
+    cluster.start([*cluster.custodians.values(), cluster.coordinator])  # the first start creates some of the state
     cluster.stop()
     for version, amounts in enumerate((GROWN.times(scale / 10), GROWN.times(scale)), 1):
         fill(layout, have, amounts)

@@ -48,7 +48,7 @@ _BATCH: Final = 1000
 
 @dataclass(frozen=True, slots=True)
 class Amounts:
-    """What a cluster has stored."""
+    """The amounts of data that a cluster has stored."""
 
     jobs: int
     owners: int

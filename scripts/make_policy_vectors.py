@@ -1,4 +1,4 @@
-"""Writes docs/spec/vectors/policy.json: bundles, lists, and decisions with their digests. Each run gives the same."""
+"""Writes docs/spec/vectors/policy.json: bundles, lists, and decisions with digests. Each run writes the same file."""
 
 from __future__ import annotations
 

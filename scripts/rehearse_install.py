@@ -32,7 +32,7 @@ _ROLES = {
     "keyquorum-worker": ("gpu_worker", "keyquorum_gpu_worker"),
 }
 _ANSWERS = {"Type the words": "WORDS-OF-OLGA", "Sign these documents?": "y", "postpone or skip?": "sign"}
-# What a person must have heard before typing a command: who says it, and what their terminal shows then.
+# Commands that must wait for another party: that party's name, and the text that its terminal must show first.
 _AFTER = {
     "keyquorum cluster apply": ("main", "will serve the roster"),
     "keyquorum sign": ("olga", "Waiting: the other operators"),

@@ -75,8 +75,9 @@ def members(**strategies: st.SearchStrategy[Any]) -> st.SearchStrategy[dict[str,
 
 @st.composite
 def compliant(draw: st.DrawFn) -> tuple[dict[str, Any], bool]:
-    """A workload that says nothing against the rules, more or less of it filled in, and whether its namespace says that
-    it must attest."""
+    """Generate a compliant workload with optional members filled in at random, and whether its namespace requires
+    attestation.
+    """
     spec = draw(
         members(
             containers=st.one_of(absent, st.none(), st.lists(containers, max_size=3)),
@@ -141,7 +142,7 @@ def test_mutation_only_adds(case: tuple[dict[str, Any], bool]) -> None:
 
 @given(compliant())
 def test_the_patch_does_what_the_product_says_it_does(case: tuple[dict[str, Any], bool]) -> None:
-    """The product's own result, which `check` judges, and the patch applied by the RFC are one."""
+    """The product's own result, which `check` judges, equals the result of applying the patch as the RFC says."""
     of, by_namespace = case
     asked = workload(Node(of, ""), of["apiVersion"], of["kind"])
     patch, findings = complete(SETTINGS, asked, None, by_namespace)
@@ -183,7 +184,7 @@ def test_what_the_worker_is_to_do(policy: str, job: str, last: str) -> None:
 
 
 def test_the_workers_arguments_are_ones_that_it_takes() -> None:
-    """The command line is the worker's own: its parser is asked."""
+    """The worker's own parser checks the command line."""
     import typer
 
     from keyquorum_gpu_worker.cli import app

@@ -144,7 +144,7 @@ values = st.recursive(
 
 @given(st.data())
 def test_any_value_anywhere_gets_an_answer(data: st.DataObject) -> None:
-    """Whatever stands in place of whatever: an answer with the uid, and no exception."""
+    """Any value in any place gets an answer with the uid, and raises no exception."""
     asked = review(completed(wrap(data.draw(st.sampled_from(["Pod", "CronJob"])), pod())))
     at: Any = asked["request"]
     steps = data.draw(st.integers(1, 9))

@@ -225,7 +225,10 @@ def test_a_truncated_artifact_is_refused_at_its_end_not_taken_for_a_short_one() 
 
 
 def test_an_empty_last_segment_after_others_is_refused() -> None:
-    """No writer makes one; accepting it would give a plaintext two artifacts of different size."""
+    """No writer makes such a segment.
+
+    If it were accepted, one plaintext would have two artifacts of different sizes.
+    """
     salt, prefix, plain = bytes(32), bytes(7), pattern(FIRST)
     derived = AESGCM(HKDF(SHA256(), 32, salt=salt, info=AD).derive(KEY))
     sealed = b"\x28" + salt + prefix + derived.encrypt(prefix + bytes(5), plain, None)

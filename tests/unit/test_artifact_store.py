@@ -69,7 +69,7 @@ class Setting:
             raise self.lost
 
     def restart(self) -> None:
-        """What a new process would make of the same database and disk."""
+        """Open the same database and disk again, like a new process."""
         self.store = ArtifactStore(self.database, self.disk, part_size=PART)
 
     async def committed(self) -> int:
@@ -356,7 +356,7 @@ async def test_parts_that_were_stored_or_checked_are_not_read_again(refusing: tu
 async def test_a_store_that_says_nothing_holds_up_only_its_callers(
     setting: Setting, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """And what it does late spoils nothing that came after."""
+    """If the store completes the operation late, that does not damage later data."""
     monkeypatch.setattr(artifacts, "_ANSWER_SECONDS", 0.2)
     upload = await setting.begin(0)
     await upload.write(DATA[:PART])

@@ -100,7 +100,7 @@ def test_every_row_is_a_leaf_with_a_proof_that_verifies_alone(made: Path, audite
 
 
 class Outline(HTMLParser):
-    """Tags balance, and what a page could fetch or run is listed."""
+    """Checks that tags are balanced, and lists everything that the page could fetch or run."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -161,7 +161,7 @@ def test_a_log_that_stands_still_is_an_alarm(watched: Desk, watch: Watcher) -> N
 
 
 async def said(at: Desk, state: WatchState) -> list[str]:
-    """What one round of a monitor with no patience says."""
+    """Return the kinds of events from one round of a monitor that does not wait."""
     events: list[Event] = []
     await monitor(at, state).round(events.append)
     return [str(event.kind) for event in events]
@@ -275,7 +275,7 @@ async def test_what_could_not_be_remembered_is_said_again(
 
 
 def names(folder: Path, *beginnings: str) -> list[str]:
-    """Files that begin so, by default those of the state; half-written ones included."""
+    """Return the files with these prefixes (default: the state's files), including half-written ones."""
     return sorted(path.name for path in folder.iterdir() if path.name.startswith((".", *(beginnings or ["state"]))))
 
 

@@ -253,7 +253,7 @@ def test_limits_hold_in_both_directions(limits: BundleLimits, match: str) -> Non
 
 
 def test_a_bomb_is_refused_at_its_header_before_any_of_it_is_read() -> None:
-    """A header that promises 8 GiB, from a source that would go on for ever."""
+    """A header promises 8 GiB, and the source never ends."""
 
     class Endless(io.RawIOBase):
         given = 0
@@ -426,7 +426,7 @@ def test_whatever_is_packed_comes_back(files: dict[str, bytes], random: Any) -> 
     try:
         data = pack(files)
     except RefusedError:
-        return  # names that meet; the writer and the reader share that rule
+        return  # the names collide; the writer and the reader share that rule
     assert unpack(data) == files
     items = list(files.items())
     random.shuffle(items)

@@ -62,7 +62,7 @@ def all_parts(quorum: Quorum) -> dict[str, dict[int, bytes]]:
 
 
 def received(quorum: Quorum, parts: dict[str, dict[int, bytes]], me: str) -> dict[str, dict[int, bytes]]:
-    """What ``me`` has after delivery when everyone sends every co-holder the same."""
+    """Return the parts that ``me`` has after delivery, if every custodian sends the same part to all co-holders."""
     mine = set(quorum.indices_of(me))
     return {name: {i: part for i, part in held.items() if i in mine} for name, held in parts.items()}
 
@@ -332,7 +332,7 @@ def test_parsers_refuse_other_forms_and_unknown_or_missing_members(parse: Parser
     digests = [name for name in value if name.endswith("digest")]
     forms += [rfc8785.dumps({**value, name: value[name].upper()}) for name in digests]
     forms.append(payload.replace(b'"ch-1"', b'"\\ud800"'))
-    # No keys, nobody to send to and nothing to commit to are well-formed.
+    # Empty lists of keys, recipients and commitments are well-formed.
     allowed = [payload]
     if parse != EpochCertificate.parse:
         allowed += [
@@ -450,7 +450,7 @@ def test_commitments_short_long_missing_or_misattributed_are_refused_naming_the_
         assert caught.value.reason == Reason.CEREMONY
         assert caught.value.details["custodians"] == "de-1"
         assert "de-1" in str(caught.value)
-    # One that says it went by another header of a co-holder's may lie itself: it is named with the author.
+    # A custodian that claims it got a different header may be lying itself, so it is named with the header's author.
     lie = dataclasses.replace(mine, headers={**mine.headers, "fr-1": "0" * 64})
     with pytest.raises(RefusedError, match="different headers of fr-1") as caught:
         check_commitments(PLAN, QUORUM, {**good, "de-1": lie})

@@ -60,7 +60,7 @@ def committee(template: Committee, tmp_path: Path, clock: Clock) -> Iterator[Com
 
 @pytest.fixture
 def install(committee: Committee) -> Install:
-    """Have ch-1 go by these policies."""
+    """Install these policies at ch-1."""
 
     def accept(text: str) -> None:
         node = committee.open(ME)
@@ -111,7 +111,7 @@ def test_a_rotation_that_no_policy_permits_is_refused_and_leaves_nothing(
 def test_what_a_policy_permits_of_the_routine_is_not_put_before_the_operator(
     committee: Committee, install: Install
 ) -> None:
-    """Cedar permits, and the operator approved rotations beforehand: nobody is asked."""
+    """Cedar permits it and the operator approved rotations in advance, so no approval is requested."""
     install(rules("rotate", "resource.age_seconds == 0"))
     Make.rotate(committee, KEY).propose()
     assert not committee.open(ME).ceremonies.approvals.pending()
@@ -132,7 +132,7 @@ def test_a_schedule_is_permitted_as_such_and_by_no_operator(
     scheduled = Make.rotate(committee, KEY, ordered_by=OrderedBy.POLICY)
     denied(scheduled.propose_one, ME)
     install(rules("rotate", "context.scheduled"))
-    denied(Make.rotate(committee, KEY).propose_one, ME)  # an operator's order is no schedule
+    denied(Make.rotate(committee, KEY).propose_one, ME)  # an operator's order does not count as scheduled
     scheduled.propose_one(ME)
 
 
@@ -141,7 +141,7 @@ def test_a_new_epoch_for_another_rule_is_a_rotation_too(committee: Committee, in
     _, present = certificate_of(committee, KEY, 2)
     anew = Make(committee, committee.plan(KEY, 3, kind=Kind.GENERATE, certificate=present.digest, policy=POLICY))
     denied(anew.propose_one, ME)
-    # A key's first epoch ends none, and is nobody's rotation.
+    # A key's first epoch replaces no epoch, so it is not a rotation.
     Make(committee, committee.plan("key-2", policy=POLICY)).propose_one(ME)
 
 
@@ -171,7 +171,7 @@ def test_policies_are_asked_again_before_seeds_are_erased(committee: Committee, 
     install(rules("destroy", "true"))
     receipt = destroy.erase_one(ME)
     install(rules("rotate", "true"))
-    assert destroy.erase_one(ME) == receipt  # it happened: what is repeated is not decided anew
+    assert destroy.erase_one(ME) == receipt  # already done: a repeat is not decided again
 
 
 def test_policies_are_asked_again_at_every_step_of_a_making(committee: Committee, install: Install) -> None:
@@ -259,7 +259,7 @@ def test_nobody_takes_another_s_place_whom_a_policy_does_not_enrol(committee: Co
     install(rules("enrol", NORDIC))
     given = replace.give_one(ME)
     install(rules("rotate", "true"))
-    assert replace.give_one(ME) == given  # it happened: what is repeated is not decided again
+    assert replace.give_one(ME) == given  # already done: a repeat is not decided again
 
 
 @pytest.mark.parametrize(
@@ -280,7 +280,7 @@ def test_nobody_gets_a_key_by_a_new_epoch_whom_a_policy_does_not_enrol(
     install(f"{rotates}\n{rules('enrol', f'principal is Custodian && principal.id == {chr(34)}{name}{chr(34)}')}")
     with pytest.raises(KeyquorumError) as caught:
         anew.propose_one(ME)
-    assert caught.value.reason is Reason.APPROVAL  # the others are no newcomers: nothing was asked about them
+    assert caught.value.reason is Reason.APPROVAL  # the others are not new, so no policy applied to them
 
 
 def test_a_committee_that_stays_as_it_is_enrols_nobody(committee: Committee, install: Install) -> None:

@@ -47,7 +47,7 @@ def committee(template: Committee, tmp_path: Path, clock: Clock) -> Iterator[Com
 
 
 def next_step(make: Make, after: str) -> Callable[[str], object]:
-    """Everyone is through ``after``; what one custodian is asked next."""
+    """Run all custodians through the step ``after``. Return the function for the next step at one custodian."""
     getattr(make, after)()
     return {"propose": make.share_one, "share": make.deliver_one, "deliver": make.confirm_one}[after]
 
@@ -134,7 +134,7 @@ def test_repairs_end_with_their_date(committee: Committee, clock: Clock) -> None
     refused(Reason.STALE, repair.restore_one)
     again = Rebuild(committee, "key-1", 2, ME).propose()
     clock.now += APPROVAL_PATIENCE
-    again.propose_one(ME)  # the request is signed with the time of now
+    again.propose_one(ME)  # the request is signed with the current time
     again.give()
     again.restore_one()
     assert derived(committee, 2)

@@ -36,7 +36,7 @@ Secret = tuple[int, int, bytes]
 
 
 class Cluster:
-    """Custodians that keep to the ceremonies, and everything that each of them gets to see."""
+    """Custodians that follow the ceremonies, with a record of every secret that each of them sees."""
 
     def __init__(self, quorum: Quorum) -> None:
         self.quorum = quorum
@@ -44,7 +44,7 @@ class Cluster:
         self.certificates: list[EpochCertificate] = []
         self.seen: dict[str, set[Secret]] = {name: set() for name in quorum.ids}
         self.left: dict[str, set[Secret]] = {}
-        """What custodians that others took the place of went away with."""
+        """The secrets that replaced custodians knew when they left."""
         self.destroyed: set[int] = set()
 
     def plan(self, absent_at_most: int) -> CeremonyPlan:
@@ -65,7 +65,10 @@ class Cluster:
         return replace(first, kind=Kind.ROTATE, epoch=epoch, certificate=self.certificates[-1].digest)
 
     def make(self, present: Iterable[str], absent_at_most: int = 0) -> None:
-        """*generate*, then *rotate*: each gives each co-holder the parts of what they share, and nobody else any."""
+        """Run *generate*, or *rotate* for later epochs.
+
+        Each custodian gives a part only to the co-holders of its seed.
+        """
         plan, present = self.plan(absent_at_most), set(present)
         check_present(plan, present)
         drawn = {name: ceremony.new_parts(self.quorum, name) for name in present}
@@ -92,7 +95,7 @@ class Cluster:
         self.certificates.append(certificate)
 
     def repair(self, target: str) -> None:
-        """Those who hold the newest epoch give ``target`` what they share."""
+        """The holders of the newest epoch give ``target`` the seeds that they share with it."""
         newest, certificate = self.seeds[-1], self.certificates[-1]
         gifts = {
             name: {index: held[index] for index in shared_indices(self.quorum, name, target)}
@@ -105,7 +108,7 @@ class Cluster:
         self.seen[target] |= {(certificate.plan.epoch, i, seed) for i, seed in rebuilt.seeds.items()}
 
     def replace(self, target: str) -> None:
-        """Another custodian takes the place of ``target``, which keeps what it saw, and gets the newest epoch."""
+        """Replace ``target`` with a new custodian, which gets the newest epoch. The old one keeps what it saw."""
         self.left[target] = self.left.get(target, set()) | self.seen[target]
         self.seen[target] = set()
         for seeds in self.seeds:
@@ -145,8 +148,11 @@ class Cluster:
                         self.check_ignorant(epoch, members)
 
     def check_leavers(self) -> None:
-        """Of the newest epoch those who left know nothing, so that together with any set that is no quorum they still
-        lack a whole seed: every part of it, and what it was made of."""
+        """Assert that the custodians that left know nothing of the newest epoch.
+
+        Together with any set that is not a quorum, they still lack a whole seed: all its parts, and the seeds that it
+        was made from.
+        """
         epoch = len(self.seeds)
         gone = {(number, index) for seen in self.left.values() for number, index, _ in seen}
         assert not [index for number, index in gone if number == epoch]
@@ -157,8 +163,10 @@ class Cluster:
                     assert any((epoch, index) not in known for index in range(self.quorum.seed_count)), members
 
     def check_ignorant(self, epoch: int, members: tuple[str, ...]) -> None:
-        """Some seed of the epoch is unknown to them, and so is every part of it, and every seed it came from; also with
-        what those knew whose places some of them took."""
+        """Assert that ``members`` lack some seed of the epoch, all its parts, and every seed that it came from.
+
+        This includes the knowledge of the custodians that they replaced.
+        """
         seen = [self.seen[name] | self.left.get(name, set()) for name in members]
         known = {(number, index) for secrets in seen for number, index, _ in secrets}
         assert any(
@@ -196,7 +204,7 @@ def test_so_it_is_before_and_after_a_replacement_and_a_destruction(data: st.Data
     cluster.make(quorum.ids)
     target = data.draw(st.sampled_from(quorum.ids))
     assume(quorum.indices_of(target))
-    # Its co-holders have to hold all of its seeds between them: no seed may be its alone.
+    # Its co-holders must hold all of its seeds between them, so it must not be the only holder of any seed.
     assume(all(len(quorum.holders(index)) > 1 for index in quorum.indices_of(target)))
     cluster.replace(target)
     cluster.check()

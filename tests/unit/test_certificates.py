@@ -29,7 +29,7 @@ def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
 
 @pytest.fixture
 def counted(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Signatures that were looked at."""
+    """Record the signatures that are verified."""
     found: list[str] = []
     verifies = PublicIdentity._ml_dsa_verifies
 

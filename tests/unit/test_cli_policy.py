@@ -41,7 +41,7 @@ def test_shipped_set(name: str, scenario: Scenario) -> None:
 
 @pytest.mark.parametrize("name", SETS)
 def test_every_control_of_a_shipped_set_is_what_decides_some_scenario(name: str) -> None:
-    """No control stands in a table for legal that no test has seen deny (or permit)."""
+    """Every control in a table for lawyers must have a scenario in which it denies (or permits)."""
     decided = {policy for each in set_scenarios(name) for policy in each.by or ()}
     controls = {policy.rpartition(".")[2] for policy in decided}
     for policy in load_source(name).policies.ids:

@@ -99,7 +99,7 @@ async def test_encrypt_rotate_rewrap_decrypt(coordinator: Rotating, tmp_path: Pa
 async def test_a_rotation_meanwhile_does_not_part_a_file_from_its_epoch(
     coordinator: Rotating, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The header names the epoch that the key is of, whatever became the newest since it was looked up."""
+    """The header names the epoch of the key that was used, even if a newer epoch appeared after the lookup."""
     sealed, key_message = tmp_path / "sealed", coordinator.key_message
 
     def rotates(key_id: str, epoch: int = 0) -> pb.Key:
@@ -273,7 +273,7 @@ async def test_a_key_made_of_lies_that_are_not_repeated_means_to_encrypt_again(
             assert caught.value.reason is Reason.KEY_STATE
             assert "again from the original" in caught.value.next_step
         assert sealed.read_bytes() == before
-        # The right key is known by now. If the liar repeats its lie, the file can be put under it.
+        # The right key is known by now. If the liar repeats its lie, the file can be moved to the right key.
         liar.twisted = {1: alone}
         assert (await client.confirm(sealed)).confirmed
         liar.twisted = {}
@@ -301,7 +301,7 @@ async def test_rewrapping_to_an_unconfirmed_key_keeps_the_way_back(coordinator: 
 
 
 async def test_each_key_request_names_a_new_recipient(coordinator: Rotating, tmp_path: Path) -> None:
-    """Whoever steals the owner's key file later opens none of the recorded answers."""
+    """A thief who later steals the owner's key file cannot open any of the recorded answers."""
     async with connected(coordinator, tmp_path) as client:
         for _ in range(2):
             await client.derive_key("data", "files", key="demo", classification="personal")

@@ -47,7 +47,7 @@ async def test_receipts_count_by_the_committee_that_the_epoch_was_made_for(world
         )
 
     assert verify(world.quorum, world.roster).custodians == world.quorum.ids
-    # By nobody else: the ones in their places signed nothing.
+    # No other committee counts: the replacement custodians signed nothing.
     with pytest.raises(KeyquorumError) as caught:
         verify(world.quorum, pinned)
     assert caught.value.reason is Reason.SIGNATURE

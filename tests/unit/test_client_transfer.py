@@ -54,7 +54,10 @@ def into(file):
 
 
 class Store(FakeCoordinator):
-    """One artifact, whatever its job and kind. ``moods``: what to do in each call, in order; then all goes well."""
+    """A store with one artifact, for any job and kind.
+
+    ``moods`` sets how each call behaves, in order. Later calls succeed.
+    """
 
     def __init__(self, *moods: str) -> None:
         super().__init__(the_world())

@@ -44,7 +44,7 @@ Change = Callable[[pb.ClusterStatusResponse], None]
 
 
 class Says(FakeCoordinator):
-    """Changes what it says of the cluster."""
+    """A coordinator whose cluster status a test can change."""
 
     change: Change = staticmethod(lambda message: None)
     asked_for_epochs = 0

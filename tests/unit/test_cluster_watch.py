@@ -28,14 +28,16 @@ _CONTROL = re.compile(r"\x1b\[(\??)([0-9;]*)([A-Za-z])")
 
 
 class Terminal:
-    """As much of one as the command uses; anything else on it fails the test. ``screen``: rows of what is shown;
-    ``other``: the one that is not shown now."""
+    """Emulates the terminal features that the command uses. Any other control sequence fails the test.
+
+    ``screen`` has the rows of the visible screen, and ``other`` those of the hidden one.
+    """
 
     def __init__(self) -> None:
         self.screen, self.other = self.blank(), self.blank()
         self.row = self.column = 0
         self.place = (0, 0)
-        """The cursor's, on the other one."""
+        """The cursor's position on the hidden screen."""
         self.alternate = self.hidden = False
         self._pending = b""
 
@@ -162,7 +164,7 @@ async def test_what_is_watched_is_redrawn_in_place_and_the_terminal_is_as_it_was
             text = await seen.until(lambda text: "every key has a quorum" in text)
             assert "NO QUORUM" not in text
         text = await seen.until(lambda text: "no new status since" in text)
-        assert "every key has a quorum" in text  # what was seen last, below the news
+        assert "every key has a quorum" in text  # the last known state, below the new message
         seen.process.send_signal(signal.SIGINT)
         assert await asyncio.wait_for(seen.process.wait(), 20) == 0
         text = await seen.until(lambda text: "The coordinator reported" in " ".join(text.split()))

@@ -21,7 +21,7 @@ from tests.support.nitro_vendor import NOW, nitro_vendor
 
 
 def attested(request: bytes) -> bytes:
-    """What the module does: the members of the request, in a signed document."""
+    """Answer like the Nitro module: return a signed document with the members of the request."""
     asked = cbor2.loads(request)["Attestation"]
     document = nitro_vendor().document(**asked)
     return cbor2.dumps({"Attestation": {"document": document}})

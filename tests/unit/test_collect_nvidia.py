@@ -67,7 +67,7 @@ class Nvml:
         count._obj.value = self.gpus
 
     def nvmlDeviceGetHandleByIndex_v2(self, index: Any, handle: Any) -> None:
-        # A handle is opaque; this one says which GPU it is of, as an address that is never followed.
+        # A handle is opaque. This one encodes the GPU's index as an address that is never dereferenced.
         ctypes.cast(ctypes.pointer(handle._obj), ctypes.POINTER(ctypes.c_void_p))[0] = 0x1000 + index.value
 
     def nvmlSystemGetConfComputeSettings(self, settings: Any) -> None:

@@ -119,7 +119,7 @@ def test_quotes_of_every_layout_are_cut_to_their_length(version: int, body: int)
 
 
 class Service:
-    """Intel's qgsd on one end of a socket pair: ``answer`` makes the message of a request's."""
+    """Intel's qgsd on one end of a socket pair. ``answer`` maps a request to the response message."""
 
     def __init__(self, answer: Callable[[bytes], bytes], *, prefix: bytes | None = None) -> None:
         self.asked = b""

@@ -26,12 +26,12 @@ PCRS = {index: bytes([0x10 + index]) * 32 for index in range(12)}
 
 
 class TSS2Exception(RuntimeError):
-    """What tpm2-pytss raises, by another name."""
+    """Stands in for the exception that tpm2-pytss raises."""
 
 
 @dataclass
 class Structure:
-    """One of tpm2-pytss's: its bytes, and itself as the TPM would marshal it."""
+    """Imitates a structure of tpm2-pytss. It gives its bytes, and its form as the TPM would marshal it."""
 
     data: bytes
 
@@ -44,14 +44,14 @@ class Structure:
 
 @dataclass
 class SoftTpm:
-    """The library and the TPM at once. Each thing that a test makes wrong is a field."""
+    """A fake of both the library and the TPM. Each fault that a test can inject is a field."""
 
     key: SoftKey = field(default_factory=soft_key)
     signing_key: SoftKey | None = None
     """Instead of ``key``."""
     attributes: int | None = None
     pcrs: Sequence[Mapping[int, bytes]] = (PCRS,)
-    """As they are at each quote; the last ones stay. What is read is always what they are one step later."""
+    """The PCR values at each quote; the last entry repeats. Reading the PCRs always gives the next entry."""
     signs: Callable[[bytes], bytes] = lambda asked: asked
     bank: str = "sha256"
     fails: frozenset[str] = frozenset()

@@ -35,7 +35,7 @@ AK = soft_tpm.soft_key().fingerprint
 
 
 class Tpms:
-    """What a custodian remembers, as given."""
+    """A custodian's memory of TPMs, with a fixed last quote."""
 
     def __init__(self, last: QuoteState) -> None:
         self._last = last
@@ -217,7 +217,7 @@ def test_hardware_that_the_inventory_does_not_list_is_refused(kind: str) -> None
     refused(Reason.PROVENANCE, lambda: run(document(), inventory=body))
 
 
-# TPMs: counters that go on
+# TPMs: counters must advance
 
 
 def test_a_tpm_whose_clock_or_counters_went_back_is_refused() -> None:
@@ -229,7 +229,7 @@ def test_a_tpm_whose_clock_or_counters_went_back_is_refused() -> None:
     assert run(document("tpm2", quote={"clock": 1_000_001}), tpm=Tpms(state)).tpm_states[0].clock == 1_000_001
 
 
-# A worker that attests anew
+# A worker that attests again
 
 
 def test_a_worker_goes_on_with_the_same_keys_and_hardware_and_a_tpm_that_was_not_reset() -> None:

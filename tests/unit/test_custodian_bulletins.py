@@ -78,7 +78,7 @@ class Custodian:
         self.bulletins = self._start(operators, threshold)
 
     def put(self, data: bytes, name: str = "number.json") -> None:
-        """The file, in place at once; a second later, as far as its stamp goes."""
+        """Put the file in place atomically, and advance the clock by a second for the file's stamp."""
         partial = self.folder / "partial"
         partial.write_bytes(data)
         partial.replace(self.folder / name)
@@ -226,7 +226,7 @@ def test_a_folder_that_cannot_be_written_does_not_undo_the_acceptance(custodian:
 
 
 class FullDisk(Keystore):
-    """No document fits any more."""
+    """A keystore on a full disk, which can store no further document."""
 
     __slots__ = ()
     full = False

@@ -234,7 +234,7 @@ def keys_of(run: Run) -> dict[str, CeremonyKey]:
 
 
 class EquivocatingCustodian:
-    """A custodian with a real identity that gives one co-holder other parts than the rest, under a header that fits."""
+    """A custodian with a real identity that sends different parts to one co-holder, under a matching header."""
 
     def __init__(self, run: Run, name: str, victim: str) -> None:
         node, keys = run.nodes[name], keys_of(run)
@@ -470,7 +470,7 @@ def test_whatever_the_order_of_calls_the_state_follows_the_table(built: Committe
     run.propose()
     others = [
         name for name in run.nodes if name != ME
-    ]  # they are as far as they can be; only ME is called in odd orders
+    ]  # the others are as far as possible; only ME is called out of order
     for name in others:
         run.share_one(name)
     state = "proposed"
@@ -536,7 +536,7 @@ def test_start_up_refuses_seeds_that_are_not_the_certificate_s(tmp_path: Path) -
     assert row is not None
     with store.transaction():
         store._db.execute("DELETE FROM seeds WHERE idx = 1")
-        # Well sealed, and not the seed that everybody committed to.
+        # This seed is correctly sealed, but it is not the one that the custodians committed to.
         store.insert_seeds(row.ceremony_id, "key-1", 1, {1: b"\x07" * 32})
     committee.close()
     with pytest.raises(RefusedError) as caught:

@@ -178,7 +178,7 @@ def test_an_owner_file_rewritten_in_place_counts_at_once(
     before = tmp_path.stat().st_mtime_ns
     other = Identity.generate()
     rewritten = {"name": "alice", "identity": base64.b64encode(other.public.to_bytes()).decode()}
-    time.sleep(0.02)  # beyond the grain of file times
+    time.sleep(0.02)  # longer than the resolution of file times
     (tmp_path / "alice.json").write_text(json.dumps(rewritten, indent=1) + "\n")
     assert tmp_path.stat().st_mtime_ns == before
     assert owners.identity("alice") == other.public

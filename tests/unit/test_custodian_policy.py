@@ -170,7 +170,7 @@ def test_ceremonies_and_enrolments_are_asked_of_the_same_seat(
 
 
 def test_facts_of_a_worker_are_those_of_its_appraisal() -> None:
-    """Each type's levels under its own name, the chips that GPU evidence proved, the inventory's word for the rest."""
+    """Each type's levels have its own name, chips come from the GPU evidence, and the rest is from the inventory."""
     machine = Machine("rack-7", "eu-north-1", "acme", "DGX-H100", "acme-ltd")
 
     def item(kind: str, product: str, tcb: dict[str, int], *ids: str) -> AppraisedItem:

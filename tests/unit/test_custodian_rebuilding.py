@@ -115,7 +115,7 @@ def test_g7_a_stale_custodian_gets_its_seeds_back_and_serves_again(committee: Co
 def test_the_certificate_outweighs_a_majority_of_liars_and_names_them(
     committee: Committee, liars: tuple[str, ...]
 ) -> None:
-    """Any seed of no-1's is also held by two of the other four: with three liars, some seeds nobody gives rightly."""
+    """Two of the other four also hold each seed of no-1. With three liars, some seeds have no honest giver."""
     repair = Rebuild(committee, "key-1", 2, ME).give()
     for name in liars:
         lying(committee, repair, name)
@@ -249,7 +249,10 @@ def test_a_destroyed_epoch_is_not_brought_back(committee: Committee) -> None:
 
 
 def test_an_older_epoch_is_repaired_as_retired(committee: Committee) -> None:
-    """Its keystore was lost, all but its identity: every epoch it held comes back, the old one for what runs on it."""
+    """The custodian lost everything but its identity.
+
+    Every epoch comes back, the old one for jobs that still use it.
+    """
     store = committee.open(ME).keystore
     with store.transaction():
         for table in ("seeds", "parts", "epochs", "ceremonies", "ceremony_steps"):
@@ -268,7 +271,7 @@ def test_an_older_epoch_is_repaired_as_retired(committee: Committee) -> None:
 
 
 def replaced(committee: Committee, name: str = "jp-1") -> None:
-    """Another machine, another person's perhaps, in the place of ``name``; the others serve under the new roster."""
+    """Replace ``name`` with another machine, possibly another person's. The others serve under the new roster."""
     committee.close()
     shutil.rmtree(committee.directory(name))
     new_roster(committee, replace=name)
@@ -293,7 +296,7 @@ def test_g7_a_replaced_custodian_gets_the_seeds_of_its_place_once_every_operator
         approvals.decide(row.request_id, row.subject, approve=True)
     change.restore()
     assert root(committee, ("jp-1", "ch-1", "ch-2")) == before
-    # What the one that left still knows is worth nothing after the next rotation.
+    # After the next rotation, the knowledge of the custodian that left is useless.
     Make.rotate(committee, "key-1").activate()
     assert root(committee, ("jp-1", "ch-1", "ch-2"), epoch=3) != before
 

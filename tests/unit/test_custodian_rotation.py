@@ -189,7 +189,7 @@ def test_a_custodian_shares_and_delivers_nothing_in_a_ceremony_that_leaves_it_ou
 
 
 def test_custodians_that_were_told_of_different_participants_derive_nothing(five: Committee) -> None:
-    """A coordinator that tells one that another is absent, and the others that all are there."""
+    """The coordinator tells one custodian that another is absent, and tells the others that all are present."""
     make = Make.rotate(five, "key-1").propose()
     everyone = make.present
     make.present = FOUR
@@ -286,7 +286,7 @@ def test_a_rotation_of_something_else_is_refused(committee: Committee, clock: Cl
 
 
 def test_a_new_key_version_follows_the_old_one_and_takes_nothing_from_it(committee: Committee) -> None:
-    """What a change of committee or rule comes to: a fresh epoch under the same key id, which waits for operators."""
+    """A change of committee or rule leads to a fresh epoch under the same key id, which waits for operators."""
     _, before = certificate_of(committee, "key-1", 1)
     plan = committee.plan("key-1", 2, certificate=before.digest, policy=HOURLY)
     assert plan.kind is Kind.GENERATE

@@ -188,7 +188,7 @@ def test_a_copy_is_whole_where_the_file_system_does_not_help(tmp_path: Path, mon
 
 
 def refused(reason: Reason, key: DataKey, source: Path, target: Path) -> None:
-    """Not decrypted, and nothing is left that looks like it was."""
+    """Assert that decryption is refused, and leaves no file that looks like a result."""
     before = sorted(target.parent.iterdir())
     with pytest.raises(KeyquorumError) as caught:
         key.decrypt(source, target)

@@ -46,7 +46,10 @@ class Cluster:
         self.key_check = derivation.key_check(self.root, CONTEXT)
 
     def answer(self, name: str, lies: Iterable[int] = (), tale: str = "") -> dict[int, bytes]:
-        """A custodian's answer with some values replaced: by ``tale``, the same for all who tell it."""
+        """Return a custodian's answer with false values at ``lies``.
+
+        Liars with the same ``tale`` give the same values.
+        """
         out = {i: self.contributions[i] for i in self.quorum.indices_of(name)}
         return out | {i: hashlib.sha256(f"{tale} {i}".encode()).digest() for i in lies}
 
@@ -232,9 +235,10 @@ def test_a_derived_key_does_not_show_its_root() -> None:
 @settings(max_examples=60, deadline=None)
 @given(quorums(max_size=5))
 def test_any_quorum_derives_and_no_unqualified_set_can(quorum: Quorum) -> None:
-    """G4: any quorum derives; no set of answers short of one does, for it lacks at least one seed entirely.
+    """G4: any quorum derives the key. A smaller set cannot, because it lacks at least one seed entirely.
 
-    The derivation is symmetric, so that a missing 32-byte seed leaves a quantum computer a 256-bit search and no more.
+    The derivation uses only symmetric cryptography, so a missing 32-byte seed leaves even a quantum computer with a
+    256-bit search.
     """
     cluster = Cluster(quorum)
     for chosen in subsets(quorum.ids):
@@ -366,7 +370,7 @@ def test_two_against_two_gives_a_key_and_blames_neither() -> None:
 
 
 def test_one_word_against_another_blames_nobody_even_when_only_one_of_them_can_be_spared() -> None:
-    """Without the liar the rest would not qualify, without its victim it would: no reason to believe the liar."""
+    """The rest qualifies without the victim, but not without the liar. That is no reason to believe the liar."""
     rule = {
         "any_of": [
             {"at_least": 2, "of": ["liar", "z"]},
@@ -503,7 +507,7 @@ def test_lies_that_cancel_neither_change_the_key_nor_pin_blame_on_the_honest() -
 
 
 class Gang:
-    """Custodians that are no quorum and lie as they like: together or against each other, also so that lies cancel."""
+    """Less than a quorum of custodians, who lie freely: together, against each other, or with lies that cancel."""
 
     def __init__(self, data: st.DataObject, cluster: Cluster) -> None:
         outside = data.draw(st.sampled_from(cluster.quorum.maximal_unqualified_sets))
@@ -519,7 +523,7 @@ class Gang:
 @settings(max_examples=300, deadline=None)
 @given(st.data())
 def test_no_quorum_of_liars_confirms_a_lie_or_has_the_honest_blamed(data: st.DataObject) -> None:
-    """Neither when the key is new, nor later, when its check meets the same lies again."""
+    """This holds when the key is new, and later when its key check meets the same lies again."""
     quorum = data.draw(quorums(max_size=7))
     cluster = Cluster(quorum)
     gang = Gang(data, cluster)

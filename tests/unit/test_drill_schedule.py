@@ -23,7 +23,7 @@ DAY = 86400
 
 
 class Drills:
-    """What a schedule knows of them: each passes at once, at ``now``."""
+    """The part of the drills that a schedule sees. Each drill passes immediately, at ``now``."""
 
     def __init__(self, **schedule: int) -> None:
         self.settings = DrillSettings("canary", "public", {name.replace("_", "-"): at for name, at in schedule.items()})

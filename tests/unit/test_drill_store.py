@@ -72,7 +72,7 @@ def test_one_drill_at_a_time_over_all_coordinators(database: Database) -> None:
 
 
 class Blind:
-    """A session that sees no other drill, as READ COMMITTED lets two see none that begin at once."""
+    """A session that sees no other drill. Under READ COMMITTED, this happens when two drills begin at the same time."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -103,7 +103,8 @@ def test_a_drill_is_taken_only_when_nobody_has_spoken_for_it(database: Database)
     assert taken(database, THERE, LATER + 4) == []
     (left,) = database.run_write(lambda session: store.take(session, THERE, LATER + 5))
     assert (left.drill_id, left.running, left.lift) == (ONE, True, b"lift")
-    # It is the other's now, for as long as that one lives: the first hears it at its next beat, and cannot report it.
+    # The other coordinator now owns the drill while it lives. The first learns that at its next heartbeat, and cannot
+    # report the drill.
     assert not database.run_write(lambda session: store.beat(session, ONE, HERE, LATER + 6))
     assert taken(database, HERE, LATER + 6) == []
     refused(Reason.STATE, end, database, HERE)
@@ -142,5 +143,5 @@ def test_how_kinds_went_is_told_by_their_last_run_and_the_last_that_passed(datab
     assert database.run_read(store.kinds) == {}
     went(ONE, AT, Outcome.PASSED, 2000)
     assert database.run_read(store.kinds) == {"repair": store.KindRecord(AT + 2, AT + 2, True, 5, None, 2000)}
-    went(TWO, AT + 100, Outcome.INTERRUPTED, 1000)  # a run: what is scheduled does not begin again at once
+    went(TWO, AT + 100, Outcome.INTERRUPTED, 1000)  # counts as a run, so the schedule does not restart it at once
     assert database.run_read(store.kinds) == {"repair": store.KindRecord(AT + 101, AT + 2, False, 5, None, 1000)}

@@ -56,7 +56,7 @@ def test_gpus_are_bound_by_all_other_evidence_and_each_gpu_by_challenge_and_key(
     assert DOCUMENT.report_data() == report_data(b"hpke", b"\x03" * 1984, DOCUMENT.challenge())
     for items in ((GPUS[1], GPUS[0], *DOCUMENT.items), (GPUS[0], *DOCUMENT.items)):
         assert replace(document, items=items).report_data() != document.report_data()
-    # Endorsements may be fetched anew without new evidence.
+    # Endorsements may be fetched again without new evidence.
     again = (replace(GPUS[0], endorsements=(b"rim",)), GPUS[1], *DOCUMENT.items)
     assert replace(document, items=again).report_data() == document.report_data()
 

@@ -105,12 +105,12 @@ async def test_a_stalled_stream_is_hedged_over_a_second_one(committee: FakeCommi
     async with Fanout(committee.roster, committee.coordinator, deadline=60, hedge_at_least=HEDGE) as hedging:
         arrivals = await collect(hedging.release(request()))
         assert shares(arrivals) == set(committee.custodians)
-        # The first stream is open still, and silent: nothing but hedging sent the request again, over a second one.
+        # The first stream is still open and silent, so only hedging can have sent the request again on a second one.
         request_id = arrivals["jp-1"].answer.request_id
         first, second = stalled.asked
         assert stalled.asked == {first: [request_id], second: [request_id]}
         assert {first, second} <= stalled.open
-        # What was measured is the wait for the answer, from the request's being sent: it was hedged no sooner.
+        # The latency runs from sending the request to the answer. It shows that hedging did not start early.
         assert hedging.links["jp-1"].latency.mean >= HEDGE
 
 

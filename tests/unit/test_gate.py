@@ -351,7 +351,7 @@ def test_a_recipient_key_of_another_suite_is_refused(committee: Committee, node:
 
 
 def test_under_a_roster_that_names_no_ledger_nothing_is_released(tmp_path: Path) -> None:
-    """No ledger is not an easier gate: it is none that opens."""
+    """A missing ledger does not relax the gate: the gate stays closed."""
     clock = Clock()
     committee = build_committee(tmp_path, clock=clock, with_log=False)
     committee.generate()
@@ -370,7 +370,7 @@ def test_under_a_roster_that_names_no_ledger_nothing_is_released(tmp_path: Path)
 
 
 def test_a_checkpoint_is_taken_even_where_the_release_it_came_with_is_refused(committee: Committee, node: Node) -> None:
-    """Requests behind it over the same stream rest on it."""
+    """Later requests on the same stream depend on that checkpoint."""
     envelope = signed(committee)
     good = ReleaseRequest(envelope, b"", committee.leaf(envelope, b"").to_bytes())
     inclusion = committee.ledger.append(good.leaf)
@@ -436,7 +436,7 @@ def _attacks(committee: Committee, worker: tuple[RecipientKey, Identity]) -> dic
 def test_g2_every_custodian_refuses_by_itself_whatever_the_others_answered(
     committee: Committee, worker: tuple[RecipientKey, Identity], check: str
 ) -> None:
-    """G2: nobody's word stands in for evidence. Each custodian judges the bytes; none asks another or the caller."""
+    """G2: no claim replaces evidence. Each custodian judges the bytes itself, and asks neither peers nor the caller."""
     request = _attacks(committee, worker)[check]()
     for name, node in committee.nodes.items():
         with pytest.raises(KeyquorumError) as caught:
@@ -461,7 +461,7 @@ def test_g8_a_refusal_says_what_was_expected_and_changes_nothing(
 
 
 def test_g8_a_release_that_cannot_be_recorded_is_not_answered(committee: Committee, node: Node) -> None:
-    """A full disk: no share leaves that this custodian would not remember."""
+    """With a full disk, the custodian gives out no share that it could not record."""
     request = committee.owner_request()
     (pages,) = node.keystore._db.execute("PRAGMA page_count").fetchone()
     node.keystore._db.execute(f"PRAGMA max_page_count = {pages}")

@@ -27,7 +27,10 @@ async def committee() -> AsyncIterator[FakeCommittee]:
 
 @pytest.fixture
 async def fanout(committee: FakeCommittee) -> AsyncIterator[Fanout]:
-    """One takes no groups, as an older release does; one small ones; three more than are ever sent."""
+    """One custodian accepts no groups, like an older release.
+
+    One accepts small groups, and three accept more than are ever sent.
+    """
     for name, group in (("ch-1", 0), ("de-1", 3), ("de-2", 99), ("is-1", 99), ("jp-1", 99)):
         committee.custodians[name].behaviour.group = group
     async with Fanout(committee.roster, committee.coordinator, deadline=20, hedge_at_least=60) as fanout:
@@ -38,7 +41,7 @@ async def fanout(committee: FakeCommittee) -> AsyncIterator[Fanout]:
 
 
 async def ask(fanout: Fanout, count: int, manifest: bytes = b"manifest") -> list[tuple[str, dict[str, str]]]:
-    """Releases begun at once: each one's id, and by custodian the id that its share came under."""
+    """Start releases at the same time. Return each one's id, and by custodian the id that came with its share."""
     requests = [pb.ReleaseRequest(manifest=manifest, leaf=b"leaf %d" % number) for number in range(count)]
     releases = [fanout.release(request) for request in requests]
 

@@ -34,7 +34,7 @@ def known(database: Database, *described: dict[tuple[str, int], str], **stored: 
 
 def test_what_a_ceremony_made_active_is_so_whatever_a_minority_still_says(database: Database) -> None:
     found = known(database, {("k", 1): "active"}, {("k", 2): "pending"}, {}, epoch_1="retired", epoch_2="active")
-    assert (found.state("k", 2), found.state("k", 1)) == ("active", "active")  # of the old one, custodians judge
+    assert (found.state("k", 2), found.state("k", 1)) == ("active", "active")  # custodians decide about the old one
 
 
 def test_what_custodians_describe_counts_where_this_coordinator_heard_of_no_ceremony(database: Database) -> None:

@@ -19,7 +19,7 @@ TERMS = LeaseTerms(60, 20)
 
 
 class Clock:
-    """Goes on by a step whenever it is read, so that nothing waits for real time."""
+    """A clock that advances by a step each time it is read, so that nothing waits for real time."""
 
     def __init__(self, step: float = 0.0) -> None:
         self.now = 1000.0

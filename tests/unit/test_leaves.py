@@ -76,7 +76,7 @@ def test_the_types_are_those_of_the_design() -> None:
 
 
 def test_members_are_pinned() -> None:
-    """A member more or less is another version."""
+    """Adding or removing a member requires a new version."""
     found = {
         kind.TYPE: (kind.VERSION, " ".join(sorted(field.name for field in dataclasses.fields(kind))))
         for kind in (
@@ -131,7 +131,7 @@ def test_the_bytes_of_a_leaf_are_pinned() -> None:
 
 
 def test_no_member_takes_a_free_text() -> None:
-    """What a person could be named in: strings of words, an address, a path."""
+    """No member accepts text that could name a person: words, an address or a path."""
     for vector in GOOD:
         members = json.loads(vector["data"])
         for name, value in members.items():

@@ -64,7 +64,10 @@ def reason_of(data: bytes, log: LogKeys = LOG.keys) -> Reason:
 
 
 def with_text(text: bytes) -> bytes:
-    """``text`` under lines that would be good if they were over it; only for what is refused before they matter."""
+    """Return a note with ``text`` and the signature lines of another text.
+
+    Use it only for input that is refused before signatures are checked.
+    """
     return Note(text, SIGNED.note.signatures).encode()
 
 

@@ -80,7 +80,7 @@ ROOTS = [naive_root(LEAVES[:size]) for size in range(len(LEAVES) + 1)]
 
 
 def directions(index: int, size: int) -> list[bool]:
-    """For each hash of an inclusion proof, whether it stands left of the path."""
+    """For each hash of an inclusion proof, whether it is to the left of the path."""
     if size == 1:
         return []
     k = split(size)
@@ -158,8 +158,8 @@ def test_every_change_to_an_inclusion_proof_is_refused(size: int) -> None:
                 assert not holds(verify_inclusion, LEAVES[other], index, size, proof, root)
         for other in range(24):
             assert holds(verify_inclusion, leaf, index, size, proof, ROOTS[other]) == (other == size)
-            # A proof does not name the tree's size: sizes under which it takes the same turns are told apart only by
-            # the checkpoint that signs size and root together.
+            # A proof does not name the tree's size. If two sizes give the same path, only the checkpoint, which signs
+            # size and root together, tells them apart.
             same = index < other and directions(index, other) == directions(index, size)
             assert holds(verify_inclusion, leaf, index, other, proof, root) == same
         assert not holds(verify_inclusion, leaf[:-1], index, size, proof, root)

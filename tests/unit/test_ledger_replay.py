@@ -179,7 +179,7 @@ def test_a_fork_is_told_from_tiles_that_were_served_wrong(log: TestLog) -> None:
     error = refusal(lambda: replay(at(forked, 777), 777, forked.root(), past))
     assert error.reason is Reason.LEDGER_FORK
     assert past.root.hex() in error.expected
-    # The old tree's tiles under the new root: nothing that the log signed, and so no proof of a fork.
+    # The log never signed the old tree's tiles under the new root, so they are not proof of a fork.
     error = refusal(lambda: replay(at(forked, 777), 777, log.root(), past))
     assert error.reason is Reason.LEDGER_PROOF
 

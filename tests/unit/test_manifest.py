@@ -303,7 +303,10 @@ def test_an_opening_that_breaks_a_rule_cannot_be_made(change: dict[str, Any]) ->
 
 
 def test_every_bit_of_an_opening_counts() -> None:
-    """A flipped bit is refused, or is other content written canonically: never this opening written otherwise."""
+    """A flipped bit is refused, or gives other content in canonical form.
+
+    It is never a second encoding of this opening.
+    """
     data = OPENING.payload()
     for bit in range(8 * len(data)):
         twin = bytearray(data)

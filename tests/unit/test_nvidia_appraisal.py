@@ -106,7 +106,7 @@ def test_a_report_for_another_challenge_is_refused() -> None:
     refused(Reason.MALFORMED, lambda: accept(nonce=b""))
 
 
-# The driver's word
+# What the driver reports
 
 
 @pytest.mark.parametrize(

@@ -292,7 +292,10 @@ requests = alike().map(lambda found: found[0])
 @pytest.mark.parametrize("condition", CONDITIONS)
 @pytest.mark.parametrize("base", [0, 1])
 def test_what_is_remembered_tells_apart_whatever_a_condition_can(condition: str, base: int) -> None:
-    """Every value in every place, from two ends, twice: once asked, once remembered."""
+    """Tries every value in every place, from two starting points.
+
+    Each runs twice: first evaluated, then from the cache.
+    """
     scope = 'action == Action::"release"' if "logged" in condition or "is Worker" in condition else JOBS
     engine = p.engine(f'@id("it") permit(principal, {scope}, resource) when {{ {condition} }};')
     one = {name: values[base % len(values)] for name, values in VARIED.items()} | {"to_worker": True}

@@ -11,7 +11,7 @@ from keyquorum_coordinator.custodians.priority import Precedence
 
 
 class Clock:
-    """Time that passes only where something waits for it."""
+    """A clock that advances only when something sleeps."""
 
     def __init__(self) -> None:
         self.now = 1000.0

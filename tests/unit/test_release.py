@@ -195,7 +195,7 @@ def test_every_bit_of_an_answer_counts() -> None:
 
 
 def test_every_bit_of_a_leaf_counts() -> None:
-    """A flipped bit is refused, or is another leaf with another hash: never the same leaf written otherwise."""
+    """A flipped bit is refused, or gives another leaf with another hash. It is never a second encoding of this leaf."""
     data = LEAF.to_bytes()
     for bit in range(8 * len(data)):
         twin = bytearray(data)

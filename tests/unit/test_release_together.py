@@ -43,7 +43,9 @@ class Scene:
         self.committee.generate()
 
     def anew(self) -> Committee:
-        """Hours later: no lease runs, nobody is in quarantine, the owner's hour is empty."""
+        """Move on by hours, so that no lease runs, no worker is in quarantine, and the owner's hourly quota is
+        unused.
+        """
         self.clock.now += 7200
         for node in self.committee.nodes.values():
             for entry in node.quarantine.entries():
@@ -137,15 +139,17 @@ def test_a_commit_that_fails_fails_those_in_it_and_leaves_nothing_of_them(
         assert told(node.gate.release_together(requests)) == ["STORAGE", "WRONG_JOB", *["STORAGE"] * (QUOTA - 1)]
     assert not any(recorded(node, *requests))
     assert node.leases.all(int(committee.clock())) == ()
-    # Nothing of it is in memory either: the worker's first release is a first one, and the owner's hour is empty.
+    # Nothing remains in memory either: the worker's next release counts as its first, and the owner's quota is unused.
     assert told(node.gate.release_together(requests)) == ["Answer", "WRONG_JOB", *["Answer"] * (QUOTA - 1)]
     assert [lease.renewals for lease in node.leases.all(int(committee.clock()))] == [0]
     assert told(node.gate.release_together([asking.owner()])) == ["QUOTA"]
 
 
 def test_what_is_written_for_one_of_them_keeps_the_releases_before_it(committee: Committee, node: Node) -> None:
-    """The second shows that the machine is another one than that of the first, a moment ago: it is quarantined, and
-    the lease that the first began is revoked although it was not committed yet."""
+    """The second request shows a different machine than the first.
+
+    The worker is quarantined, and the first request's lease is revoked although it was not committed yet.
+    """
     asking, other = Asking(committee), Asking(committee)
     requests = [asking.worker(), asking.worker(chip=1), asking.worker(), other.owner()]
     assert told(node.gate.release_together(requests)) == ["Answer", "PROVENANCE", "QUARANTINED", "Answer"]
@@ -188,7 +192,7 @@ def test_killed_at_the_commit_it_remembers_all_or_nothing_and_then_answers(
     node = committee.nodes["ch-1"]
     assert recorded(node, *requests) == [when == "after"] * 3
     again = [committee.logged(each) for each in requests]
-    # Nobody was answered, so all ask again; the worker's evidence was over a window that went with the process.
+    # No request was answered, so all are repeated. The worker's evidence used a window that was lost with the process.
     assert told(node.gate.release_together([again[0], again[2]])) == ["Answer", "Answer"]
     assert recorded(node, *requests) == [True, when == "after", True]
 

@@ -74,7 +74,7 @@ def full_keystore(path: Path, sealing: Wrapping) -> Keystore:
 
 
 def computed(seeds: Mapping[int, Seed]) -> dict[int, bytes]:
-    """What seeds give, wherever they are."""
+    """Return a MAC from each seed, whether it is in memory or in a token."""
     out = {}
     for index, seed in seeds.items():
         assert isinstance(seed, bytes | TokenSeed)
@@ -269,7 +269,7 @@ def test_seeds_to_a_token_with_deaths_at_any_statement_leave_nothing_there_after
             assert (len(wrapping), len(seeds)) == (1, 2 * len(SEEDS))
             for key in (*wrapping, *seeds):  # as the file goes back to what it was, so does the token
                 opened.destroy(key)
-        else:  # this one wasn't: the next change of scheme is, and finds one death's leftovers, not all deaths'
+        else:  # this start was not; the next change of scheme is, and finds only one death's leftovers
             most = max(most, len(wrapping))
             assert len(wrapping) <= 1
             assert len(seeds) <= 2 * len(SEEDS)

@@ -120,7 +120,7 @@ def worker(committee: Committee) -> Worker:
 
 
 def put(committee: Committee, version: int, document: dict[str, object], *, lifetime: int = 10**9) -> None:
-    """As the operator drops it into the folder of ``ch-1``: no coordinator has a hand in it."""
+    """Put the document into the folder of ``ch-1``, like its operator would. No coordinator is involved."""
     made = dataclasses.replace(bulletin("revocations", document, version), expires_at=START + lifetime)
     target = committee.directory("ch-1") / "bulletins" / "revocations.json"
     partial = target.with_suffix(".partial")
@@ -173,7 +173,7 @@ def test_what_the_operators_revoked_gets_nothing_from_the_next_request_on_until_
         assert "seen elsewhere" in error.message
     else:
         assert error.actual == Reason.REVOKED
-    other = Worker(committee)  # whoever did not ask before is told the same, with no lease in between
+    other = Worker(committee)  # a worker that never asked gets the same answer, without a lease first
     if target not in ("job", "worker"):
         assert refused(node, other.request(), check).reason is Reason.REVOKED
     put(committee, 2, body(lifted=(entry(target, subject, "a mistake"),)))

@@ -14,7 +14,10 @@ WORDS = new_shares(2, 3)[2]
 
 
 class Terminal:
-    """What stands on it, and officers who wrote their words down, but for ``wrong`` of their answers."""
+    """A terminal that records what is visible, and officers who wrote their words down.
+
+    ``wrong`` of their answers are wrong.
+    """
 
     def __init__(self, wrong: int = 0) -> None:
         self.visible: list[str] = []
@@ -74,6 +77,6 @@ def test_files_are_for_their_officers_alone_and_never_overwritten(tmp_path: Path
     with pytest.raises(StateError) as caught:
         write_shares(tmp_path / "out", WORDS, 2, "ch-1")
     assert caught.value.reason is Reason.EXISTS
-    assert not made[0].exists()  # what it had made it took back
+    assert not made[0].exists()  # it removed the file that it had created
     with pytest.raises(UnavailableError):
         write_shares(made[1] / "in-a-file", WORDS, 2, "ch-1")

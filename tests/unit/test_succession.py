@@ -48,7 +48,7 @@ def test_vector(name: str) -> None:
      "a custodian beside enough operators"],
 )  # fmt: skip
 def test_a_reader_that_pins_the_new_operators_opens_what_they_alone_signed(name: str) -> None:
-    """Workers and coordinators read a roster so, those of earlier releases too."""
+    """This is how workers and coordinators read a roster, also those of earlier releases."""
     signed = envelope(VECTORS[name])
     following = open_successor(signed, CURRENT)
     pinned = following.operator_identities()

@@ -38,7 +38,7 @@ def test_the_smallest_fatal_loss_is_what_trying_every_loss_finds(quorum: Quorum,
     assert len(found.fatal_jurisdictions_example) == found.fatal_jurisdictions
     lost = {name for name in there if law[name] in found.fatal_jurisdictions_example}
     assert not quorum.is_qualified(there - lost)
-    # Who may not be lost next: exactly those whose own loss is fatal.
+    # The indispensable custodians are exactly those whose loss alone is fatal.
     fatal_alone = {name for name in there if found.quorum and not quorum.is_qualified(there - {name})}
     assert set(found.indispensable) == fatal_alone
     assert set(found.indispensable_jurisdictions) == {

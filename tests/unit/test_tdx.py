@@ -298,7 +298,7 @@ def with_unused_bit(der: bytes) -> bytes:
 
 
 def test_a_signature_that_leaves_bits_unused_is_refused_though_the_library_takes_it() -> None:
-    """Nobody signs that number: whoever carries the collateral could change it, and its digest."""
+    """The number of unused bits is not signed. Anyone who carries the collateral could change it, and so its digest."""
     vendor = IntelVendor()
     while vendor.tcb.signature[-1] & 1:
         vendor.tcb = certificate(
@@ -493,7 +493,7 @@ def test_attributes_that_take_nothing_away_are_allowed(allowed: str) -> None:
 
 
 class PanicException(BaseException):
-    """Named as PyO3 names it, and as little an :class:`Exception`."""
+    """Has the same name as PyO3's, and is likewise not an :class:`Exception`."""
 
 
 def test_a_panic_in_the_library_is_a_refusal_and_an_interrupt_is_not() -> None:
@@ -518,7 +518,7 @@ def test_whatever_the_library_says_is_a_refusal_with_a_reason(text: str, reason:
 
 
 def claims_with(change: Callable[[dict[str, Any]], object]) -> Callable[[], object]:
-    """Check 5 on claims that the library could have made, were it wrong."""
+    """Run check 5 on claims that a faulty library could have returned."""
     quote = parse_quote(intel_vendor().quote())
     chain = parse_pck_chain(quote.pck_chain)
     collateral = parse_collateral(good_collateral())

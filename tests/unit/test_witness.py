@@ -47,7 +47,7 @@ def test_a_leaf_that_the_log_shows_and_a_quorum_vouches_for_passes(scene: Scene)
 
 
 def test_older_checkpoints_accepted_before_still_show_their_leaves(scene: Scene) -> None:
-    """Requests under way name the checkpoint they were sent with, while others have moved the custodian on."""
+    """Requests in flight name the checkpoint that they were sent with, while other requests advance the custodian."""
     shown = [(b"%d" % number, scene.show(b"%d" % number)) for number in range(20)]
     for leaf, inclusion in shown:
         scene.witness.require_shown(leaf_hash(leaf), inclusion)
@@ -82,7 +82,7 @@ def test_the_same_again_writes_nothing(scene: Scene) -> None:
     scene.witness.update(update)
     before = scene.keystore._db.total_changes
     scene.witness.update(update)
-    scene.witness.update(scene.log.update(3))  # signed anew, the same tree
+    scene.witness.update(scene.log.update(3))  # the same tree, signed again
     assert scene.keystore._db.total_changes == before
 
 
@@ -199,7 +199,7 @@ def test_sixteen_lines_with_strangers_are_fine(scene: Scene) -> None:
 
 @pytest.mark.parametrize("change", ["short", "long", "swapped", "none", "of another log"])
 def test_a_bad_consistency_proof_is_refused_and_stops_nothing(scene: Scene, change: str) -> None:
-    """Anybody between could have spoilt it: an alarm would let them stop this custodian for good."""
+    """Anyone on the path could have damaged the proof. An alarm would let them stop this custodian permanently."""
     scene.log.fill(5)
     scene.vouch()
     scene.log.fill(6)
@@ -311,7 +311,7 @@ def test_nothing_is_shown_before_a_quorum_vouched_or_long_after(scene: Scene) ->
     shown()
     scene.now -= CLOCK_SKEW
     shown()
-    scene.now -= 1  # a clock that was set back makes an old word no younger
+    scene.now -= 1  # setting the clock back does not refresh an old cosignature
     refused(Reason.LEDGER_UNWITNESSED, shown)
 
 
@@ -425,7 +425,7 @@ def test_clearing_an_alarm_takes_a_reason_and_keeps_the_evidence(scene: Scene) -
     assert (alarm.cleared_at, alarm.why) == (START + 60, "the log was rebuilt by mistake; operators agreed")
     scene.vouch()
     scene.witness.require_shown(leaf_hash(b"leaf"), inclusion)
-    # The same evidence again stops nothing: whoever has it could otherwise stop this custodian as often as they like.
+    # The same evidence does not stop the custodian again. Otherwise anyone who has it could do so repeatedly.
     assert isinstance(refused(Reason.LEDGER_FORK, lambda: scene.witness.update(fork.update(1))), RefusedError)
     scene.witness.require_shown(leaf_hash(b"leaf"), inclusion)
     assert len(scene.heard) == 1

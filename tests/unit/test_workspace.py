@@ -59,7 +59,7 @@ CLOCKS_AND_FILES = {"now", "utcnow", "today", "open"}
 
 
 def test_core_reads_no_clock_and_opens_no_file() -> None:
-    """import-linter forbids the modules; what is left are methods and builtins of permitted ones."""
+    """import-linter forbids the modules. This checks what remains: builtins, and methods of permitted modules."""
     found = []
     for path in sorted((ROOT / "core" / "keyquorum_core").rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):
@@ -110,7 +110,7 @@ PACKAGES = ("core", "protos", "custodian", "coordinator", "client", "gpu_worker"
 
 
 def test_every_package_lists_its_modules() -> None:
-    """Those that were laid out with a list; a package without one has a name and modules that explain themselves."""
+    """This applies to packages whose docstring has a list. In the others, the names explain themselves."""
     wrong = {}
     for init in (path for package in PACKAGES for path in (ROOT / package).rglob("__init__.py")):
         listed = set(re.findall(r"^- ``(\w+)``: ", ast.get_docstring(ast.parse(init.read_text())) or "", re.MULTILINE))
