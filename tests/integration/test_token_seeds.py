@@ -108,7 +108,7 @@ def refusal(reason: Reason, call: object, *arguments: object) -> KeyquorumError:
 
 def test_generate_release_rotate_repair_and_destroy_with_seeds_in_the_token(committee: Committee, clock: Clock) -> None:
     committee.open_all()
-    before = derived(committee, 1)  # everyone agrees on every seed, whoever computes
+    before = derived(committee, 1)  # all agree on every seed, in or outside the token
     assert (in_token(committee), rows(committee)) == (2, 2)
     store = committee.open(ME).keystore
     refusal(Reason.UNSUPPORTED, store.seeds, store.epochs()[0])

@@ -338,7 +338,7 @@ def test_a_clock_set_back_brings_nothing_expired_back(
     install(INTERNAL)
     node.gate.release(committee.owner_request())
     real = clock.now
-    clock.now = real - 50  # a small correction: time stands still
+    clock.now = real - 50  # a small correction: the kept time pauses
     node.gate.release(committee.owner_request())
     clock.now = real - 500
     with pytest.raises(KeyquorumError) as caught:
