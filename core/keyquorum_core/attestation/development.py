@@ -268,7 +268,8 @@ class DevelopmentVendor:
         if not isinstance(ark_key, rsa.RSAPrivateKey) or not isinstance(ask_key, rsa.RSAPrivateKey):
             raise _unreadable("ark-key.pem", "RSA keys")
         ark = _der(files, "ark.pem")
-        subject = x509.load_der_x509_certificate(ark).subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+        with x509_guard(lambda _: _unreadable("ark.pem", "a development root")):
+            subject = x509.load_der_x509_certificate(ark).subject.get_attributes_for_oid(NameOID.COMMON_NAME)
         line = str(subject[0].value).removeprefix(f"{DEVELOPMENT_PREFIX}ARK-") if subject else ""
         if line not in list(Product):
             raise _unreadable("ark.pem", "a development root")

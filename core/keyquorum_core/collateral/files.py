@@ -13,6 +13,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.x509 import ocsp
 
+from keyquorum_core.attestation.formats.x509_files import is_pem, load_certificates, load_crl
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.attestation.nvidia.ocsp import MAX_AGE
 from keyquorum_core.encoding.names import check
@@ -41,6 +42,7 @@ INTEL_MEMBERS: Final = {
     "intel-root-crl": ("root_ca_crl",),
 }
 """Each of Intel's files is a JSON object with these members of a quote's collateral."""
+_PEM_START: Final = b"-----"
 _IN_XML: Final = re.compile(rb"X509Certificate>([A-Za-z0-9+/=\s]{64,})</")
 
 
@@ -84,13 +86,14 @@ def reading(what: str) -> Iterator[None]:
 
 def certificates_in(data: bytes) -> list[x509.Certificate]:
     """The certificates in DER, in PEM or in a RIM. Use it inside :func:`reading`."""
-    if data.lstrip().startswith(b"-----"):
-        return x509.load_pem_x509_certificates(data)
+    if is_pem(data, _PEM_START):
+        return load_certificates(data, _PEM_START)
     return [x509.load_der_x509_certificate(each) for each in [*map(base64.b64decode, _IN_XML.findall(data))] or [data]]
 
 
 def crl_in(data: bytes) -> x509.CertificateRevocationList:
-    return x509.load_pem_x509_crl(data) if data.lstrip().startswith(b"-----") else x509.load_der_x509_crl(data)
+    """The revocation list in DER or PEM. Use it inside :func:`reading`."""
+    return load_crl(data, _PEM_START)
 
 
 def json_in(data: bytes) -> Fields:

@@ -9,5 +9,6 @@
 - ``pe_image``: PE images, for measurements of kernels
 - ``reference_members``: members that several sections of the reference values have
 - ``tcg_event_log``: event logs of firmware, in the TCG's form
+- ``x509_files``: loads X.509 certificates and revocation lists from PEM or DER
 - ``x509_guard``: handles the errors and warnings of the parser for X.509 certificates
 """

@@ -40,6 +40,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID, ObjectIdentifier, SignatureAlgorithmOID
 
+from keyquorum_core.attestation.formats.x509_files import as_der, is_pem
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -157,14 +158,10 @@ def read_certificates(files: Sequence[bytes]) -> tuple[bytes, ...]:
     """
     if sum(len(each) for each in files) > _MAX_BYTES:
         raise MalformedError(Reason.TOO_LARGE, "the certificates are too large", expected=f"at most {_MAX_BYTES} bytes")
-    ders: list[bytes] = []
-    for each in files:
-        if not each.lstrip().startswith(b"-----BEGIN"):
-            ders.append(each)
-            continue
-        with x509_guard(_malformed):
-            ders += [pem.public_bytes(Encoding.DER) for pem in x509.load_pem_x509_certificates(each)]
-    return tuple(ders)
+    if not any(map(is_pem, files)):  # the usual case on the release path, which needs no guard
+        return tuple(files)
+    with x509_guard(_malformed):
+        return tuple(as_der(files))
 
 
 def verify_chain(

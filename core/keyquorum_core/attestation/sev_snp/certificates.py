@@ -34,6 +34,7 @@ from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKey
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID, SignatureAlgorithmOID
 
+from keyquorum_core.attestation.formats.x509_files import as_der
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp.products import Product
@@ -223,12 +224,7 @@ def _parse(endorsements: tuple[bytes, ...]) -> list[_Certificate]:
     its key and hwID.
     """
     with x509_guard(_unreadable):
-        ders: list[bytes] = []
-        for each in endorsements:
-            if each.lstrip().startswith(b"-----BEGIN"):
-                ders += [pem.public_bytes(Encoding.DER) for pem in x509.load_pem_x509_certificates(each)]
-            else:
-                ders.append(each)
+        ders = as_der(endorsements)
         if len(ders) != 3:
             raise _broken("certificates", "VCEK or VLEK, ASK and ARK", f"{len(ders)} certificates")
         return [_facts(each) for each in ders]

@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import SignatureAlgorithmOID
 
+from keyquorum_core.attestation.formats.x509_files import PEM_CRL, is_pem, load_crl
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
@@ -30,7 +31,6 @@ __all__ = ["Issued", "SnpRevocation", "looks_like_crl", "verify_crls"]
 _PSS = padding.PSS(mgf=padding.MGF1(hashes.SHA384()), salt_length=48)
 _MAX_CRL_BYTES = 64 << 10
 _MAX_CRLS = 2
-_PEM = b"-----BEGIN X509 CRL"
 _KNOWN = (x509.CRLNumber, x509.AuthorityKeyIdentifier)
 
 
@@ -61,7 +61,7 @@ def looks_like_crl(data: bytes) -> bool:
 
     In DER, the signed part of a CRL starts with its version as an INTEGER. In a certificate, the version has a tag [0].
     """
-    if data.lstrip().startswith(_PEM):
+    if is_pem(data, PEM_CRL):
         return True
     at = 0
     for _ in range(2):  # skip the headers of the outer sequence and of the signed one
@@ -122,8 +122,7 @@ class _Crl:
 def _parse(data: bytes) -> _Crl:
     """Check 1."""
     with x509_guard(lambda error: _malformed("a CRL in DER or PEM", error)):
-        pem = data.lstrip().startswith(_PEM)
-        crl = x509.load_pem_x509_crl(data) if pem else x509.load_der_x509_crl(data)
+        crl = load_crl(data)
         der = crl.public_bytes(Encoding.DER)
         strange = [
             each.oid.dotted_string for each in crl.extensions if each.critical or not isinstance(each.value, _KNOWN)
@@ -131,7 +130,7 @@ def _parse(data: bytes) -> _Crl:
         after = crl.next_update_utc
         if strange or after is None:
             raise _malformed("a next update, and no unknown extensions", ", ".join(strange)[:200] or "no next update")
-        if (not pem and der != data) or not der.endswith(b"\0" + crl.signature):
+        if (not is_pem(data, PEM_CRL) and der != data) or not der.endswith(b"\0" + crl.signature):
             raise _malformed("exactly one CRL, with a signature of whole bytes", "another encoding")
         return _Crl(
             issuer=crl.issuer.public_bytes(),

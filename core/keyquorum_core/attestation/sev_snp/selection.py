@@ -16,6 +16,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding
 
+from keyquorum_core.attestation.formats.x509_files import load_certificates, load_crl
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.attestation.sev_snp.report import Report, parse_report
 from keyquorum_core.attestation.sev_snp.revocation import looks_like_crl
@@ -52,7 +53,7 @@ def select_endorsements(report: bytes, files: Sequence[bytes], now: int) -> tupl
 def _certificates(file: bytes) -> list[x509.Certificate]:
     """The certificates in a file. A file that cannot be read contains none."""
     with suppress(MalformedError), x509_guard(_unreadable):
-        return x509.load_pem_x509_certificates(file) if _is_pem(file) else [x509.load_der_x509_certificate(file)]
+        return load_certificates(file)
     return []
 
 
@@ -77,15 +78,11 @@ def _one_by(issuer: x509.Certificate, issued: Sequence[x509.Certificate], files:
     key, serials = issuer.public_key(), {each.serial_number for each in issued}
     ranks = {}
     for file in files:
-        crl = x509.load_pem_x509_crl(file) if _is_pem(file) else x509.load_der_x509_crl(file)
+        crl = load_crl(file)
         if crl.issuer == issuer.subject and isinstance(key, rsa.RSAPublicKey) and crl.is_signature_valid(key):
             ranks[file] = (any(each.serial_number in serials for each in crl), crl.last_update_utc)
     best = max(ranks, key=ranks.__getitem__, default=None)
     return [file for file in files if file == best or file not in ranks]
-
-
-def _is_pem(file: bytes) -> bool:
-    return file.lstrip().startswith(b"-----BEGIN")
 
 
 def _unreadable(error: str) -> MalformedError:
