@@ -6,12 +6,15 @@ An appraisal is a list of findings. A custodian refuses at the first failed one 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
+from typing import TypeVar
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 
-__all__ = ["Finding", "attempt", "finding", "require", "under"]
+__all__ = ["Finding", "attempt", "closest", "finding", "require", "root_finding", "under"]
+
+_Image = TypeVar("_Image")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,23 @@ def finding(
     if not ok:
         refusal = RefusedError(reason, message, expected=expected, actual=actual, next_step=next_step, details=details)
     return Finding(field, str(expected), str(actual), refusal)
+
+
+def root_finding(root: str, allowed: Collection[str], field: str = "root") -> Finding:
+    """The finding for the check that the reference values name the root of genuine evidence."""
+    return finding(
+        root in allowed,
+        field,
+        Reason.ROOT_NOT_PINNED,
+        "the reference values do not name this root",
+        expected=", ".join(sorted(allowed)) or "no root of this kind is accepted",
+        actual=root,
+    )
+
+
+def closest(compared: Iterable[tuple[_Image, list[Finding]]]) -> tuple[_Image, list[Finding]] | None:
+    """The first of the images with the fewest failed findings, and its findings. ``None`` if there is no image."""
+    return min(compared, key=lambda pair: sum(not each.ok for each in pair[1]), default=None)
 
 
 def attempt(field: str, expected: str, check: Callable[[], str]) -> Finding:

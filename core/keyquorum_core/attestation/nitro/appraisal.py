@@ -25,7 +25,7 @@ import hmac
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.findings import Finding, finding, require
+from keyquorum_core.attestation.findings import Finding, finding, require, root_finding
 from keyquorum_core.attestation.nitro.reference import REQUIRED_PCRS, NitroImage, NitroReferenceValues
 from keyquorum_core.attestation.nitro.verify import VerifiedDocument
 from keyquorum_core.errors import Reason
@@ -94,14 +94,7 @@ def evaluate(
         ),
         check_debug(verified),
         *check_can_bind(verified),
-        finding(
-            verified.root in allowed,
-            "root",
-            Reason.ROOT_NOT_PINNED,
-            "the reference values do not name this root",
-            expected=", ".join(sorted(allowed)) or "no root of this kind is accepted",
-            actual=verified.root,
-        ),
+        root_finding(verified.root, allowed),
         finding(
             now <= stale_after,
             "timestamp",

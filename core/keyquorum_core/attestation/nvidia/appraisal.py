@@ -35,7 +35,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.findings import Finding, attempt, finding, require, under
+from keyquorum_core.attestation.findings import Finding, attempt, finding, require, root_finding, under
 from keyquorum_core.attestation.nvidia.certificates import Certificate, Device
 from keyquorum_core.attestation.nvidia.evidence import PRODUCTION, GpuEvidence, NvidiaSettings
 from keyquorum_core.attestation.nvidia.ocsp import Revocation, looks_like_ocsp, require_responses, verify_revocation
@@ -231,14 +231,7 @@ def _roots(devices: Mapping[str, Device], rims: Sequence[Rim], reference: Nvidia
         *((f"rim {each.version}.root", each.root, reference.rim_roots, NVIDIA_RIM_ROOTS) for each in rims),
     ):
         allowed = ours if root in theirs else reference.development_roots
-        yield finding(
-            root in allowed,
-            field,
-            Reason.ROOT_NOT_PINNED,
-            "the reference values do not name this root",
-            expected=", ".join(sorted(allowed)) or "no root of this kind is accepted",
-            actual=root,
-        )
+        yield root_finding(root, allowed, field)
 
 
 def _gpu(

@@ -25,7 +25,7 @@ import hmac
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.findings import Finding, finding
+from keyquorum_core.attestation.findings import Finding, closest, finding, root_finding
 from keyquorum_core.attestation.inventory import Inventory
 from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp.reference import PLATFORM_INFO, SnpImage, SnpReferenceValues
@@ -125,14 +125,7 @@ def evaluate(
 def _root(verified: VerifiedReport, reference: SnpReferenceValues) -> Finding:
     root = verified.endorsement.root
     allowed = reference.roots if root in AMD_ROOTS else reference.development_roots
-    return finding(
-        root in allowed,
-        "root",
-        Reason.ROOT_NOT_PINNED,
-        "the reference values do not name this root",
-        expected=", ".join(sorted(allowed)) or "no root of this kind is accepted",
-        actual=root,
-    )
+    return root_finding(root, allowed)
 
 
 def _tcb(verified: VerifiedReport, reference: SnpReferenceValues, now: int, ends: list[int]) -> Iterator[Finding]:
@@ -202,16 +195,9 @@ def _platform(verified: VerifiedReport, reference: SnpReferenceValues) -> Iterat
 def _image(verified: VerifiedReport, reference: SnpReferenceValues, now: int) -> tuple[SnpImage | None, list[Finding]]:
     """Checks 7 and 8. Returns the best match among the images with this measurement."""
     report = verified.report
-    best: tuple[int, SnpImage | None, list[Finding]] | None = None
-    for image in reference.images:
-        if not hmac.compare_digest(image.measurement, report.measurement):
-            continue
-        findings = _compare(verified, image, now)
-        wrong = sum(not each.ok for each in findings)
-        if best is None or wrong < best[0]:
-            best = wrong, image, findings
-    if best is not None:
-        return best[1], best[2]
+    images = [each for each in reference.images if hmac.compare_digest(each.measurement, report.measurement)]
+    if best := closest((image, _compare(verified, image, now)) for image in images):
+        return best
     return None, [
         finding(
             False,

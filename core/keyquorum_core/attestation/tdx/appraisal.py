@@ -30,7 +30,7 @@ import hmac
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from keyquorum_core.attestation.findings import Finding, attempt, finding, require
+from keyquorum_core.attestation.findings import Finding, attempt, closest, finding, require, root_finding
 from keyquorum_core.attestation.tdx.event_log import check_event_log
 from keyquorum_core.attestation.tdx.quote import RTMR_COUNT
 from keyquorum_core.attestation.tdx.reference import TdxImage, TdxReferenceValues
@@ -83,14 +83,7 @@ def evaluate(
     allowed = reference.development_roots if verified.development else reference.roots
     findings = [
         about_attributes(verified, allow_sept_ve=reference.allow_sept_ve),
-        finding(
-            verified.root in allowed,
-            "root",
-            Reason.ROOT_NOT_PINNED,
-            "the reference values do not name this root",
-            expected=", ".join(sorted(allowed)) or "no root of this kind is accepted",
-            actual=verified.root,
-        ),
+        root_finding(verified.root, allowed),
         finding(
             now <= stale_after,
             "collateral.age",
@@ -190,16 +183,9 @@ def _tcb(verified: VerifiedQuote, reference: TdxReferenceValues, now: int, used:
 
 def _image(verified: VerifiedQuote, reference: TdxReferenceValues, now: int) -> tuple[TdxImage | None, list[Finding]]:
     """Check 8. Returns the best match among the images with this MRTD."""
-    best: tuple[int, TdxImage, list[Finding]] | None = None
-    for image in reference.images:
-        if not hmac.compare_digest(image.mrtd, verified.quote.mrtd):
-            continue
-        findings = list(_compare(verified, image, now))
-        wrong = sum(not each.ok for each in findings)
-        if best is None or wrong < best[0]:
-            best = wrong, image, findings
-    if best is not None:
-        return best[1], best[2]
+    images = [each for each in reference.images if hmac.compare_digest(each.mrtd, verified.quote.mrtd)]
+    if best := closest((image, list(_compare(verified, image, now))) for image in images):
+        return best
     return None, [
         finding(
             False,
