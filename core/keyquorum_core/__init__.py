@@ -22,10 +22,10 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``datasets``: data that is sealed to a quorum, and grants
 - ``encoding``: canonical JSON, strict parsing and names
 - ``job``: manifests, bundles and encrypted files
-- ``joining``: links, words, and what members believe of the coordinator's board
+- ``joining``: how members join a cluster, and which documents on the coordinator's board they accept
 - ``leaves``: the entries of the ledger
 - ``ledger``: the ledger's trees, proofs and signatures
-- ``operators``: rosters, bulletins and approvals
+- ``operators``: rosters and bulletins, which the operators sign
 - ``policy``: policies in Cedar
 - ``release``: requests for shares, and the answers
 """

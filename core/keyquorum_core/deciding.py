@@ -41,7 +41,7 @@ def _counts(quorum: Quorum, custodians: Iterable[str]) -> Iterable[tuple[int, in
 
 @dataclass(frozen=True, slots=True)
 class Decisions:
-    """What a quorum rule means for decisions, and which guarantees it cannot give."""
+    """The deciding sets of a quorum rule, and the guarantees that the rule cannot give."""
 
     size: int
     """Any set of this many custodians is deciding."""

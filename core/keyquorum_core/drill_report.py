@@ -100,9 +100,9 @@ class Outcome(StrEnum):
     """A part of a full drill that could not run this time. Its ``cause`` says why."""
 
 
-def clip(words: str) -> str:
-    """Make ``words`` fit into a report: one printable line of at most 400 characters."""
-    line = " ".join("".join(c if c.isprintable() else " " for c in words).split())
+def clip(text: str) -> str:
+    """Make ``text`` fit into a report: one printable line of at most 400 characters."""
+    line = " ".join("".join(c if c.isprintable() else " " for c in text).split())
     return line if len(line) <= MAX_TEXT else line[: MAX_TEXT - 1] + "…"
 
 

@@ -44,7 +44,7 @@ def printable(text: str) -> str:
 
 
 class Reason(StrEnum):
-    """What failed, as a stable code for programs. The codes are part of the API: messages can change, codes do not."""
+    """Stable codes that tell programs which check failed. They are part of the API: messages change, codes do not."""
 
     # input
     MALFORMED = "MALFORMED"  # the format or a value is invalid

@@ -190,7 +190,7 @@ def check_follows(previous: Revocations, following: Revocations) -> None:
 
 
 def changes(previous: Revocations, following: Revocations) -> tuple[str, ...]:
-    """What the later version changes, as lines to show to people.
+    """The changes in the later version, as lines to show to people.
 
     Each line is ``revoke TARGET SUBJECT: REASON`` or ``lift TARGET SUBJECT: REASON``.
     """

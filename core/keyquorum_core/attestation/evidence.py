@@ -61,8 +61,9 @@ class WindowNonce:
 
 @dataclass(frozen=True, slots=True)
 class EvidenceItem:
-    """What one piece of hardware signed, and the vendor's certificates, collateral or manifests for it. The type's
-    specification defines their form and order."""
+    """The signed bytes of one piece of hardware, and the vendor's certificates, collateral or manifests for it.
+
+    The type's specification defines their form and order."""
 
     type: str
     evidence: bytes

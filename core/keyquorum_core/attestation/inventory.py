@@ -43,7 +43,7 @@ HARDWARE: Final[Mapping[str, re.Pattern[str]]] = MappingProxyType(
 """The form of each kind of hardware identity. ``sev-snp``: the report's chip id, 64 bytes; ``tdx``: the PPID;
 ``tpm2``: SHA-256 of the attestation key's SubjectPublicKeyInfo; ``nvidia-gpu`` and ``nvidia-switch``: the serial number
 of the device certificate; ``nitro``: the EC2 instance id; ``sev-snp-vlek``: the provider's name in a VLEK,
-which stands for all of its hosts in one region that hide their chip id."""
+which identifies all of its hosts in one region that hide their chip id."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,7 @@ _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 
 @dataclass(frozen=True, slots=True)
 class KnownEpoch:
-    """What a custodian knows of an epoch. ``certificate`` is its digest in hex. ``retired_at`` is 0 for an active
+    """An epoch as a custodian knows it. ``certificate`` is its digest in hex. ``retired_at`` is 0 for an active
     epoch."""
 
     state: Annotated[str, one_of(("active", "retired", "destroyed"))]

@@ -38,7 +38,7 @@ SeedCount: TypeAlias = Annotated[int, integer(0, MAX_SEEDS_EACH)]
 
 @dataclass(frozen=True, slots=True)
 class Statement(JsonRecord):
-    """What ``custodian`` signs about the plan with the digest ``plan_digest``."""
+    """A statement that ``custodian`` signs about the plan with the digest ``plan_digest``."""
 
     plan_digest: Sha256
     custodian: CustodianId

@@ -1,6 +1,7 @@
-"""Bundles of collateral. The operators appoint one key to sign them, so that their own keys can stay offline.
+"""Signs and verifies bundles of collateral: the vendors' certificates and lists that evidence needs.
 
-That key vouches only for the choice of files. Each file has its vendor's signature, which custodians verify.
+The operators appoint one key to sign the bundles, so that their own keys can stay offline. That key vouches only
+for the choice of files. Each file has its vendor's signature, which custodians verify.
 """
 
 from __future__ import annotations
@@ -82,7 +83,12 @@ class Bundle:
     def check_replaces(self, audience: str, rank: tuple[int, int]) -> None:
         """Raises :class:`RefusedError` unless this bundle is for ``audience``, and not older than ``rank``."""
         if self.audience != audience:
-            raise RefusedError(Reason.BULLETIN, "the collateral is for others", expected=audience, actual=self.audience)
+            raise RefusedError(
+                Reason.BULLETIN,
+                "the collateral bundle is for another recipient",
+                expected=audience,
+                actual=self.audience,
+            )
         if self.rank < rank:
             raise RefusedError(
                 Reason.ROLLBACK, "the collateral is older than the one in use", expected=rank, actual=self.rank

@@ -1,4 +1,4 @@
-"""Names the files that evidence needs. Nothing is verified. All functions raise :class:`MalformedError`."""
+"""Names the collateral files that evidence needs. Nothing is verified. All functions raise :class:`MalformedError`."""
 
 from __future__ import annotations
 

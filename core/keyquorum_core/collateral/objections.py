@@ -1,5 +1,6 @@
-"""Finds what a worker's host left out. A vendor's old list stays valid for weeks after a new one revokes the machine.
+"""Finds the vendors' revocations that a worker's host left out of its evidence.
 
+A vendor's old list stays valid for weeks after a new one revokes the machine.
 A custodian compares evidence that it has already accepted with its own bundle. This can only refuse, and only because
 of something that the vendor signed. Any other fault of a file is ignored, so a stolen signing key cannot put workers
 into quarantine. Each file is judged separately, so a host cannot hide one behind another error.

@@ -51,7 +51,7 @@ _NONCE: Final = bytes(12)  # each header has new parts, so its wrapping key is u
 
 @dataclass(frozen=True, slots=True)
 class Description(JsonRecord):
-    """What the owner states about a data set. Empty ``regions`` or ``purposes`` allow all.
+    """The owner's statement about a data set. Empty ``regions`` or ``purposes`` allow all.
 
     ``layout`` is ``file``, ``folder``, or ``job`` for the key of a packed job, which has no body.
     """

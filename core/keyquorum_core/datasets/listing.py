@@ -59,7 +59,7 @@ def read_listing(source: Source) -> Iterator[Entry]:
 def _take(source: Source, size: int) -> bytearray:
     data = bytearray(size)
     if fill(source, memoryview(data)) != size:
-        raise MalformedError(Reason.BUNDLE, "the sealed folder ends in its listing")
+        raise MalformedError(Reason.BUNDLE, "the sealed folder is cut off inside its listing")
     return data
 
 

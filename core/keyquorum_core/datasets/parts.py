@@ -51,7 +51,7 @@ def inputs_digest(inputs: Sequence[DataInput]) -> bytes:
 
 
 def encode_parts(digest: bytes, parts: Sequence[Mapping[int, bytes]]) -> bytes:
-    """What a custodian appends to its share: the digest of the inputs that it checked, and its parts of each."""
+    """The end of a custodian's share: the digest of the inputs that it checked, and its parts of each."""
     return digest + b"".join(
         _PART.pack(number, index, part) for number, own in enumerate(parts) for index, part in sorted(own.items())
     )

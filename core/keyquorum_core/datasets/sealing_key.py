@@ -215,7 +215,7 @@ class SealingKey:
                 "the sealing key is from other operators",
                 expected=fingerprint,
                 actual=self.operators,
-                next_step="Seal nothing to it. Ask the cluster's operators for the file and their fingerprint.",
+                next_step="Do not seal data to it. Ask the cluster's operators for the file and their fingerprint.",
             )
 
 

@@ -1,4 +1,4 @@
-"""The only YAML loader. It accepts the data that JSON also has, and refuses values that have two readings.
+"""Loads YAML strictly: it accepts only the types that JSON also has, and refuses ambiguous values.
 
 YAML 1.1 reads ``0211`` as 137, ``1:30`` as 90 and Norway's ``NO`` as false. In a minimum TCB or a list of countries,
 this would weaken a rule silently. Aliases are refused because they can expand to gigabytes, and duplicate keys because

@@ -1,4 +1,4 @@
-"""Decodes text and TOML that people wrote, as editors on any system save them. Signed bytes are never read this way."""
+"""Decodes text and TOML files that people edit, in UTF-8, UTF-16 or UTF-32. Signed bytes are never read this way."""
 
 from __future__ import annotations
 

@@ -273,7 +273,7 @@ class DecryptingReader(io.RawIOBase):
         if got < HEADER_BYTES:
             raise RefusedError(
                 Reason.ARTIFACT,
-                "the artifact ends in its header",
+                "the artifact is cut off inside its header",
                 expected=f"{HEADER_BYTES} bytes",
                 actual=f"{got} bytes",
             )

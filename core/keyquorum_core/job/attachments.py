@@ -40,7 +40,7 @@ FOLDER: Final = "~keyquorum/"
 PACKS: Final = FOLDER + "packs/"
 SECRETS: Final = FOLDER + "secrets"
 SOFTWARE: Final = FOLDER + "software/"
-"""It sorts late, so that a worker that has the software need not download the rest of the bundle."""
+"""This folder sorts late, so that a worker that has the software need not download the rest of the bundle."""
 IMAGE_CONFIG: Final = SOFTWARE + "config.json"
 SHARED: Final = FOLDER + "shared"
 """The only file in the bundle of a job with the option ``folder_of``. It is not a subject."""
@@ -51,7 +51,7 @@ MAX_FILES: Final = 200_000
 MAX_SECRET: Final = 64 << 10
 MAX_DOCUMENT: Final = 8 << 20
 ARCHITECTURES: Final = {"amd64": "x86_64", "arm64": "aarch64"}
-"""The names in images, with the names that Linux uses."""
+"""Maps the names of processor architectures in images to those that Linux uses."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -203,7 +203,7 @@ class Preamble:
         if len(data) != PREAMBLE_BYTES:
             raise MalformedError(
                 Reason.MALFORMED,
-                "the data file ends in its preamble",
+                "the data file is cut off inside its preamble",
                 expected=f"{PREAMBLE_BYTES} bytes",
                 actual=f"{len(data)} bytes",
             )

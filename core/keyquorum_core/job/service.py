@@ -55,7 +55,7 @@ _MACHINES: Final = Kind(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Service:
-    """What the owner allows a service. Raises :class:`MalformedError` for invalid values."""
+    """The owner's settings and limits for a service. Raises :class:`MalformedError` for invalid values."""
 
     name: Annotated[str, text(PRINCIPAL)]
     machines: Annotated[tuple[Mapping[str, str], ...], _MACHINES] = field(hash=False)

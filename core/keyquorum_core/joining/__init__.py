@@ -1,4 +1,4 @@
-"""How members join a cluster, and what they believe of the coordinator's board (docs/spec/joining.md).
+"""How members join a cluster, and which documents on the coordinator's board they accept (docs/spec/joining.md).
 
 - ``words``: fingerprints that people read to each other
 - ``link``: the link to a board

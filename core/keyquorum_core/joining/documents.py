@@ -1,4 +1,7 @@
-"""One view of rosters, bulletins and orders; and the two kinds of bulletins that exist only on a board."""
+"""Gives the rosters, bulletins and orders on a board one interface, and reads admissions and refusals.
+
+Admissions and refusals are the two kinds of bulletins that exist only on a board.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decides what a member believes of the bytes on a board (docs/spec/joining.md, "What a member believes").
+"""Decides which documents on a board a member accepts (docs/spec/joining.md, "What a member believes").
 
 Trust begins with the sponsor: the operator whose words the member typed. The sponsor's signature selects a chain of
 rosters, and the newest roster says whose signatures count. Everything else is ignored. The register never goes back, so
@@ -35,7 +35,7 @@ _Copies = Sequence[Sequence[Document]]
 class Register:
     """One member's knowledge. ``settled`` is from :meth:`settled` of its previous register, and is trusted.
 
-    ``offered`` are requests and envelopes from any source. Without a ``sponsor``, no first roster is believed.
+    ``offered`` are requests and envelopes from any source. Without a ``sponsor``, no first roster is accepted.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class Register:
         }
 
     def find(self, words: str, role: str, name: str = "") -> JoinRequest:
-        """The request with these words. Raises :class:`RefusedError`: ``DIGEST``, or ``ROLE`` if it is another's."""
+        """The request with these words. Raises :class:`RefusedError`: ``DIGEST``, or ``ROLE`` for another member."""
         whose = f"{role} {name}" if name else f"the {role}"
         found = next((each for each in self.requests.values() if each.words == words), None)
         if found is None:

@@ -95,6 +95,9 @@ class JoinRequest:
         inner = request.custodian.id if "card" in parts else request.person[0] if "public" in parts else request.name
         if inner != request.name and role != "coordinator":
             raise MalformedError(
-                Reason.MALFORMED, f"the {_WHAT} has the keys of another name", expected=request.name, actual=inner
+                Reason.MALFORMED,
+                f"the {_WHAT} has the keys of a member with another name",
+                expected=request.name,
+                actual=inner,
             )
         return request

@@ -1,4 +1,4 @@
-"""Fingerprints as 16 words, one for each byte.
+"""Writes a fingerprint as 16 words, one for each byte, so that people can read it to each other.
 
 The coordinator sees a request long before people compare it, and can try other requests in the meantime. So the words
 carry 128 bits, and every comparison uses all of them.
@@ -58,6 +58,6 @@ def parse_words(text: str, whose: str) -> str:
                 Reason.MALFORMED,
                 f"word {number} of {whose} is not in the list of words",
                 expected=" or ".join(difflib.get_close_matches(word[:32], WORDS, 2)) or None,
-                next_step="Ask how it is spelt.",
+                next_step="Ask the other person to spell it.",
             )
     return " ".join(typed)

@@ -1,6 +1,6 @@
 """Follows a log that continues another one (docs/spec/ledger.md, "Continuations").
 
-If a log has lost leaves for good, the operators sign a roster that names a new log. The first leaf of the new log names
+If a log has lost leaves permanently, the operators sign a roster that names a new log. The new log's first leaf names
 the last cosigned checkpoint of the old one. A reader that followed the old log compares this with what it saw.
 """
 

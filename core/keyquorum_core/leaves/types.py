@@ -322,7 +322,7 @@ class Alarm(LedgerLeaf):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Continuation(LedgerLeaf):
-    """The first leaf of a log that continues another one, which lost leaves for good.
+    """The first leaf of a log that continues another one, which lost leaves permanently.
 
     ``origin_sha256`` and ``keys_sha256`` are the digests of the old log's origin and of its encoded verifier keys.
     ``size`` and ``root_sha256`` are those of its last cosigned checkpoint."""

@@ -1,4 +1,4 @@
-"""New operators for a cluster whose operators lost their keys.
+"""Checks a roster that names new operators, for a cluster whose operators lost their keys.
 
 A deciding set of custodians signs the next roster in place of the operators
 (:func:`keyquorum_core.operators.succession.open_successor`). Each custodian signs only when its own operator asked for

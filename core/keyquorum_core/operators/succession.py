@@ -1,7 +1,7 @@
 """Verifies that one roster follows another. Its own operators and those of the previous roster must have signed it, as
 in TUF (§5.3).
 
-So nobody can replace the operators without their consent, and a new operator must hold its key. If too few operators
+So the operators cannot be replaced without their consent, and a new operator must hold its key. If too few operators
 still have their keys, a deciding set of the previous roster's custodians can sign in their place. Then only operators
 and dates may change (:mod:`keyquorum_core.operators.recovery`). A reader that trusts one version can follow the chain
 to any later version, from any source. It also knows all earlier versions, because each roster names the digest of the

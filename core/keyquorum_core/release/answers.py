@@ -267,7 +267,7 @@ class Answers:
             return None
         if self.parts is not None and self.parts.gives_key:
             used = tuple(sorted(set(self.answered) - set(self.blamed)))
-            if not self._quorum.is_qualified(used):  # whoever sealed the key could give all parts to one custodian
+            if not self._quorum.is_qualified(used):  # the sealing owner could give all parts to one custodian
                 return None
             return Combination(self._job.key_from(self.parts.key(0)), used, self.blamed, confirmed=True)
         return self._combiner.result(require_confirmed=confirmed)

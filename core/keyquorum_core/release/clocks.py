@@ -1,4 +1,4 @@
-"""Says whose clock is wrong, as far as a machine can know it from the clocks of its peers."""
+"""Says whose clock is wrong, by comparing this machine's clock with those of its peers."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """The presentation: a worker's signature that it submits this evidence for this job (docs/spec/release.md, Leases).
 
 Evidence alone proves nothing against the worker whose keys it names: those keys are public, and an attacker with
-genuine hardware can bind its own evidence to them. A presentation is signed with the worker's attested key, so it does.
+genuine hardware can bind its own evidence to them. A presentation is signed with the worker's attested key, so it is
+proof against that worker.
 """
 
 from __future__ import annotations

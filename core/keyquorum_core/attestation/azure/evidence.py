@@ -28,14 +28,14 @@ class AzureEvidence:
     type: str
     hcl: HclReport
     voucher: bytes
-    """What lets others verify the hardware's report: the quote for TDX, or the VCEK, which can be left out."""
+    """The data that verifies the hardware's report: the quote for TDX, or the VCEK, which can be left out."""
     quote: Tpm2Evidence
     """The vTPM's quote over all SHA-256 PCRs. Its key is the one in ``hcl``."""
     event_log: bytes = b""
 
     @property
     def report(self) -> bytes:
-        """What the hardware signed: the SEV-SNP report, or the TDX quote."""
+        """The bytes that the hardware signed: the SEV-SNP report, or the TDX quote."""
         return self.hcl.hardware_report if self.type == AZ_SNP else self.voucher
 
     def endorsements(self, others: Sequence[bytes]) -> tuple[bytes, ...]:

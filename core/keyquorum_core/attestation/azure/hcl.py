@@ -50,7 +50,7 @@ class HclReport:
     ak: str
     """The vTPM's attestation key: SubjectPublicKeyInfo in base64."""
     user_data: bytes
-    """What the guest last wrote to NV index 0x01400002."""
+    """The bytes that the guest last wrote to NV index 0x01400002."""
     configuration: dict[str, object]
     """The VM's settings, as the host gave them to the paravisor."""
 

@@ -78,7 +78,7 @@ def appraise(
 def evaluate(
     verified: VerifiedDocument, reference: NitroReferenceValues, *, now: int
 ) -> tuple[list[Finding], AppraisedDocument]:
-    """Make all checks except check 6, which needs the worker's keys and challenge."""
+    """Make all checks except check 7, which needs the worker's keys and challenge."""
     document = verified.document
     allowed = reference.development_roots if verified.development else reference.roots
     stale_after = document.timestamp + reference.max_document_age
@@ -146,7 +146,7 @@ def check_can_bind(verified: VerifiedDocument) -> Iterator[Finding]:
 
 
 def check_report_data(verified: VerifiedDocument, expected: bytes) -> Finding:
-    """The first half of check 6. ``expected`` are 64 bytes."""
+    """The first half of check 7. ``expected`` are 64 bytes."""
     actual = verified.document.public_key or b""
     return finding(
         hmac.compare_digest(actual, expected) and bool(expected),
@@ -159,7 +159,7 @@ def check_report_data(verified: VerifiedDocument, expected: bytes) -> Finding:
 
 
 def check_challenge(verified: VerifiedDocument, challenge: bytes) -> Finding:
-    """The second half of check 6. ``challenge`` are 32 bytes."""
+    """The second half of check 7. ``challenge`` are 32 bytes."""
     actual = verified.document.nonce or b""
     return finding(
         hmac.compare_digest(actual, challenge) and bool(challenge),

@@ -1,4 +1,4 @@
-"""Verifies further quotes of a TPM without parsing again what has not changed.
+"""Verifies further quotes of a TPM faster: it does not parse the unchanged parts again.
 
 Parsing takes several times as long as verifying an RSA signature. But a TPM's evidence repeats itself: key, PCR values
 and event log stay the same, and in the quote only ``extraData`` and the clock change. Every signature is verified. This
