@@ -15,6 +15,7 @@ from keyquorum.prepare.pipeline import parse_pipeline
 from keyquorum_admission.manifests import read_manifests
 from keyquorum_admission.review import Seat
 from keyquorum_core.backup.file import Opening, Statement
+from keyquorum_core.backup.records import read_records
 from keyquorum_core.backup.testimony import TESTIMONY_TYPE_2, Testimony
 from keyquorum_core.ceremony.make import Commitments, EpochCertificate, PartsHeader
 from keyquorum_core.ceremony.parts import CeremonyKey
@@ -279,6 +280,11 @@ def backups() -> list[tuple[int, bytes]]:
     return [(0, OPENING.payload()), (1, STATEMENT.payload()), (2, TESTIMONY.payload()), (3, second.payload())]
 
 
+def backup_bodies() -> list[bytes]:
+    bodies = json.loads((_VECTORS / "backup.json").read_text("utf-8"))["bodies"]
+    return [bytes.fromhex(each["body"]) for each in bodies if each["name"] == "in order"]
+
+
 def second_testimony(data: bytes) -> object:
     return Testimony.parse(data, TESTIMONY_TYPE_2)
 
@@ -329,5 +335,7 @@ DOCUMENTS: Sequence[Target] = (
     one_of("telemetry", [Batch.parse, Record.parse], telemetry),
     Target("drill-report", DrillReport.parse, drill_reports, 1 << 14),
     one_of("backup", [Opening.parse, Statement.parse, Testimony.parse, second_testimony], backups),
+    Target("backup-body", lambda data: list(read_records(io.BytesIO(data))), backup_bodies, examples=100),
+    Target("testimony", Testimony.parse, lambda: [TESTIMONY.payload()], examples=100),
 )  # fmt: skip
 """What a coordinator, a peer, an owner or a file on disk can give us."""

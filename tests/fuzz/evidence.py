@@ -28,6 +28,7 @@ from keyquorum_core.attestation.services import Service, check_tokens
 from keyquorum_core.attestation.sev_snp.measure import DirectBoot, snp_measurement
 from keyquorum_core.attestation.sev_snp.reference import SnpReferenceValues
 from keyquorum_core.attestation.sev_snp.report import parse_report, read_report
+from keyquorum_core.attestation.sev_snp.verify import verify as verify_snp
 from keyquorum_core.attestation.tdx import event_log as tdx_events
 from keyquorum_core.attestation.tdx.collateral import parse_collateral, parse_pck_chain
 from keyquorum_core.attestation.tdx.measure import tdx_mrtd
@@ -90,6 +91,23 @@ def event_log(bank: str, data: bytes) -> object:
     chosen = hash_by_name(bank)
     assert chosen is not None
     return tpm2_events.secure_boot(tuple(tpm2_events.parse_event_log(data, chosen).events))
+
+
+def replayed_log(data: bytes) -> object:
+    sha256 = hash_by_name("sha256")
+    assert sha256 is not None
+    return tpm2_events.secure_boot(tpm2_events.check_event_log(data, sha256, soft_tpm.secure_boot_log()[1]))
+
+
+def snp_crl(data: bytes) -> object:
+    chip = vendor.development_chip()
+    report = chip.sign_report(bytes(64), vendor.MEASUREMENT)
+    roots = {vendor.development_vendor().root}
+    return verify_snp(report, (*chip.endorsements, data), pinned_roots=roots, now=vendor.CREATED_AT + 60)
+
+
+def snp_crls() -> list[bytes]:
+    return [vendor.development_vendor().revocation_list(now=vendor.CREATED_AT), b"-----BEGIN X509 CRL-----\n"]
 
 
 def ek_certificates(which: int, data: bytes) -> object:
@@ -219,12 +237,14 @@ EVIDENCE: Sequence[Target] = (
            + [(1, each.hex().encode()) for each in parts("sev-snp", "report")], 4096),
     of_genuine("snp-certificates", both("sev-snp"), is_certificate, 4096),
     of_genuine("snp-evidence", both("sev-snp"), lambda name: name == "report", 1300),
+    Target("snp-crl", snp_crl, snp_crls, 4096, examples=120),
     Target("tdx-quote", parse_tdx_quote, lambda: parts("tdx", "quote")),
     of_genuine("tdx-evidence", both("tdx"), lambda name: True, 1 << 15),
     one_of("tdx-collateral", [parse_collateral, parse_pck_chain],
            lambda: [(0, each) for each in parts("tdx", "collateral")] + [(1, intel_vendor.intel_vendor().pck_chain())],
            1 << 15),
-    Target("tdx-event-log", lambda data: tdx_events.replay(tdx_events.parse_event_log(data)), tdx_logs),
+    Target("tdx-event-log", lambda data: tdx_events.replay(tdx_events.parse_event_log(data)), tdx_logs,
+           examples=300),
     one_of("tpm2-structures", [parse_quote, parse_signature, parse_public], tpm_structures, 1100),
     one_of("tpm2-keys", [lambda data: read_key(data.decode("latin-1")), read_spki, tpm_signature], tpm_keys, 2048),
     one_of("tpm2-evidence", [Tpm2Evidence.parse, verify_tpm2],
@@ -234,6 +254,7 @@ EVIDENCE: Sequence[Target] = (
     one_of("tpm2-event-log", [partial(event_log, bank) for bank in ("sha256", "sha384")],
            lambda: [(0, soft_tpm.secure_boot_log()[0]),
                     (1, soft_tpm.secure_boot_log(banks=("sha256", "sha384"))[0])]),
+    Target("tpm2-replay", replayed_log, lambda: [soft_tpm.secure_boot_log()[0]], examples=100),
     one_of("tpm2-messages", [parse_candidate, parse_credential, parse_answer, parse_pending], tpm_messages, 4096),
     one_of("tpm2-endorsement", [partial(ek_certificates, which) for which in range(3)],
            lambda: enumerate(tpm_maker.maker().certificates()), 4096),

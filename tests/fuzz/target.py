@@ -20,6 +20,8 @@ class Target:
     seeds: Callable[[], Iterable[bytes]]
     max_length: int = 1 << 14
     """Bytes. Longer inputs find nothing more where a parser has a bound, and cost more."""
+    examples: int = 60
+    """How many random examples the normal test suite tries."""
 
     def accepts(self, data: bytes) -> bool:
         """Whether the parser takes it. Raises only what no parser may raise."""

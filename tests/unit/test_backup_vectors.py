@@ -149,14 +149,6 @@ def test_a_spoilt_backup_is_refused_or_says_what_it_said(data: bytes) -> None:
     assert found == read(FILE)
 
 
-BODY = next(bytes.fromhex(each["body"]) for each in BACKUP["bodies"] if each["name"] == "in order")
-
-
-@given(spoilt(BODY))
-def test_a_spoilt_body_raises_nothing_else(data: bytes) -> None:
-    reason_of(lambda: list(read_records(io.BytesIO(data))))
-
-
 # -- testimonies -------------------------------------------------------------------------------------------------------
 
 
@@ -251,12 +243,6 @@ def test_a_roster_of_the_attacker_s_own_custodians_knows_no_peer(
     theirs = {name: FakeCustodian(name, each.jurisdiction, 7001) for name, each in committee.items()}
     (good,) = (each for each in TESTIMONY["judgements"] if each["name"] == "nothing newer")
     assert reason_of(lambda: judged(good, theirs, roster)) == "SIGNATURE"
-
-
-@given(st.data())
-def test_a_spoilt_testimony_raises_nothing_else(data: st.DataObject) -> None:
-    payload = next(each for each in TESTIMONY["testimonies"] if each["expect"] == "ok")["payload"].encode()
-    reason_of(lambda: testimony.Testimony.parse(data.draw(spoilt(payload))))
 
 
 def _values(document: object, path: tuple[Any, ...] = ()) -> Iterator[tuple[Any, ...]]:

@@ -25,11 +25,14 @@ def test_a_target_takes_its_seed_and_refuses_it_cut_short(target: Target) -> Non
 def test_random_bytes_and_changed_seeds_raise_only_our_errors(target: Target) -> None:
     seeds = list(target.seeds())
 
-    @settings(max_examples=60, deadline=None)
+    @settings(max_examples=target.examples, deadline=None)
     @given(NOISE, st.sampled_from(seeds), st.data())
     def parse(noise: bytes, seed: bytes, data: st.DataObject) -> None:
         at = data.draw(st.integers(0, len(seed)))
         target.accepts(noise)
         target.accepts(seed[:at] + noise[: data.draw(st.integers(0, 9))] + seed[at + data.draw(st.integers(0, 9)) :])
+        # With the second place before the first, a piece comes twice. Otherwise it is left out.
+        other = data.draw(st.sampled_from((at, len(seed))) | st.integers(0, len(seed)))
+        target.accepts(seed[:at] + data.draw(st.sampled_from((b"", noise))) + seed[other:])
 
     parse()

@@ -11,8 +11,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.serialization import Encoding
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from keyquorum_core.attestation.findings import require
 from keyquorum_core.attestation.sev_snp import verify
@@ -237,17 +235,6 @@ def test_every_bit_flip_in_a_list_is_refused() -> None:
         flipped[bit // 8] ^= 1 << bit % 8
         with pytest.raises(KeyquorumError):
             verified((bytes(flipped),))
-
-
-@settings(max_examples=60, deadline=None)
-@given(st.binary(max_size=60), st.integers(0, 700), st.integers(0, 20))
-def test_no_bytes_make_the_reader_of_lists_raise_anything_else(noise: bytes, at: int, cut: int) -> None:
-    made = crl()
-    for data in (noise, b"-----BEGIN X509 CRL-----\n" + noise, made[:at] + noise + made[at + cut :]):
-        try:
-            verified((data,))
-        except KeyquorumError:
-            continue
 
 
 def test_a_verdict_says_which_lists_were_there() -> None:

@@ -8,8 +8,6 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from keyquorum_core.attestation.tdx import event_log as events
 from keyquorum_core.attestation.tdx.quote import Quote, parse_quote
@@ -142,13 +140,3 @@ def test_a_digest_that_is_not_that_of_its_data_is_refused_though_it_replays(kind
 )
 def test_a_log_of_another_form_is_malformed(log: bytes) -> None:
     refused(Reason.MALFORMED, lambda: events.parse_event_log(log))
-
-
-@settings(max_examples=300, deadline=None)
-@given(st.binary(max_size=400), st.integers(0, len(LOG)))
-def test_any_log_raises_nothing_but_ours(data: bytes, at: int) -> None:
-    for log in (data, LOG[:at] + data, LOG[:at] + data + LOG[at:]):
-        try:
-            events.parse_event_log(log)
-        except KeyquorumError:
-            continue

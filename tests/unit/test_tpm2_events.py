@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import hashlib
 from collections.abc import Callable
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from keyquorum_core.attestation.tpm2.event_log import (
     MAX_EVENT_LOG_BYTES,
@@ -188,12 +185,3 @@ def test_a_variable_whose_lengths_do_not_fit_is_malformed() -> None:
     for data in (b"short", variable("db", b"value")[:-1], variable("db", b"value") + b"\0"):
         log = event_log([(7, 0x800000E0, b"value", data)])
         refused(Reason.MALFORMED, lambda log=log: parse_event_log(log, SHA256))  # type: ignore[misc]
-
-
-@given(st.data())
-def test_any_change_to_a_log_is_parsed_or_gives_the_typed_error(data: st.DataObject) -> None:
-    log, pcrs = secure_boot_log()
-    at = data.draw(st.integers(0, len(log)))
-    changed = log[:at] + data.draw(st.binary(max_size=20)) + log[at + data.draw(st.integers(0, 20)) :]
-    with contextlib.suppress(KeyquorumError):
-        secure_boot(check_event_log(changed, SHA256, pcrs))
