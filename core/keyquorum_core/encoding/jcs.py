@@ -18,6 +18,7 @@ __all__ = ["CanonicalizationError", "dumps"]
 
 _MAX_INTEGER: Final = 2**53 - 1
 _LEAVES: Final = frozenset({str, bool, NoneType})
+_NAMES: Final = frozenset({str})
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, check_circular=False, sort_keys=True, separators=(",", ":"))
 
 
@@ -44,5 +45,5 @@ def _is_plain(value: object) -> bool:
     if isinstance(value, list | tuple):
         return _LEAVES.issuperset(map(type, value)) or all(map(_is_plain, value))
     if isinstance(value, dict):
-        return all(type(name) is str and name.isascii() for name in value) and all(map(_is_plain, value.values()))
+        return _NAMES.issuperset(map(type, value)) and "".join(value).isascii() and all(map(_is_plain, value.values()))
     return False

@@ -211,7 +211,7 @@ class Fields:
         if len(texts) != len(values) or not _HEX.fullmatch(joined):
             self._fail(name, f"list of {size} bytes each as lower-case hex", values)
         raw = bytes.fromhex(joined)
-        return tuple(raw[start : start + size] for start in range(0, len(raw), size))
+        return tuple([raw[start : start + size] for start in range(0, len(raw), size)])
 
     def rest(self) -> dict[str, object]:
         """All members that were not read yet. They then count as read."""
