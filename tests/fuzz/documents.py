@@ -1,4 +1,4 @@
-"""The parsers of what the project itself defines: the ledger's files, signed documents, bundles, artifacts, rules."""
+"""Fuzz targets for the project's own formats: the ledger's files, signed documents, bundles, artifacts and rules."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def sealing_records() -> list[bytes]:
 
 @cache
 def ledger_vectors() -> dict[str, list[tuple[dict[str, Any], bytes]]]:
-    """Those that hold data, by operation, the good ones first."""
+    """Return the ledger vectors that contain data, by operation, with the valid ones first."""
     known: dict[str, bytes] = {}
 
     def resolve(value: Any) -> bytes:
@@ -230,7 +230,7 @@ def artifacts() -> list[bytes]:
 
 
 def data_file(data: bytes) -> object:
-    """What stands before the zeros."""
+    """Parse the part of a preamble that comes before its zero padding."""
     return Preamble.parse(data.ljust(PREAMBLE_BYTES, b"\0"))
 
 
@@ -249,7 +249,7 @@ def public_values() -> list[tuple[int, bytes]]:
 
 
 def admission_review(data: bytes) -> object:
-    """Every seat answers any bytes; what could not be read is the typed error that the denial holds."""
+    """Every seat must answer any bytes. If it could not parse them, raise the typed error from its denial."""
     for seat in Seat:
         given = admission.ask(seat, data)
         assert given.document["response"]["allowed"] is (given.outcome in ("allowed", "patched"))
@@ -338,4 +338,4 @@ DOCUMENTS: Sequence[Target] = (
     Target("backup-body", lambda data: list(read_records(io.BytesIO(data))), backup_bodies, examples=100),
     Target("testimony", Testimony.parse, lambda: [TESTIMONY.payload()], examples=100),
 )  # fmt: skip
-"""What a coordinator, a peer, an owner or a file on disk can give us."""
+"""Targets for all input that can come from a coordinator, a peer, an owner or a file on disk."""

@@ -79,7 +79,7 @@ __all__ = ["EVIDENCE"]
 
 
 def both(kind: str) -> Sequence[Callable[[], Genuine]]:
-    """Of our making, and of real hardware where it is there."""
+    """Return generated evidence, and evidence from real hardware if it is available."""
     return [OWN[kind], REAL[kind]] if VECTORS.is_dir() else [OWN[kind]]
 
 
@@ -161,7 +161,7 @@ def tdx_logs() -> list[bytes]:
 
 
 def signed_nitro(payload: bytes) -> object:
-    """What stands behind the signature: a payload is signed, whatever it is."""
+    """Sign any payload, to fuzz the code that runs after the signature check."""
     signed = nitro_vendor.nitro_vendor().sign(payload)
     return OWN["nitro"]().judge({"document": signed})
 
@@ -172,10 +172,10 @@ def nitro_payloads() -> list[bytes]:
 
 
 def signed_rim(data: bytes) -> object:
-    """The same for a RIM: the manifest is signed where XML can be read from it at all."""
+    """Likewise sign a RIM, if it can be parsed as XML at all."""
     try:
         signed = nvidia.rim_maker().sign(data.decode("utf-8"))
-    except Exception:  # what lxml, decoding and splitting say of bytes that cannot be signed is none of ours
+    except Exception:  # errors of lxml, decoding and splitting while signing are not the product's
         return None
     root = nvidia.rim_maker().chain.root
     return rim.verify_rim(signed, pinned_roots={root}, now=nvidia.CREATED_AT + 1000)

@@ -24,7 +24,7 @@ class Target:
     """How many random examples the normal test suite tries."""
 
     def accepts(self, data: bytes) -> bool:
-        """Whether the parser takes it. Raises only what no parser may raise."""
+        """Whether the parser accepts the data. Raises only exceptions that a parser must never raise."""
         try:
             self.parse(data)
         except KeyquorumError:
@@ -45,9 +45,10 @@ def one_of(name: str, parsers: Sequence[Callable[[bytes], object]], seeds: Calla
 def of_genuine(
     name: str, makers: Sequence[Callable[[], Genuine]], part: Callable[[str], bool], max_length: int = 1 << 14
 ) -> Target:
-    """One part of genuine evidence is fuzzed and the rest stays as it is. The first byte says which evidence and part.
+    """Return a target that fuzzes one part of genuine evidence and leaves the rest unchanged.
 
-    Verdicts never raise, so whatever comes out of one is a finding; what the parser refused is for the verdict to say.
+    The first byte selects the evidence and the part. A verdict reports refusals and never raises, so any exception is a
+    finding.
     """
 
     def cases() -> list[tuple[Genuine, str]]:

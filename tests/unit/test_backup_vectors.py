@@ -1,4 +1,4 @@
-"""Backups and testimonies by the vectors in docs/spec, and as anybody may have spoilt them."""
+"""Tests backups and testimonies against the vectors in docs/spec, and against corrupted versions."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def vectors(of: Mapping[str, Any], name: str) -> pytest.MarkDecorator:
 
 
 def reason_of(action: Callable[[], object]) -> str:
-    """``ok``, or why it is refused; whatever else is raised, passes."""
+    """Return ``ok`` or the reason of the refusal. Other exceptions propagate."""
     try:
         action()
     except KeyquorumError as error:
@@ -141,7 +141,7 @@ def spoilt(data: bytes) -> st.SearchStrategy[bytes]:
 
 @given(spoilt(FILE))
 def test_a_spoilt_backup_is_refused_or_says_what_it_said(data: bytes) -> None:
-    """The hints beside signatures are nobody's word, and may change."""
+    """The hints next to signatures are not signed, and may change."""
     try:
         found = read(data)
     except KeyquorumError:
@@ -239,7 +239,10 @@ def test_judgements(vector: dict[str, Any], committee: dict[str, FakeCustodian],
 def test_a_roster_of_the_attacker_s_own_custodians_knows_no_peer(
     committee: dict[str, FakeCustodian], roster: Roster
 ) -> None:
-    """Of the same names, with other keys. That he can't have it take another roster is the operators' signatures'."""
+    """The attacker's custodians have the same names, but other keys.
+
+    The operators' signatures are what prevents the attacker from installing such a roster.
+    """
     theirs = {name: FakeCustodian(name, each.jurisdiction, 7001) for name, each in committee.items()}
     (good,) = (each for each in TESTIMONY["judgements"] if each["name"] == "nothing newer")
     assert reason_of(lambda: judged(good, theirs, roster)) == "SIGNATURE"
@@ -272,7 +275,7 @@ PARSERS: list[tuple[str, Callable[[bytes], object]]] = [
 
 @pytest.mark.parametrize(("payload", "parse"), PARSERS, ids=["opening", "statement", "testimony", "testimony 2"])
 def test_an_empty_value_of_another_type_is_refused_everywhere(payload: str, parse: Callable[[bytes], object]) -> None:
-    """And one of the same type either means something, as no epochs, or is refused."""
+    """An empty value of the same type either has a meaning, such as "no epochs", or is refused."""
     document = json.loads(payload)
     meaningful = {"epochs", "documents", "ledger_size", "restored", "body_bytes", "created_at", "highest_time", "time"}
     meaningful |= {"signed", "ledger log", "ledger root", "ledger size", "seeds", "retired_at"}

@@ -18,7 +18,7 @@ def test_a_target_takes_its_seed_and_refuses_it_cut_short(target: Target) -> Non
     assert target.accepts(seeds[0])
     assert all(len(each) <= target.max_length for each in seeds)
     for data in (b"", b"\x00", b"\x01" + bytes(64), seeds[0][:-1], seeds[0] + b"\xff" * 9, b"\xff" * 300):
-        target.accepts(data)  # raises whatever is no typed error
+        target.accepts(data)  # raises any exception that is not a typed error
 
 
 @pytest.mark.parametrize("target", TARGETS.values(), ids=TARGETS)

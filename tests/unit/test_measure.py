@@ -1,4 +1,4 @@
-"""Measurements computed from images: known answers of other people's tools, and every way an image can be no image.
+"""Tests measurements computed from images: known answers from other tools, and every kind of invalid image.
 
 The digests under ``KNOWN`` were computed by sev-snp-measure 0.0.13 (IBM) from the very images that
 ``tests/support/firmware.py`` makes.
@@ -175,7 +175,7 @@ def test_registers_of_a_direct_boot() -> None:
     refused(Reason.MALFORMED, lambda: direct_boot_rtmrs(b"no kernel", b"", ""))
 
 
-# What is no image
+# Invalid images
 
 
 @pytest.mark.parametrize(

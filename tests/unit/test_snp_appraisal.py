@@ -1,4 +1,4 @@
-"""SEV-SNP appraisal: image, platform, grace periods, revocation lists; each with a report that only it refuses."""
+"""Tests SEV-SNP appraisal: image, platform, grace periods and revocation lists. Each report fails only one check."""
 
 from __future__ import annotations
 
@@ -143,7 +143,7 @@ def test_an_older_tcb_is_accepted_until_its_grace_period_ends_and_one_below_it_n
     assert accept(values=values(NOW + 60)).not_after == NOW + 60
     assert "grace period ended" in refused(Reason.TCB, lambda: accept(values=values(NOW - 1))).message
     refused(Reason.TCB, lambda: accept(values=values(NOW + 60), committed_tcb=bytes(8)))
-    # Not needed, it caps nothing.
+    # A grace period that is not needed does not shorten the appraisal.
     unneeded = {"tcb_grace": [{"product": "Milan", "minimum": levels, "until": NOW + 60}]}
     assert accept(values=unneeded).not_after > NOW + 60
 

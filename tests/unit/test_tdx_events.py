@@ -1,4 +1,4 @@
-"""TDX event logs: replay into the registers, digests computed anew, and logs of another form."""
+"""Tests TDX event logs: replay into the registers, recomputed digests, and logs in another format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The firmware's event log: it counts only as far as it replays, and only for what was measured."""
+"""Tests the firmware's event log: it is trusted only where it replays to the PCRs, and only for what was measured."""
 
 from __future__ import annotations
 
