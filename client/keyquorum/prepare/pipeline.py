@@ -20,7 +20,7 @@ from typing import Final, TypeAlias
 from keyquorum.prepare.input_settings import InputSettings
 from keyquorum_core.encoding.names import KEY_ID, check
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.encoding.written import parse_toml
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.wire.files import read_bytes
 

@@ -2,7 +2,7 @@
 
 - ``jcs``: canonical JSON (RFC 8785)
 - ``strict_json``: parses untrusted JSON
-- ``written``: text and TOML that people wrote
+- ``text_files``: text and TOML that people wrote
 - ``plain_yaml``: YAML without values that have two readings
 - ``members``: declares the members of JSON records
 - ``transcript``: joins values unambiguously, for hashes and keys

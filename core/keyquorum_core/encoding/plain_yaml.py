@@ -14,7 +14,7 @@ from typing import Any, Final
 import yaml
 
 from keyquorum_core.encoding.strict_json import loads
-from keyquorum_core.encoding.written import decode_text, lookalike_advice
+from keyquorum_core.encoding.text_files import decode_text, lookalike_advice
 from keyquorum_core.errors import MalformedError, Reason
 
 __all__ = ["load_all"]

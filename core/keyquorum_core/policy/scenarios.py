@@ -1,4 +1,4 @@
-"""Tests policies with a table of scenarios: requests and the decisions that are expected for them (docs/policy.md).
+"""Tests policies with a table of scenarios: requests and their expected decisions (docs/spec/controls.md).
 
 For example::
 

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.encoding.written import parse_toml
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 
 __all__ = ["DIGEST", "PINNED", "ListenConfig", "Settings", "WorkerConfig", "load_config", "parse_config", "read_file"]

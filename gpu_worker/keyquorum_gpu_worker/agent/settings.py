@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.encoding.written import parse_toml
+from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 
 __all__ = ["FILE", "FOLDER", "SOCKET", "Access", "Placement", "Settings", "parse_settings"]

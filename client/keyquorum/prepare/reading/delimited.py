@@ -23,7 +23,7 @@ from keyquorum.prepare.input_settings import SEPARATORS, InputSettings, normal
 from keyquorum.prepare.reading import grid
 from keyquorum.prepare.reading.table import Request, Table, refusal
 from keyquorum.prepare.reading.values import ENCODING_ADVICE
-from keyquorum_core.encoding.written import evident_encoding
+from keyquorum_core.encoding.text_files import evident_encoding
 
 __all__ = ["open_csv", "utf8_pieces"]
 
