@@ -329,7 +329,7 @@ def test_a_custodian_takes_no_older_or_foreign_bundle_also_after_a_restart(scene
     thief = Identity.generate()
     for envelope, why in (
         (scene.signed(CUSTODIANS, {}, 1), "ROLLBACK"),
-        (scene.envelope("worker.gpu-1"), "for others"),
+        (scene.envelope("worker.gpu-1"), "for another recipient"),
         (scene.signed(CUSTODIANS, {}, 2**50, thief, appoint(thief, [thief], composite.NOW)), "SIGNATURE"),
     ):
         with pytest.raises(KeyquorumError, match=why):

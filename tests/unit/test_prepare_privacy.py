@@ -227,7 +227,7 @@ elif point == "signing":
 elif point == "before publishing":
     outputs.Outputs.publish = die
 elif point == "after the first link":
-    outputs.sync_file = die
+    outputs.publish = after(outputs.publish)
 preparing.prepared(
     (folder / "pipeline.toml").read_text(), folder / "in.parquet", folder / "out.parquet",
     ledger=budget.PrivacyLedger(folder / "privacy.sqlite"),
