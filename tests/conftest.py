@@ -23,6 +23,8 @@ from keyquorum_protos.wire import ports
 from tests.support.distribution import ByCluster
 
 os.environ.setdefault("GRPC_VERBOSITY", "NONE")
+# Containers often set this. Each process of an installed or earlier release would then compile all its source again.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # Every run uses the same examples and has the same outcome, however busy the machine is.
 settings.register_profile("suite", derandomize=True, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("suite")

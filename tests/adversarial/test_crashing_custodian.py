@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -26,6 +25,7 @@ from keyquorum_custodian.enrolment import initialise
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
+from tests.support import forked
 from tests.support.ceremonies import addressed
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.mortal import KILLED, ROOT, MortalCustodian, dying_command
@@ -44,7 +44,7 @@ def test_init_killed_at_any_write_is_made_whole_by_running_it_again(tmp_path: Pa
     killed = 0
     for number in range(1, 20):
         folder = tmp_path / f"ch-{number}"
-        child = subprocess.run(dying_command("init", str(folder), str(number), when), cwd=ROOT, timeout=60, check=False)
+        child = forked.run(dying_command("init", str(folder), str(number), when), cwd=ROOT, timeout=60, check=False)
         if child.returncode == 0:
             break
         assert child.returncode == KILLED

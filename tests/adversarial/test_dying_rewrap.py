@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import io
-import subprocess
 import sys
 from pathlib import Path
 
 from keyquorum.data.keys import read_header
 from keyquorum_core.job.data_file import PREAMBLE_BYTES
+from tests.support import forked
 from tests.support.data_files import data_key
 from tests.support.dying_rewrap import ORIGINAL, SEALED
 
@@ -19,7 +19,7 @@ PLAINTEXT = bytes(range(256)) * 10_000
 def test_at_any_kill_the_file_is_whole_and_a_rerun_ends_what_was_begun(tmp_path: Path) -> None:
     with data_key(1) as old:
         old.encrypt(io.BytesIO(PLAINTEXT), tmp_path / ORIGINAL)
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, "-m", "tests.support.dying_rewrap", str(tmp_path)],
         cwd=ROOT,
         timeout=110,

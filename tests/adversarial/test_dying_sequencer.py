@@ -7,7 +7,6 @@ requests get the same indexes.
 from __future__ import annotations
 
 import base64
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -21,6 +20,7 @@ from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import load_log_key
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.ledger.log_keys import open_checkpoint
+from tests.support import forked
 from tests.support.dying_sequencer import BATCHES, LEAVES
 from tests.support.ledger_log import NOW, HandedOut, add
 
@@ -37,7 +37,7 @@ def graves() -> Iterator[Path]:
 
 
 def _bury(folder: Path) -> None:
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, "-m", "tests.support.dying_sequencer", str(folder)],
         cwd=ROOT,
         timeout=110,

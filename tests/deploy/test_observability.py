@@ -21,9 +21,8 @@ from keyquorum_core.drill_report import NAMES
 from keyquorum_core.errors import Reason
 from keyquorum_gpu_worker.cli.health_probes import answering_probes
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import create
 from keyquorum_protos.wire.ports import choose_port
-from tests.support.cluster import KEY, Running, deciding, eventually, operator_of
+from tests.support.cluster import KEY, Running, deciding, eventually, lay_out, operator_of
 from tests.support.deployment import DEPLOY, THREE, collecting, facts, tool, write_job
 
 SECRET = "a secret of the owner 4711"
@@ -44,7 +43,7 @@ with keyquorum.connect(sys.argv[1], passphrase=open(sys.argv[2]).read()) as clie
 def scene(tmp_path_factory):
     """A cluster in which one job has run, and one was refused."""
     folder = tmp_path_factory.mktemp("observed")
-    layout = create(folder / "cluster", **THREE)
+    layout = lay_out(folder / "cluster", **THREE)
     job = write_job(folder / "job", f"print({SECRET!r})")
     cluster, port = Cluster(layout), choose_port()
     cluster.worker.command += ["--health-listen", f"127.0.0.1:{port}"]

@@ -11,14 +11,14 @@ from pathlib import Path
 import pytest
 
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import create
-from tests.support.cluster import KEY, Running
+from tests.support import forked
+from tests.support.cluster import KEY, Running, lay_out
 
 
 @pytest.fixture(scope="session")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:
-    layout = create(tmp_path_factory.mktemp("cluster") / "local")
-    with Cluster(layout) as cluster:
+    layout = lay_out(tmp_path_factory.mktemp("cluster") / "local")
+    with Cluster(layout, spawn=forked.Popen) as cluster:
         found = Running(layout, cluster)
         with found.connect() as client:
             client.key_create(KEY)

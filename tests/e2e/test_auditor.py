@@ -7,7 +7,6 @@ anyone can verify that.
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
 import time
 from pathlib import Path
@@ -17,6 +16,7 @@ from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import open_roster, parse_operators
 from keyquorum_core.release.protocol import Leaf
+from tests.support import forked
 from tests.support.cluster import KEY, Running
 
 
@@ -42,7 +42,7 @@ class AtTheDesk:
 
     def _run(self, *line: str) -> tuple[int, str]:
         trust = ["--roster", str(self.roster), "--operators", str(self.operators)]
-        done = subprocess.run(
+        done = forked.run(
             [sys.executable, "-c", "from keyquorum.cli import main; main()", *line, *trust, "--json"],
             capture_output=True,
             text=True,

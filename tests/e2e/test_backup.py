@@ -13,6 +13,7 @@ import pytest
 
 from keyquorum_custodian.operator.client import fetch_status
 from keyquorum_local.layout import program
+from tests.support import forked
 from tests.support.cluster import eventually
 from tests.support.operated import Operated, operated
 
@@ -80,7 +81,7 @@ def test_a_wrecked_custodian_comes_back_from_its_backup_and_its_twin_does_not(
     eventually(lambda: not _restored(running), "a coordinator brings it back by itself", 60)
 
     shutil.copy(signed, twin / "roster.json")
-    done = subprocess.run(
+    done = forked.run(
         [*program("keyquorum-custodian"), "serve", "--dir", str(twin),
          "--passphrase-file", str(unlocks)],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, check=False,
@@ -99,7 +100,7 @@ def test_a_wrecked_custodian_comes_back_from_its_backup_and_its_twin_does_not(
 
 
 def _run(*arguments: str) -> dict[str, object]:
-    done = subprocess.run(
+    done = forked.run(
         [*program("keyquorum-custodian"), *arguments, "--json"],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, check=False,
     )  # fmt: skip

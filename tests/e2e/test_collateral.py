@@ -7,8 +7,9 @@ from keyquorum.cli import run
 from keyquorum.files.keyfiles import create_keys
 from keyquorum_core.attestation.development import DevelopmentChip, DevelopmentVendor
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import CLUSTER, CUSTODIANS, WORKER, create, program
-from tests.support.cluster import KEY, Running, eventually
+from keyquorum_local.layout import CLUSTER, CUSTODIANS, WORKER, program
+from tests.support import forked
+from tests.support.cluster import KEY, Running, eventually, lay_out
 from tests.support.vendor import development_vendor
 from tests.support.vendor_services import vendor_services
 
@@ -16,7 +17,7 @@ from tests.support.vendor_services import vendor_services
 def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd, job):
     vendor, folder = development_vendor(), tmp_path / "collateral"
     monkeypatch.setattr(DevelopmentVendor, "create", lambda now: vendor)
-    layout = create(tmp_path / "local")
+    layout = lay_out(tmp_path / "local")
     chip = DevelopmentChip.from_files({each.name: each.read_bytes() for each in layout.worker.glob("platform/*")})
     create_keys(layout.root / "fetcher", "ops", "operator", layout.owner_passphrase.read_text())  # not in the roster
     profile = layout.root / "fetcher.toml"
@@ -42,7 +43,7 @@ def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd,
             "--version", 1, "--operator-key", layout.root / "ops.key.json", "--out", tmp_path / "signer")  # fmt: skip
     with (
         vendor_services(monkeypatch) as services,
-        Cluster(layout) as cluster,
+        Cluster(layout, spawn=forked.Popen) as cluster,
         (running := Running(layout, cluster)).connect() as client,
     ):
         client.key_create(KEY)
@@ -57,7 +58,9 @@ def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd,
         eventually(lambda: f"custodians that require it refuse {WORKER}" in findings(), "the warning")
         assert findings().count("AMD's revocation list expires at") == 2  # also from the custodians
         for role, place in (("coordinator", layout.coordinator), ("custodian", layout.custodian("ch-1"))):
-            said = subprocess.check_output([*program(f"keyquorum-{role}"), "status", "--dir", place, "--json"])
+            said = forked.run(
+                [*program(f"keyquorum-{role}"), "status", "--dir", place, "--json"], capture_output=True, check=True
+            ).stdout
             assert b"revocation list expires at" in said
         with client.result(client.submit(job, key=KEY, regions=[running.region])) as result:
             assert "result.json" in result.files
@@ -65,7 +68,7 @@ def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd,
         # The worker keeps showing the older list.
         before = everywhere()
         services.amd(vendor, chip, vendor.ask)
-        with subprocess.Popen(
+        with forked.Popen(
             [*program("keyquorum"), "collateral", "refresh", folder, "--every", "1s"], stdout=subprocess.PIPE
         ) as service:
             try:

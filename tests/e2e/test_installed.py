@@ -14,7 +14,8 @@ from pathlib import Path
 import pytest
 
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import REGION, create
+from keyquorum_local.layout import REGION
+from tests.support.cluster import lay_out
 from tests.support.json_members import write_job
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -112,7 +113,7 @@ def test_roles_that_are_installed_alone_run_a_job(tmp_path: Path) -> None:
     assert "Usage" in run(commands["deploy/kubernetes"], "--help")
 
     custodians = (("ch-1", "CH"), ("de-1", "DE"), ("is-1", "IS"))
-    cluster = Cluster(create(tmp_path / "cluster", custodians=custodians, quorum={"at_least": 2}))
+    cluster = Cluster(lay_out(tmp_path / "cluster", custodians=custodians, quorum={"at_least": 2}))
     for process in cluster.processes:
         process.environment.pop("PYTHONPATH", None)
         process.command[0] = str(commands["custodian"])

@@ -2,7 +2,6 @@
 
 import json
 import os
-import subprocess
 from contextlib import closing
 from dataclasses import replace
 
@@ -13,6 +12,7 @@ from keyquorum.cli import run
 from keyquorum.jobs.arrays import ArrayFolder
 from keyquorum.jobs.logs import NEXT_ATTEMPT
 from keyquorum_core.job.manifest import Subject
+from tests.support import forked
 from tests.support.cluster import eventually
 from tests.support.scheduling import idle, other_worker, submit_script
 
@@ -111,7 +111,7 @@ time.sleep(100)
             assert pool.popen.wait(30) == 0
         assert [client.job(each).state for each in jobs] == ["ready", "ready"]
         for each, status in zip([*jobs, jobs[0]], (42, 137, 125), strict=True):
-            done = subprocess.run([*running.cluster.worker.command, "--job", each.id], capture_output=True, check=False)
+            done = forked.run([*running.cluster.worker.command, "--job", each.id], capture_output=True, check=False)
             assert done.returncode == status, done.stderr
 
 

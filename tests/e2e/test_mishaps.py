@@ -15,10 +15,10 @@ from pathlib import Path
 import pytest
 
 from keyquorum_custodian.ledger.copies import FILE as COPIES
-from keyquorum_local.layout import REGION, create, program
+from keyquorum_local.layout import REGION, program
 from keyquorum_protos.wire.ports import choose_port
 from tests.support.aging import KEY, THREE, Aging, MovedClock, aging, configure
-from tests.support.cluster import eventually
+from tests.support.cluster import eventually, lay_out
 from tests.support.json_members import write_job
 from tests.support.postgres import postgres
 from tests.support.softhsm import a_token, needs_softhsm
@@ -175,7 +175,7 @@ def test_a_ledger_whose_leaves_are_lost_is_continued_as_the_manual_says(tmp_path
 
 
 def test_a_job_is_submitted_at_one_coordinator_and_completed_at_another(tmp_path):
-    site = Aging(create(tmp_path / "cluster", custodians=THREE, quorum={"at_least": 2}))
+    site = Aging(lay_out(tmp_path / "cluster", custodians=THREE, quorum={"at_least": 2}))
     folder, address = site.layout.coordinator, f"127.0.0.1:{choose_port()}"
     with postgres() as server:
         shared = {name: server.database() for name in ("database", "ledger_database", "ledger_checkpoint")}

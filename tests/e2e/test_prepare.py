@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +15,7 @@ import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_local.layout import CUSTODIANS, program
+from tests.support import forked
 from tests.support.cluster import Running, deciding, operator_of
 from tests.support.preparing import read, write
 
@@ -65,7 +65,7 @@ def command(running: Running, *arguments: object) -> tuple[int, dict[str, Any]]:
         "KEYQUORUM_PROFILE": str(running.layout.profile),
         "KEYQUORUM_PASSPHRASE": running.layout.owner_passphrase.read_text(),
     }
-    done = subprocess.run(
+    done = forked.run(
         [*program("keyquorum"), "prepare", *map(str, arguments), "--json"],
         capture_output=True,
         text=True,

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from keyquorum.cli import run
 from keyquorum_local.layout import program
+from tests.support import forked
 from tests.support.cluster import Running
 from tests.support.json_members import collect
 
@@ -30,7 +30,7 @@ def test_no_member_is_gone(
         if command[0] == "keyquorum":
             assert run(command[1:]) == 0, (command, capfd.readouterr())
             return json.loads(capfd.readouterr().out)
-        done = subprocess.run(
+        done = forked.run(
             [*program(command[0]), *command[1:]], env={**os.environ}, capture_output=True, text=True, check=False
         )
         assert done.returncode == 0, (command, done.stdout, done.stderr)

@@ -14,6 +14,7 @@ import pytest
 
 from keyquorum_local.cluster import Process
 from keyquorum_local.layout import program
+from tests.support import forked
 from tests.support.cluster import eventually
 from tests.support.operated import Operated, operated
 
@@ -34,7 +35,7 @@ def second_desk(running: Operated, folder: Path) -> Path:
     for name in ("roster.json", "operators.json", "per.key.json"):
         shutil.copy(layout.root / name, folder)
     command = [*program("keyquorum-coordinator"), "issue-cert", "--dir", str(layout.coordinator), "--role", "operator"]
-    subprocess.run([*command, "--name", "per", "--out", str(folder)], check=True, capture_output=True, timeout=60)
+    forked.run([*command, "--name", "per", "--out", str(folder)], check=True, capture_output=True, timeout=60)
     profile, _, _ = layout.profile.read_text().replace('drill = "drill.pub.json"\n', "").partition("\n[owner]")
     section = 'name = "per"\nkey = "per.key.json"\ntls_certificate = "per-cert.pem"\ntls_key = "per-key.pem"\n'
     (folder / "profile.toml").write_text(f"{profile}\n[operator]\n{section}")
@@ -136,9 +137,7 @@ def test_a_stolen_folder_is_worthless_after_one_command_and_work_goes_on(
     old = (copy / "roster.json").read_bytes()
     shutil.copy(roster, copy / "roster.json")
     command = [*program("keyquorum-custodian"), "serve", "--dir", str(copy), *passphrase]
-    refused = subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False
-    )
+    refused = forked.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False)
     assert refused.returncode == 1
     assert "identity on disk is not the one in the roster" in refused.stderr
     (copy / "roster.json").write_bytes(old)
@@ -153,7 +152,7 @@ def test_a_stolen_folder_is_worthless_after_one_command_and_work_goes_on(
             result = client.result(last, timeout=300)
             assert VICTIM not in result.custodians
             assert not works_under(running, digest, VICTIM)
-        shown = subprocess.run(
+        shown = forked.run(
             [*program("keyquorum-custodian"), "status", "--dir", str(copy), "--json"],
             stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=True,
         )  # fmt: skip

@@ -15,8 +15,9 @@ from keyquorum_core.job.manifest import Manifest, payload, subject
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_custodian.node import open_node
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import CUSTODIANS, QUORUM, REGION, Layout, create
+from keyquorum_local.layout import CUSTODIANS, QUORUM, REGION, Layout
 from keyquorum_protos.wire.ports import choose_port
+from tests.support.cluster import lay_out
 from tests.support.memory import can_read_memory, find_in_files, find_in_memory
 from tests.support.recorder import Recorder
 
@@ -26,7 +27,7 @@ KEY = "g1"
 @pytest.fixture
 def recorded(tmp_path: Path) -> Iterator[tuple[Layout, Cluster, list[Recorder]]]:
     """A cluster in which a relay records every connection to the custodians and to the coordinator."""
-    layout = create(tmp_path / "cluster")
+    layout = lay_out(tmp_path / "cluster")
     relays = []
     for config in [layout.custodian(name) / "custodian.toml" for name, _ in layout.custodians] + [
         layout.coordinator / "coordinator.toml"

@@ -18,6 +18,7 @@ from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.keystore.store import open_keystore
+from tests.support import forked
 from tests.support.ceremonies import approve, order
 from tests.support.ceremony_scene import CeremonyScene
 from tests.support.custodian import PASSPHRASE, THREE, CustodianProcess, build_committee, start_custodian_process
@@ -53,7 +54,7 @@ class Scene(CeremonyScene):
 
 def command(scene: Scene, *arguments: str) -> dict[str, object]:
     where = ["--dir", str(scene.committee.directory(ME)), "--json"]
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, "-m", "keyquorum_custodian", *arguments, *where],
         stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, check=True,
     )  # fmt: skip

@@ -268,6 +268,7 @@ def test_what_is_being_answered_is_finished_before_the_end(tmp_path: Path) -> No
     headers = {"Content-Type": "application/json", "Content-Length": str(len(body))}
     answer = webhook.client.post("/v1/validate", content=slowly(), headers=headers)
     assert answer.json()["response"]["uid"] == "last"
+    webhook.client.close()  # the webhook would wait for this idle connection until its grace time ends
     assert webhook.process.wait(30) == 0
     webhook.stop()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import subprocess
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -17,6 +16,7 @@ from keyquorum_coordinator.jobs.quarantine import ALARM, entries
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.leaves.types import Alarm, parse_leaf
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.support import forked
 from tests.support.coordinator import Owner, Running, Worker, claim, refusal, run_job
 from tests.support.fake_ceremonies import start_committee
 from tests.support.fake_custodian import FakeCommittee
@@ -36,7 +36,7 @@ async def running(tmp_path: Path) -> AsyncIterator[Running]:
 
 def command(running: Running, *arguments: str) -> tuple[int, dict[str, Any]]:
     options = ("--json", "--dir", str(running.config.directory))
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, "-m", "keyquorum_coordinator", "worker", *arguments, *options],
         capture_output=True,
         text=True,

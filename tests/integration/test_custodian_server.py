@@ -34,7 +34,7 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.errors import from_rpc_error, from_status
-from tests.support import policies
+from tests.support import forked, policies
 from tests.support.ceremonies import addressed
 from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
 from tests.support.ledger import update_message
@@ -59,7 +59,7 @@ def committee(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Committee]:
 
 @pytest.fixture(scope="module")
 def process(committee: Committee) -> Iterator[CustodianProcess]:
-    started = start_custodian_process(committee.directory(NAME))
+    started = start_custodian_process(committee.directory(NAME), popen=subprocess.Popen)  # tests look into /proc
     yield started
     assert started.stop() == 0
 
@@ -76,7 +76,7 @@ def admin_identity(committee: Committee) -> tls.TlsIdentity:
 
 
 def command(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+    return forked.run(
         [sys.executable, "-m", "keyquorum_custodian", *arguments],
         capture_output=True,
         text=True,
@@ -432,7 +432,7 @@ def test_a_policy_is_installed_at_a_running_custodian_and_left_for_a_stopped_one
 
 
 def test_an_idle_custodian_stays_under_90_mib(committee: Committee) -> None:
-    process = start_custodian_process(committee.directory("no-1"))
+    process = start_custodian_process(committee.directory("no-1"), popen=subprocess.Popen)
     try:
         status = Path(f"/proc/{process.pid}/status").read_text()
         resident = int(status.split("VmRSS:")[1].split()[0]) / 1024
@@ -569,7 +569,7 @@ def test_quarantine_is_listed_and_lifted_by_the_operator(tmp_path: Path) -> None
 
 
 def test_a_broken_owner_file_is_reported_in_status_log_and_metrics(tmp_path: Path) -> None:
-    built = build_committee(tmp_path, metrics=True)
+    built = build_committee(tmp_path, metrics=True, quota=999)  # not a copy of the running one, which has the ports
     built.close()
     folder = built.directory(NAME)
     (folder / "owners" / "bob.json").write_bytes(b"")

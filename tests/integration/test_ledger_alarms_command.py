@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
+from tests.support import forked
 from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
 
 ME = "ch-1"
@@ -43,7 +44,7 @@ def command(committee: Committee, *arguments: str, passphrase: str = "") -> subp
     environment = {name: value for name, value in os.environ.items() if name != "KEYQUORUM_PASSPHRASE"}
     if passphrase:
         environment["KEYQUORUM_PASSPHRASE"] = passphrase
-    return subprocess.run(
+    return forked.run(
         [sys.executable, "-m", "keyquorum_custodian", *arguments, "--dir", str(committee.directory(ME))],
         capture_output=True,
         text=True,

@@ -26,6 +26,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.backup_files import RECIPIENT_PURPOSE
 from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_protos.wire import atomic
+from tests.support import forked
 from tests.support.ceremonies import derived
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.restoring import KEY, all_say, approve, back_up, enrol
@@ -56,7 +57,7 @@ def wrecked(committee: Committee, tmp_path: Path) -> tuple[bytes, dict[int, byte
 
 
 def command(committee: Committee, tmp_path: Path, *arguments: str) -> dict[str, Any]:
-    done = subprocess.run(
+    done = forked.run(
         [sys.executable, "-m", "keyquorum_custodian", "restore", str(tmp_path / "backup"), "--recipient-key",
          str(tmp_path / "vault"), "--operators", str(committee.folder / "operators.json"), "--dir",
          str(committee.directory(ME)), *arguments, "--json"],

@@ -28,6 +28,7 @@ from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_protos.v1 import restoration_pb2 as restoration_pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as restoration_rpc
 from keyquorum_protos.wire.errors import from_rpc_error
+from tests.support import forked
 from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
 from tests.support.memory import can_read_memory, find_in_memory
 from tests.support.softhsm import MODULE, PIN, a_token, needs_softhsm
@@ -65,7 +66,7 @@ def word_line(path: Path) -> str:
 
 
 def command(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
+    return forked.run(
         [sys.executable, "-m", "keyquorum_custodian", *arguments],
         capture_output=True,
         text=True,
@@ -228,7 +229,9 @@ def test_a_passphrase_custodian_starts_sealed_and_forgets_when_sealed(committee:
         "passphrase": PASSPHRASE.encode(),
     }
     store.close()
-    process = start_custodian_process(committee.directory(name), "wrong", arguments=["--sealed"])
+    process = start_custodian_process(
+        committee.directory(name), "wrong", arguments=["--sealed"], popen=subprocess.Popen
+    )
     try:
         wrong = officer(committee, name=name, KEYQUORUM_PASSPHRASE="wrong")
         assert (wrong["error"]["reason"], wrong["error"]["details"]["failed_attempts"]) == ("PASSPHRASE", "1")

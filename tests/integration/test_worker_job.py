@@ -33,6 +33,7 @@ from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.job import JobLostError, Surroundings
 from keyquorum_gpu_worker.job_end import JobEnd
 from keyquorum_gpu_worker.worker import Worker
+from tests.support import forked
 from tests.support.fake_worker_service import Custodian, FakeCluster, FakeJob
 
 MAIN = b"""
@@ -379,7 +380,7 @@ def start() -> Iterator[Start]:
 
     def run(directory: Path, *arguments: str) -> subprocess.Popen[str]:
         command = [sys.executable, "-m", "keyquorum_gpu_worker.cli", "run", "--dir", str(directory), *arguments]
-        started.append(subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True))
+        started.append(forked.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True))
         return started[-1]
 
     yield run
@@ -537,12 +538,12 @@ async def test_worker_process_gives_no_memory_to_its_own_user(
 async def test_attest_shows_what_this_machine_can_give(cluster: FakeCluster, tmp_path: Path) -> None:
     directory = cluster.worker_dir(tmp_path / "worker")
     command = [sys.executable, "-m", "keyquorum_gpu_worker.cli", "attest", "--dir", str(directory), "--json"]
-    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+    done = await asyncio.to_thread(forked.run, command, capture_output=True, text=True, check=False)
     shown = json.loads(done.stdout)
     assert done.returncode == 0
     assert (shown["types"], shown["development"], shown["items"][0]["bound"]) == (["sev-snp"], True, True)
     (directory / "platform" / "vek-key.pem").unlink()
-    done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, check=False)
+    done = await asyncio.to_thread(forked.run, command, capture_output=True, text=True, check=False)
     assert done.returncode == 1
     assert json.loads(done.stdout)["error"]["reason"] == "EVIDENCE_TYPE"
 

@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 from keyquorum_local.cluster import Cluster, Process
-from keyquorum_local.layout import CLUSTER, REGION, Layout, create, program
+from keyquorum_local.layout import CLUSTER, REGION, Layout, program
 from keyquorum_protos.wire.certificates import DAY
-from tests.support.cluster import eventually
+from tests.support.cluster import eventually, lay_out
 from tests.support.json_members import write_job
 from tests.support.softhsm import MODULE, PIN
 
@@ -197,7 +197,7 @@ class Aging:
 @contextmanager
 def aging(folder: Path) -> Iterator[Aging]:
     """A running cluster of "2 of 3", with the key :data:`KEY`."""
-    made = Aging(create(folder / "cluster", custodians=THREE, quorum={"at_least": 2}))
+    made = Aging(lay_out(folder / "cluster", custodians=THREE, quorum={"at_least": 2}))
     with made.cluster:
         made.client("key", "create", KEY)
         yield made

@@ -9,12 +9,14 @@ from dataclasses import dataclass
 
 import keyquorum
 from keyquorum.operators.policies import compile_set
-from keyquorum_core.crypto.keywrap import load_keys
+from keyquorum_core.crypto.keywrap import MIN_MEMLIMIT, load_keys, save_keys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.bundle import POLICY_KIND, PolicyBundle
 from keyquorum_local.cluster import Cluster
-from keyquorum_local.layout import CLUSTER, CONTROLS, REGION, SERVICES, Layout
+from keyquorum_local.layout import CLUSTER, CONTROLS, REGION, SERVICES, Layout, create
+from tests.support import forked
+from tests.support.vendor import development_vendor
 
 KEY = "e2e"
 
@@ -30,6 +32,22 @@ class Running:
 
     def connect(self) -> keyquorum.Client:
         return keyquorum.connect(self.layout.profile, passphrase=self.layout.owner_passphrase.read_text())
+
+
+def lay_out(root, **committee):
+    """Create the folders of a local cluster, like :func:`keyquorum_local.layout.create` but faster."""
+    layout = create(root, spawn=forked.Popen, make_vendor=lambda now: development_vendor(), **committee)
+    for name in ("alice", "ops"):
+        make_quick_to_open(layout.root / f"{name}.key.json", layout.owner_passphrase.read_text())
+    return layout
+
+
+def make_quick_to_open(key_file, passphrase):
+    """Encrypt a key file again with the cheapest Argon2id. Tests open it for each command and each client."""
+    keys = load_keys(key_file.read_bytes(), passphrase)
+    key_file.write_bytes(
+        save_keys(keys.identity, keys.recipient, passphrase, keys.role, keys.name, opslimit=1, memlimit=MIN_MEMLIMIT)
+    )
 
 
 def eventually(check: Callable[[], bool], what: str, seconds: float = 30.0) -> None:

@@ -7,9 +7,10 @@ import base64
 import contextlib
 import hashlib
 import json
-import os
 import secrets
+import select
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Iterable
@@ -50,8 +51,9 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc
 from keyquorum_protos.wire.errors import from_rpc_error
 from keyquorum_protos.wire.tls import TlsIdentity, dns_name, open_channel
-from tests.support import policies
+from tests.support import forked, policies
 from tests.support.custodian import Committee
+from tests.support.databases import create_database
 from tests.support.fake_custodian import CLUSTER, FakeCommittee
 from tests.support.vendor import evidence_document
 
@@ -249,6 +251,8 @@ class Running:
 
     @classmethod
     async def again(cls, config: CoordinatorConfig, committee: FakeCommittee | Committee, **options: Any) -> Running:
+        if "://" not in config.database:
+            create_database(config.path(config.database))
         server = CoordinatorServer(config, load_trust(config, int(time.time())), **options)
         await server.start()
         await server.fanout.ready()
@@ -274,24 +278,16 @@ class Process:
     def __init__(self, config: CoordinatorConfig) -> None:
         self.config = config
         self.command: tuple[str, ...] = ("-m", "keyquorum_coordinator", "serve", "--dir", str(config.directory))
-        self._process: asyncio.subprocess.Process | None = None
+        self._process: subprocess.Popen[bytes] | None = None
 
     async def start(self) -> dict[str, Any]:
         """Start the process and return its announcement."""
-        environment = {**os.environ, "GRPC_VERBOSITY": "NONE"}
         with (self.config.directory / "stderr.log").open("ab") as log:
-            self._process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                *self.command,
-                stdout=asyncio.subprocess.PIPE,
-                stderr=log,
-                env=environment,
-            )
-        assert self._process.stdout is not None
-        line = await asyncio.wait_for(self._process.stdout.readline(), 20)
+            self._process = forked.Popen([sys.executable, *self.command], stdout=subprocess.PIPE, stderr=log)
+        readable, _, _ = await asyncio.to_thread(select.select, [self._process.stdout], [], [], 20)
+        line = self._process.stdout.readline() if readable else b""
         assert line, (self.config.directory / "stderr.log").read_text()
-        announced: dict[str, Any] = json.loads(line)
-        return announced
+        return json.loads(line)
 
     async def kill(self) -> None:
         await self._end(signal.SIGKILL)
@@ -301,19 +297,16 @@ class Process:
 
     async def ended(self) -> int:
         """Wait until the process ends by itself, and return its exit status."""
-        assert self._process is not None
-        return await self._process.wait()
+        while self._process.poll() is None:  # noqa: ASYNC110 - a thread could not be cancelled
+            await asyncio.sleep(0.01)
+        return self._process.returncode
 
     async def _end(self, number: signal.Signals) -> int:
-        process = self._process
-        if process is None:
+        if self._process is None:
             return 0
-        if process.returncode is None:
-            # Not process.send_signal: it polls, and would reap a process that just ended under asyncio's child watcher.
-            with contextlib.suppress(ProcessLookupError):
-                os.kill(process.pid, number)
-        code = await asyncio.wait_for(process.wait(), 20)
-        process._transport.close()  # type: ignore[attr-defined]
+        self._process.send_signal(number)
+        code = await asyncio.wait_for(self.ended(), 20)
+        self._process.stdout.close()
         self._process = None
         return code
 

@@ -53,7 +53,7 @@ from keyquorum_custodian.node import Node, open_node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.wire import tls
-from tests.support import policies
+from tests.support import forked, policies
 from tests.support.ceremonies import Make, order
 from tests.support.ledger import MemoryLog, update_message
 from tests.support.vendor import MEASUREMENT, bulletin, evidence_document, inventory_json, reference_json
@@ -543,13 +543,18 @@ class CustodianProcess:
 
 
 def start_custodian_process(
-    directory: Path, passphrase: str = PASSPHRASE, *, timeout: float = 30, arguments: Iterable[str] = ()
+    directory: Path,
+    passphrase: str = PASSPHRASE,
+    *,
+    timeout: float = 30,
+    arguments: Iterable[str] = (),
+    popen=forked.Popen,
 ) -> CustodianProcess:
     """Start a custodian and wait until it says that it is ready. Raises :class:`RuntimeError` with its log."""
     log = directory.parent / f"{directory.name}.log"
     environment = {**os.environ, "KEYQUORUM_PASSPHRASE": passphrase}
     with log.open("ab") as errors:
-        process = subprocess.Popen(
+        process = popen(
             [sys.executable, "-m", "keyquorum_custodian", "serve", "--dir", str(directory), *arguments],
             stdout=subprocess.PIPE,
             stderr=errors,

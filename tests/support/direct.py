@@ -8,12 +8,12 @@ from typing import Any, TypeVar
 
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator import migrations
 from keyquorum_coordinator.ceremonies.manager import Ceremonies, Progress
 from keyquorum_coordinator.custodians.priority import Precedence
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
 from keyquorum_custodian.server.services import CeremoniesService
 from tests.support.custodian import Committee
+from tests.support.databases import engine_of
 from tests.support.fuses import Fuse
 
 __all__ = ["DirectFanout", "DirectLink", "MortalDatabase", "end_of", "open_database"]
@@ -75,9 +75,7 @@ class MortalDatabase(Database):
 
 
 def open_database(path: Path) -> MortalDatabase:
-    engine = make_engine(f"sqlite:///{path}")
-    migrations.upgrade(engine)
-    return MortalDatabase(engine)
+    return MortalDatabase(engine_of(path))
 
 
 async def end_of(ceremonies: Ceremonies, plan: bytes) -> Progress:

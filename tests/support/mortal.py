@@ -13,6 +13,7 @@ from typing import TypeVar
 import grpc.aio
 
 from keyquorum_protos.wire.errors import from_rpc_error
+from tests.support import forked
 from tests.support.custodian import Committee
 
 __all__ = ["KILLED", "NEVER", "ROOT", "MortalCustodian", "dying_command"]
@@ -46,7 +47,7 @@ class MortalCustodian:
         log = self._committee.folder / "dying.log"
         arguments = dying_command(command, str(self._committee.directory(self.id)), number, when)
         with log.open("ab") as errors:
-            self._process = subprocess.Popen(arguments, cwd=ROOT, stdout=subprocess.PIPE, stderr=errors)
+            self._process = forked.Popen(arguments, cwd=ROOT, stdout=subprocess.PIPE, stderr=errors)
         assert self._process.stdout is not None
         line = self._process.stdout.readline()
         assert line, log.read_text()[-2000:]

@@ -26,7 +26,8 @@ from keyquorum_local import layout as local
 from keyquorum_local.cluster import Cluster, Process
 from keyquorum_local.layout import CLUSTER, Layout, program
 from keyquorum_protos.wire.ports import choose_port
-from tests.support.cluster import Running, eventually
+from tests.support import forked
+from tests.support.cluster import Running, eventually, lay_out, make_quick_to_open
 
 __all__ = ["Operated", "operated"]
 
@@ -106,7 +107,7 @@ class Operated(Running):
         """A new custodian's folder, as its operator would set it up; returns its card."""
         where = self.layout.custodian(name)
         ports = [choose_port() for _ in range(3)]
-        local._init_custodian(self.layout, name, jurisdiction, ports)
+        local._init_custodian(self.layout, name, jurisdiction, ports, forked.Popen)
         template = self.layout.custodian(like)
         for folder in ("bulletins", "owners"):
             shutil.copytree(template / folder, where / folder, dirs_exist_ok=True)
@@ -119,7 +120,7 @@ class Operated(Running):
 
 def _answer(command: list[str], status: int, **further: str) -> Json:
     environment = {name: value for name, value in os.environ.items() if not name.startswith("KEYQUORUM_")} | further
-    done = subprocess.run(
+    done = forked.run(
         command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False
     )
     assert done.returncode == status, (command[1:4], done.stdout[-2000:], done.stderr[-2000:])
@@ -129,9 +130,9 @@ def _answer(command: list[str], status: int, **further: str) -> Json:
 
 @contextmanager
 def operated(root: Path) -> Iterator[Operated]:
-    layout = local.create(root)
+    layout = lay_out(root)
     _second_operator(layout)
-    with Cluster(layout) as cluster:
+    with Cluster(layout, spawn=forked.Popen) as cluster:
         yield Operated(layout, cluster)
 
 
@@ -139,6 +140,7 @@ def _second_operator(layout: Layout) -> None:
     """Change the cluster as if two operators had made the first roster, which requires both signatures."""
     passphrase = layout.owner_passphrase.read_text()
     create_keys(layout.root, "per", "operator", passphrase)
+    make_quick_to_open(layout.root / "per.key.json", passphrase)
     ops, per = (
         load_keys((layout.root / f"{name}.key.json").read_bytes(), passphrase).identity for name in ("ops", "per")
     )

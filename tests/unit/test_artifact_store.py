@@ -13,15 +13,15 @@ from pathlib import Path
 import pytest
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator import migrations
 from keyquorum_coordinator.jobs import artifacts
 from keyquorum_coordinator.jobs.artifacts import ArtifactState, ArtifactStore, Upload, WriteRight
 from keyquorum_coordinator.jobs.storage_health import ARTIFACTS, DATABASE, StorageHealth
 from keyquorum_coordinator.jobs.store import JobStore
-from keyquorum_coordinator.storage.database import Database, make_engine
+from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from tests.support.coordinator import new_job
+from tests.support.databases import engine_of
 from tests.support.s3 import Bucket, bucket
 
 JOB = "a" * 26
@@ -93,8 +93,7 @@ class Setting:
 
 @pytest.fixture
 async def setting(tmp_path: Path) -> AsyncIterator[Setting]:
-    engine = make_engine(f"sqlite:///{tmp_path / 'c.db'}")
-    migrations.upgrade(engine)
+    engine = engine_of(tmp_path / "c.db")
     database = Database(engine)
     await JobStore(database).submit(new_job(JOB))
     yield Setting(database, Disk(open_objects(str(tmp_path / "objects"))))

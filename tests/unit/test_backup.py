@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import shutil
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -22,6 +21,7 @@ from keyquorum_custodian.keystore.restore_state import Standing
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import open_node
 from keyquorum_custodian.trust.owners import load_operators
+from tests.support import forked
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
 from tests.support.mortal import KILLED, ROOT, dying_command
 from tests.support.releases_made import release_count
@@ -215,7 +215,7 @@ def test_restore_killed_at_any_write_is_made_whole_by_running_it_again(
     for number in range(1, 30):
         folder = tmp_path / f"new-{number}"
         command = dying_command("restore", str(folder), str(number), when)
-        child = subprocess.run(command, cwd=ROOT, timeout=60, check=False)
+        child = forked.run(command, cwd=ROOT, timeout=60, check=False)
         if child.returncode == 0:
             break
         assert child.returncode == KILLED

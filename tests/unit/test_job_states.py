@@ -16,7 +16,6 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from sqlalchemy import select
 
-from keyquorum_coordinator import migrations
 from keyquorum_coordinator.jobs.records import Job
 from keyquorum_coordinator.jobs.states import (
     FINAL,
@@ -30,9 +29,10 @@ from keyquorum_coordinator.jobs.states import (
     is_legal,
 )
 from keyquorum_coordinator.jobs.store import JobStore
-from keyquorum_coordinator.storage.database import Database, OutboxRow, make_engine
+from keyquorum_coordinator.storage.database import Database, OutboxRow
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from tests.support.coordinator import new_job
+from tests.support.databases import engine_of
 
 JOB = "a" * 26
 NOT_AFTER = 10_000
@@ -90,8 +90,7 @@ class JobStoreMachine(RuleBasedStateMachine):
         self.folder = TemporaryDirectory()
         self.now = 1000.0
         self.loop = asyncio.new_event_loop()
-        engine = make_engine(f"sqlite:///{Path(self.folder.name) / 'jobs.db'}")
-        migrations.upgrade(engine)
+        engine = engine_of(Path(self.folder.name) / "jobs.db")
         self.database = Database(engine)
         self.restart()
         self.call(self.jobs.submit(new_job(JOB, not_after=NOT_AFTER)))
@@ -201,8 +200,7 @@ TestJobStore.settings = settings(
 @pytest.fixture
 async def held(tmp_path: Path) -> AsyncIterator[JobStore]:
     """A job that worker w1 holds."""
-    engine = make_engine(f"sqlite:///{tmp_path / 'c.db'}")
-    migrations.upgrade(engine)
+    engine = engine_of(tmp_path / "c.db")
     database = Database(engine)
     jobs = JobStore(database, clock=lambda: 1000)
     await jobs.submit(new_job(JOB, not_after=NOT_AFTER))
@@ -232,8 +230,7 @@ async def test_a_talkative_worker_fills_no_table_and_still_finishes(
 
 async def test_only_the_holder_s_signs_of_life_keep_a_job(tmp_path: Path) -> None:
     now = 1000
-    engine = make_engine(f"sqlite:///{tmp_path / 'c.db'}")
-    migrations.upgrade(engine)
+    engine = engine_of(tmp_path / "c.db")
     database = Database(engine)
     jobs = JobStore(database, clock=lambda: now, worker_timeout=TIMEOUT)
     await jobs.submit(new_job(JOB, not_after=NOT_AFTER))

@@ -108,7 +108,9 @@ async def kept(lease: Lease, clock: Clock, renew: Callable[[], object]) -> tuple
         return made
 
     async with asyncio.timeout(30):
-        why = await keep(lease, asked, lambda event, values: events.append(event), clock=clock, jitter=lambda: 0.9)
+        why = await keep(
+            lease, asked, lambda event, values: events.append(event), clock=clock, look=0.001, jitter=lambda: 0.9
+        )
     return why, events
 
 
@@ -167,6 +169,6 @@ async def test_a_renewal_that_hangs_does_not_outlive_the_lease() -> None:
         raise AssertionError
 
     async with asyncio.timeout(30):
-        why = await keep(lease, hang, lambda event, values: None, clock=clock)
+        why = await keep(lease, hang, lambda event, values: None, clock=clock, look=0.001)
     assert why.reason is Reason.LEASE
     assert cancelled.is_set()

@@ -20,7 +20,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_local.layout import WORKER, Layout, program
+from keyquorum_local.layout import WORKER, Layout, Spawn, program
 
 __all__ = ["Cluster", "Process"]
 
@@ -39,6 +39,7 @@ class Process:
     popen: subprocess.Popen[str] | None = None
     ready: dict[str, Any] = field(default_factory=dict)
     ends_with: signal.Signals = signal.SIGTERM
+    spawn: Spawn = field(default=subprocess.Popen, repr=False)
 
     @property
     def pid(self) -> int:
@@ -52,7 +53,7 @@ class Process:
 
     def launch(self) -> None:
         with self.log.open("ab") as log:
-            self.popen = subprocess.Popen(
+            self.popen = self.spawn(
                 self.command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, text=True,
                 env=self.environment, start_new_session=True,
             )  # fmt: skip
@@ -119,8 +120,11 @@ class Process:
 class Cluster:
     """All processes of one :class:`Layout`. As a context manager, it starts them and stops them at the end."""
 
-    def __init__(self, layout: Layout, *, step: Callable[[str], None] = lambda text: None) -> None:
+    def __init__(
+        self, layout: Layout, *, step: Callable[[str], None] = lambda text: None, spawn: Spawn = subprocess.Popen
+    ) -> None:
         self.layout = layout
+        self._spawn = spawn
         self._step = step
         self.custodians = {name: self._custodian(name) for name, _ in layout.custodians}
         self.coordinator = self._process("coordinator", "keyquorum-coordinator", "serve", layout.coordinator)
@@ -130,7 +134,7 @@ class Cluster:
     def _process(self, name: str, script: str, verb: str, directory: Path, **environment: str) -> Process:
         inherited = {key: value for key, value in os.environ.items() if not key.startswith("KEYQUORUM_")}
         command = [*program(script), verb, "--dir", str(directory)]
-        return Process(name, command, self.layout.logs / f"{name}.log", {**inherited, **environment})
+        return Process(name, command, self.layout.logs / f"{name}.log", {**inherited, **environment}, spawn=self._spawn)
 
     def _custodian(self, name: str) -> Process:
         passphrase = self.layout.passphrase(name).read_text()

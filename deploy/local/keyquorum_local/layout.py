@@ -37,7 +37,7 @@ from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_protos.wire.ports import choose_port
 from keyquorum_protos.wire.tls import CertificateAuthority, TlsIdentity
 
-__all__ = ["CUSTODIANS", "QUORUM", "Layout", "create", "open_layout", "program"]
+__all__ = ["CUSTODIANS", "QUORUM", "Layout", "Spawn", "create", "open_layout", "program"]
 
 CUSTODIANS: tuple[tuple[str, str], ...] = (
     ("ch-1", "CH"),
@@ -55,6 +55,9 @@ SERVICES = (
     '@id("services") permit (principal, action == Action::"egress", resource) when { context.destination == "*" };'
 )
 _MARKER = "cluster.json"
+
+Spawn = Callable[..., "subprocess.Popen[str]"]
+"""Starts a process, like :class:`subprocess.Popen`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +104,8 @@ def create(
     custodians: Sequence[tuple[str, str]] = CUSTODIANS,
     quorum: Mapping[str, object] = QUORUM,
     step: Callable[[str], None] = lambda text: None,
+    spawn: Spawn = subprocess.Popen,
+    make_vendor: Callable[..., DevelopmentVendor] = DevelopmentVendor.create,
 ) -> Layout:
     """Creates a cluster in ``root`` and calls ``step`` with a text for each step.
 
@@ -121,11 +126,11 @@ def create(
     step(f"{len(layout.custodians)} custodians create their identities and keystores")
     with ThreadPoolExecutor(max_workers=os.cpu_count() or 1) as pool:
         jobs = [
-            pool.submit(_init_custodian, layout, name, jurisdiction, ports[3 * i : 3 * i + 3])
+            pool.submit(_init_custodian, layout, name, jurisdiction, ports[3 * i : 3 * i + 3], spawn)
             for i, (name, jurisdiction) in enumerate(layout.custodians)
         ]
-        vendor = pool.submit(DevelopmentVendor.create, now=now)
-        jobs.append(pool.submit(_init_coordinator, layout, coordinator))
+        vendor = pool.submit(make_vendor, now=now)
+        jobs.append(pool.submit(_init_coordinator, layout, coordinator, spawn))
         for job in jobs:
             job.result()
     step("an operator signs the roster, the list of these custodians")
@@ -168,14 +173,15 @@ def program(name: str) -> list[str]:
     return [found]
 
 
-def _run(arguments: list[str], passphrase: str | None = None) -> None:
+def _run(spawn: Spawn, arguments: list[str], passphrase: str | None = None) -> None:
     environment = dict(os.environ)
     if passphrase is not None:
         environment["KEYQUORUM_PASSPHRASE"] = passphrase
-    done = subprocess.run(arguments, env=environment, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
+    with spawn(arguments, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+        _, errors = process.communicate()
+    if process.returncode != 0:
         raise KeyquorumError(
-            Reason.INTERNAL, f"{Path(arguments[0]).name} {arguments[1]} failed", actual=done.stderr.strip()[-2000:]
+            Reason.INTERNAL, f"{Path(arguments[0]).name} {arguments[1]} failed", actual=errors.strip()[-2000:]
         )
 
 
@@ -186,11 +192,12 @@ def _write(path: Path, data: bytes) -> None:
         file.write(data)
 
 
-def _init_custodian(layout: Layout, name: str, jurisdiction: str, ports: Sequence[int]) -> None:
+def _init_custodian(layout: Layout, name: str, jurisdiction: str, ports: Sequence[int], spawn: Spawn) -> None:
     passphrase = secrets.token_urlsafe(24)
     where = layout.custodian(name)
     addresses = [f"127.0.0.1:{port}" for port in ports]
     _run(
+        spawn,
         [
             *program("keyquorum-custodian"), "init", "--dir", str(where), "--id", name, "--jurisdiction", jurisdiction,
             "--cluster", CLUSTER, "--listen", addresses[0], "--admin-listen", addresses[1],
@@ -201,8 +208,9 @@ def _init_custodian(layout: Layout, name: str, jurisdiction: str, ports: Sequenc
     _write(layout.passphrase(name), passphrase.encode())
 
 
-def _init_coordinator(layout: Layout, ports: Sequence[int]) -> None:
+def _init_coordinator(layout: Layout, ports: Sequence[int], spawn: Spawn) -> None:
     _run(
+        spawn,
         [
             *program("keyquorum-coordinator"), "init", "--dir", str(layout.coordinator), "--cluster", CLUSTER,
             "--name", "main", "--listen", f"127.0.0.1:{ports[0]}", "--metrics-listen", f"127.0.0.1:{ports[1]}",
