@@ -19,10 +19,11 @@ setup: $(STAMP)
 demo: $(STAMP)
 	$(BIN)/keyquorum demo
 
-# Files run in the order of their names, so that the short unit tests fill both processes at the end.
+# Three processes keep two cores busy, because many tests wait for the services' timers. Files run in the order of their
+# names, so that the short unit tests fill all processes at the end.
 test: $(STAMP)
 	scripts/system_packages.sh
-	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
+	$(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
 
 bench: $(STAMP)
 	$(BIN)/python -m benchmarks

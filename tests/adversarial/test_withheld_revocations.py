@@ -7,7 +7,6 @@ signed document as a file. Whatever the coordinator does, everything that the do
 from __future__ import annotations
 
 import json
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -20,8 +19,13 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_protos.wire.errors import from_rpc_error, from_status
-from tests.support import forked
-from tests.support.custodian import Committee, CustodianProcess, build_committee, start_custodian_process
+from tests.support.custodian import (
+    Committee,
+    CustodianProcess,
+    build_committee,
+    custodian_command,
+    start_custodian_process,
+)
 from tests.support.vendor import bulletin, reference_json
 
 NAME = "ch-1"
@@ -59,22 +63,7 @@ def take(committee: Committee, folder: Path, version: int, *arguments: str) -> d
     """The custodian's operator runs the command on the file that the operators sent."""
     path = folder / f"revocations-{version}.json"
     path.write_bytes(document(committee, version))
-    done = forked.run(
-        [
-            sys.executable,
-            "-m",
-            "keyquorum_custodian",
-            "revoke",
-            str(path),
-            "--dir",
-            str(committee.directory(NAME)),
-            "--json",
-        ],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    done = custodian_command("revoke", path, "--dir", committee.directory(NAME), "--json")
     out: dict[str, object] = json.loads(done.stdout)
     assert done.returncode == (1 if "error" in out else 0)
     return out

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -18,10 +16,16 @@ from keyquorum_custodian.keystore.sealing.record import Scheme
 from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
 from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.keystore.store import open_keystore
-from tests.support import forked
 from tests.support.ceremonies import approve, order
 from tests.support.ceremony_scene import CeremonyScene
-from tests.support.custodian import PASSPHRASE, THREE, CustodianProcess, build_committee, start_custodian_process
+from tests.support.custodian import (
+    PASSPHRASE,
+    THREE,
+    CustodianProcess,
+    build_committee,
+    custodian_command,
+    start_custodian_process,
+)
 from tests.support.softhsm import MODULE, PIN, a_token, needs_softhsm
 
 pytestmark = needs_softhsm
@@ -54,10 +58,8 @@ class Scene(CeremonyScene):
 
 def command(scene: Scene, *arguments: str) -> dict[str, object]:
     where = ["--dir", str(scene.committee.directory(ME)), "--json"]
-    done = forked.run(
-        [sys.executable, "-m", "keyquorum_custodian", *arguments, *where],
-        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60, check=True,
-    )  # fmt: skip
+    done = custodian_command(*arguments, *where)
+    assert done.returncode == 0, (done.stdout, done.stderr)
     found: dict[str, object] = json.loads(done.stdout)
     return found
 

@@ -9,7 +9,6 @@ import json
 import os
 import re
 import subprocess
-import sys
 import urllib.request
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
@@ -34,9 +33,10 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_protos.wire import tls
 from keyquorum_protos.wire.errors import from_rpc_error, from_status
-from tests.support import forked, policies
+from tests.support import policies
 from tests.support.ceremonies import addressed
 from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
+from tests.support.custodian import custodian_command as command
 from tests.support.ledger import update_message
 from tests.support.releases_made import release_count
 from tests.support.vendor import bulletin, reference_json
@@ -73,18 +73,6 @@ async def channel(committee: Committee, process: CustodianProcess) -> AsyncItera
 def admin_identity(committee: Committee) -> tls.TlsIdentity:
     folder = committee.directory(NAME)
     return tls.TlsIdentity((folder / "admin-cert.pem").read_bytes(), (folder / "admin-key.pem").read_bytes())
-
-
-def command(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    return forked.run(
-        [sys.executable, "-m", "keyquorum_custodian", *arguments],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        env={**{k: v for k, v in os.environ.items() if k != "KEYQUORUM_PASSPHRASE"}, **environment},
-        stdin=subprocess.DEVNULL,
-        check=False,
-    )
 
 
 # -- releases ----------------------------------------------------------------------------------------------------------

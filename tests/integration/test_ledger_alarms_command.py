@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
-import sys
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,8 +11,14 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import KeyquorumError
-from tests.support import forked
-from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
+from tests.support.custodian import (
+    PASSPHRASE,
+    Committee,
+    CustodianProcess,
+    build_committee,
+    custodian_command,
+    start_custodian_process,
+)
 
 ME = "ch-1"
 
@@ -41,18 +45,8 @@ def process(alarmed: Committee) -> Iterator[CustodianProcess]:
 
 
 def command(committee: Committee, *arguments: str, passphrase: str = "") -> subprocess.CompletedProcess[str]:
-    environment = {name: value for name, value in os.environ.items() if name != "KEYQUORUM_PASSPHRASE"}
-    if passphrase:
-        environment["KEYQUORUM_PASSPHRASE"] = passphrase
-    return forked.run(
-        [sys.executable, "-m", "keyquorum_custodian", *arguments, "--dir", str(committee.directory(ME))],
-        capture_output=True,
-        text=True,
-        timeout=60,
-        env=environment,
-        stdin=subprocess.DEVNULL,
-        check=False,
-    )
+    variables = {"KEYQUORUM_PASSPHRASE": passphrase} if passphrase else {}
+    return custodian_command(*arguments, "--dir", committee.directory(ME), **variables)
 
 
 def test_a_running_custodian_shows_an_alarm_everywhere_until_it_is_cleared(

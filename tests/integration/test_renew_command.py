@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -13,18 +10,13 @@ import pytest
 
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.operators.roster import open_card
-from tests.support import forked
-from tests.support.custodian import PASSPHRASE, build_committee, start_custodian_process
+from tests.support.custodian import PASSPHRASE, build_committee, custodian_command, start_custodian_process
 
 ME = "ch-1"
 
 
 def command(*arguments: str, status: int = 0, **environment: str) -> str:
-    done = forked.run(
-        [sys.executable, "-m", "keyquorum_custodian", *arguments],
-        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120, check=False,
-        env={**{k: v for k, v in os.environ.items() if not k.startswith("KEYQUORUM_")}, **environment},
-    )  # fmt: skip
+    done = custodian_command(*arguments, **environment)
     assert done.returncode == status, (done.stdout, done.stderr)
     return done.stdout
 

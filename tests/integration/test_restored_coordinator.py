@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sqlite3
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -27,7 +27,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.support.coordinator import Running, make_folder, refusal, write_roster
 from tests.support.custodian import Committee, build_committee, new_roster
 from tests.support.ledger_log import all_leaves, leaf
-from tests.support.postgres import Postgres, postgres
+from tests.support.postgres import Postgres
 
 DATABASES = ("database", "ledger_database", "ledger_checkpoint")
 
@@ -124,12 +124,6 @@ async def eventually(check: object) -> None:
             return
         await asyncio.sleep(0.05)
     pytest.fail("not within 30 s")
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Postgres]:
-    with postgres() as running:
-        yield running
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])

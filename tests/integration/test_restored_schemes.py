@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -26,9 +23,8 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.operator.backup_files import RECIPIENT_PURPOSE
 from keyquorum_custodian.trust.owners import load_operators
 from keyquorum_protos.wire import atomic
-from tests.support import forked
 from tests.support.ceremonies import derived
-from tests.support.custodian import PASSPHRASE, Committee, build_committee
+from tests.support.custodian import PASSPHRASE, Committee, build_committee, custodian_command
 from tests.support.restoring import KEY, all_say, approve, back_up, enrol
 from tests.support.softhsm import MODULE, PIN, a_token, needs_softhsm
 
@@ -57,13 +53,10 @@ def wrecked(committee: Committee, tmp_path: Path) -> tuple[bytes, dict[int, byte
 
 
 def command(committee: Committee, tmp_path: Path, *arguments: str) -> dict[str, Any]:
-    done = forked.run(
-        [sys.executable, "-m", "keyquorum_custodian", "restore", str(tmp_path / "backup"), "--recipient-key",
-         str(tmp_path / "vault"), "--operators", str(committee.folder / "operators.json"), "--dir",
-         str(committee.directory(ME)), *arguments, "--json"],
-        capture_output=True, text=True, timeout=120, stdin=subprocess.DEVNULL, check=False,
-        env={**{k: v for k, v in os.environ.items() if not k.startswith("KEYQUORUM_")},
-             "KEYQUORUM_RECIPIENT_PASSPHRASE": "vault"},
+    done = custodian_command(
+        "restore", tmp_path / "backup", "--recipient-key", tmp_path / "vault",
+        "--operators", committee.folder / "operators.json", "--dir", committee.directory(ME), *arguments, "--json",
+        KEYQUORUM_RECIPIENT_PASSPHRASE="vault",
     )  # fmt: skip
     found: dict[str, Any] = json.loads(done.stdout)
     assert done.returncode == (1 if "error" in found else 0), done.stderr

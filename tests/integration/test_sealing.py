@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-import os
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -28,8 +26,8 @@ from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_protos.v1 import restoration_pb2 as restoration_pb
 from keyquorum_protos.v1 import restoration_pb2_grpc as restoration_rpc
 from keyquorum_protos.wire.errors import from_rpc_error
-from tests.support import forked
 from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
+from tests.support.custodian import custodian_command as command
 from tests.support.memory import can_read_memory, find_in_memory
 from tests.support.softhsm import MODULE, PIN, a_token, needs_softhsm
 
@@ -63,18 +61,6 @@ def shares(committee: Committee, tmp_path_factory: pytest.TempPathFactory) -> li
 
 def word_line(path: Path) -> str:
     return path.read_text().splitlines()[1]
-
-
-def command(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
-    return forked.run(
-        [sys.executable, "-m", "keyquorum_custodian", *arguments],
-        capture_output=True,
-        text=True,
-        timeout=120,
-        env={**{k: v for k, v in os.environ.items() if k != "KEYQUORUM_PASSPHRASE"}, **environment},
-        stdin=subprocess.DEVNULL,
-        check=False,
-    )
 
 
 def officer(committee: Committee, *arguments: str, name: str = NAME, **environment: str) -> dict[str, Any]:

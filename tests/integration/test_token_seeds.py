@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -26,9 +25,8 @@ from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 from keyquorum_custodian.keystore.store import Keystore, open_keystore
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.server.release_stream import Answering
-from tests.support import forked
 from tests.support.ceremonies import Destroy, Make, Rebuild, derived, leave_behind
-from tests.support.custodian import PASSPHRASE, THREE, Committee, build_committee
+from tests.support.custodian import PASSPHRASE, THREE, Committee, build_committee, custodian_command
 from tests.support.data_sets import key_request, sealing_key_of
 from tests.support.softhsm import MODULE, PIN, SoftToken, a_token, needs_softhsm
 
@@ -74,14 +72,7 @@ def committee(
     pin.write_text(PIN + "\n")
     pin.chmod(0o600)
     arguments = ["--dir", str(folder), "--to", "pkcs11-seeds", "--token", token.label, "--pin-file", str(pin)]
-    done = forked.run(
-        [sys.executable, "-m", "keyquorum_custodian", "reseal", *arguments],
-        env={**os.environ, "KEYQUORUM_PASSPHRASE": PASSPHRASE},
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
-    )
+    done = custodian_command("reseal", *arguments, KEYQUORUM_PASSPHRASE=PASSPHRASE)
     assert done.returncode == 0, done.stderr
     built.secrets[ME] = PIN
     yield built

@@ -282,6 +282,7 @@ class Process:
 
     async def start(self) -> dict[str, Any]:
         """Start the process and return its announcement."""
+        await self.kill()  # closes the pipe of an earlier process that ended by itself
         with (self.config.directory / "stderr.log").open("ab") as log:
             self._process = forked.Popen([sys.executable, *self.command], stdout=subprocess.PIPE, stderr=log)
         readable, _, _ = await asyncio.to_thread(select.select, [self._process.stdout], [], [], 20)

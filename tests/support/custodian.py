@@ -65,6 +65,7 @@ __all__ = [
     "Committee",
     "CustodianProcess",
     "build_committee",
+    "custodian_command",
     "equip",
     "new_roster",
     "save_keys",
@@ -540,6 +541,13 @@ class CustodianProcess:
     def _close(self) -> None:
         if self.process.stdout is not None:
             self.process.stdout.close()
+
+
+def custodian_command(*arguments, **variables):
+    """Run ``keyquorum-custodian`` without a terminal. Of keyquorum's variables, it has only the given ones."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("KEYQUORUM_")} | variables
+    command = [sys.executable, "-m", "keyquorum_custodian", *arguments]
+    return forked.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
 
 
 def start_custodian_process(
