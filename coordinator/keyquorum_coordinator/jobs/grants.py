@@ -109,7 +109,8 @@ class Grants:
     async def inputs(self, manifest: Manifest) -> list[pb.DataInput]:
         """The header of each data set of a job, with the newest grant that allows the job now.
 
-        Raises ``NOT_FOUND``, or the reason why the header or the newest grant does not allow the job.
+        Raises ``NOT_FOUND``, or the reason why the header or a grant does not allow the job. That grant is the newest
+        one that was made for this job but has ended; otherwise it is the newest one.
         """
         digests = manifest.options.data_sets
         if not digests:
@@ -128,13 +129,17 @@ class Grants:
             return pb.DataInput(header=stored)
         rows = session.scalars(select(GrantRow).filter_by(data_sha256=digest, grantee=manifest.owner))
         grants = [(Grant.peek(row.envelope), row) for row in rows]
-        refusal = None
+        for_other_jobs, ended = [], []
         for grant, row in sorted(grants, key=lambda each: (-each[0].issued_at, each[1].grant_id)):
             try:
-                grant.require_in_force(int(self._clock()), revoked=row.revoked)
                 grant.require_job(manifest)
             except RefusedError as error:
-                refusal = refusal or error
-            else:
-                return pb.DataInput(header=stored, grant=row.envelope)
-        raise refusal or no_grant(header)
+                for_other_jobs.append(error)
+                continue
+            try:
+                grant.require_in_force(int(self._clock()), revoked=row.revoked)
+            except RefusedError as error:
+                ended.append(error)
+                continue
+            return pb.DataInput(header=stored, grant=row.envelope)
+        raise [*ended, *for_other_jobs, no_grant(header)][0]
