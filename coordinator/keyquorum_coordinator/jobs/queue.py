@@ -1,4 +1,4 @@
-"""The order in which ready jobs get workers.
+"""Decides in which order ready jobs get workers.
 
 The next turn goes to the owner who uses the least: each running job counts as its GPUs, and as one if it has none.
 Among equals, it goes to the owner whose last turn is longest ago. An owner's own jobs go by priority, then by age. So
