@@ -16,7 +16,7 @@ lock requirements.lock scripts/dev-requirements.in "${members[@]/%//pyproject.to
 for role in custodian coordinator client gpu_worker deploy/kubernetes; do
     lock "$role/requirements.lock" -c requirements.lock "$role/pyproject.toml"
 done
-for pair in custodian/pkcs11 coordinator/postgresql client/console client/prepare client/witness gpu_worker/nvidia gpu_worker/tpm gpu_worker/cuda; do
+for pair in custodian/pkcs11 coordinator/postgresql client/console client/gateway client/prepare client/witness gpu_worker/nvidia gpu_worker/tpm gpu_worker/cuda; do
     role=${pair%/*}
     mapfile -t present < <(sed -n 's/^\([a-z0-9.-]*\)==.*/--no-emit-package=\1/p' "$role/requirements.lock")
     lock "$pair.lock" -c requirements.lock --extra "${pair#*/}" "$role/pyproject.toml" "${present[@]}"
