@@ -12,6 +12,7 @@ from typing import Final, TypeVar
 from keyquorum.cluster.changes import Changes, Reading, in_words
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.owners import (
     MAX_LISTED,
     DataSetValue,
@@ -29,12 +30,9 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 
 __all__ = ["Listing", "require_meant"]
 
-_PATIENCE: Final = 600
-"""Seconds within which a change must enter the ledger."""
 _ATTEMPTS: Final = 12
 _WHEN_DECIDED: Final = "Its grants end everywhere once the missing custodians are back. Then repeat the command."
 _LOG = logging.getLogger("keyquorum")
@@ -200,7 +198,7 @@ class Listing:
                     return True
                 replaces, now = newest, int(self._session.clock())
                 # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
-                last_moment = max(now, reading.statements.reached(lambda each: each.ledger_time)) + _PATIENCE
+                last_moment = max(now, reading.statements.reached(lambda each: each.ledger_time)) + PATIENCE
                 content = await self._sign(value, now, replaces, last_moment)
                 found = await self._changes.enter(content, restricts=restricts)
                 # A fork could keep the grants alive at a custodian that has not confirmed their end.
@@ -221,18 +219,7 @@ class Listing:
 
     async def _sign(self, value: OwnerValue, now: int, replaces: str, last_moment: int) -> bytes:
         roster = self._session.profile.roster
-        change = Bulletin(
-            roster.cluster,
-            value.KIND,
-            version=1,
-            issued_at=now,
-            expires_at=now + _PATIENCE,
-            body=value.body(),
-            cluster_id=roster.cluster_id,
-            replaces=replaces,
-            last_moment=last_moment if last_moment < 2**53 else 0,
-        )
-        return await asyncio.to_thread(sign_bulletin, change, [self._owner.identity])
+        return await asyncio.to_thread(value.signed, self._owner.identity, roster, now, replaces, last_moment)
 
 
 def _ends_grants(before: OwnerValue, after: OwnerValue) -> bool:

@@ -3,6 +3,7 @@
 - ``topics``: what a change is about
 - ``state``: what a rule may know of the ledger, and what a valid change does
 - ``rules``: whether a change is valid or void
+- ``owner_value``: what all changes of owners have in common
 - ``owners``: the changes that owners sign
 - ``epochs``: the changes about keys: certificates and erasures
 - ``cancellations``: how a ceremony is cancelled for good

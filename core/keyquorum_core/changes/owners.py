@@ -6,13 +6,13 @@ Each names its owner's whole identity, which is part of its topic. So it is vali
 from __future__ import annotations
 
 from dataclasses import dataclass
-from functools import lru_cache
-from typing import Annotated, ClassVar, Final, Self
+from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
-from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor
+from keyquorum_core.changes.owner_value import OwnerValue, ended
+from keyquorum_core.changes.state import Effect, State, require_in_time
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import is_complete
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import REGIONS
@@ -21,14 +21,11 @@ from keyquorum_core.encoding.members import (
     Time,
     check_members,
     nested,
-    read_members,
     records,
     text,
     texts,
-    write_members,
 )
 from keyquorum_core.encoding.names import PRINCIPAL
-from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.data_notice import DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
@@ -60,11 +57,6 @@ _ID: Final = text("[0-9a-f]{32}")
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 
 
-def ended(owner: PublicIdentity, listed_id: str) -> Topic:
-    """The mark that ends a grant or a service."""
-    return Topic("ended", listed_id, owner)
-
-
 def withdrawn(owner: PublicIdentity, service: str) -> Topic:
     """The mark that ends all services of this name that were issued until the time that it means."""
     return Topic("withdrawn", service, owner)
@@ -78,53 +70,6 @@ def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic:
 def replaced(owner: PublicIdentity, name: str) -> Topic:
     """The mark for a name whose data set was removed or replaced. It ends the grants that were never listed."""
     return Topic("replaced", name, owner)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class OwnerValue:
-    """The body of an owner's change. Raises :class:`MalformedError` for invalid values."""
-
-    KIND: ClassVar[str]
-
-    owner: Annotated[str, text(PRINCIPAL)]
-    identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
-
-    def __post_init__(self) -> None:
-        check_members(self, self.KIND)
-
-    @property
-    def topic(self) -> Topic:
-        return Topic(self.KIND, "", self.identity)
-
-    def body(self) -> dict[str, object]:
-        return write_members(self)
-
-    @classmethod
-    def read(cls, change: Bulletin) -> Self:
-        """Does not verify signatures. Raises :class:`MalformedError`."""
-        return read_members(cls, Fields(dict(change.body), cls.KIND))
-
-    @classmethod
-    def of(cls, content: bytes) -> Self:
-        """The value of a change that is known to be valid."""
-        value = _value_of(content)
-        if not isinstance(value, cls):
-            raise MalformedError(Reason.BULLETIN, "the change has another kind", expected=cls.KIND, actual=value.KIND)
-        return value
-
-    def effect(self, change: Bulletin, state: State) -> Effect:
-        """Raises :class:`RefusedError` if the change is void."""
-        before = state.newest(self.topic)
-        require_predecessor(change, before)
-        require_in_time(change, state)
-        dropped = set() if before is None else self.of(before.content).ids - self.ids
-        # What was dropped once stays ended, even if it is listed again.
-        return Effect(self.topic, change.digest, marks={ended(self.identity, each): "" for each in sorted(dropped)})
-
-    @property
-    def ids(self) -> set[str]:
-        """The grants or services that the value names."""
-        return set()
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,11 +223,6 @@ def _read(change: Bulletin) -> OwnerValue:
             Reason.BULLETIN, "owners sign no such change", expected=", ".join(KINDS), actual=change.kind
         )
     return KINDS[change.kind].read(change)
-
-
-@lru_cache(maxsize=64)
-def _value_of(content: bytes) -> OwnerValue:
-    return _read(peek_bulletin(content))
 
 
 def open_owners(content: bytes) -> tuple[Bulletin, OwnerValue]:

@@ -1,0 +1,99 @@
+"""What all changes of owners have in common. :data:`~keyquorum_core.changes.owners.KINDS` lists their kinds."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Annotated, ClassVar, Final, Self, cast
+
+from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
+from keyquorum_core.encoding.members import (
+    check_members,
+    read_members,
+    text,
+    write_members,
+)
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.operators.roster import Roster
+
+__all__ = ["PATIENCE", "OwnerValue", "ended"]
+
+PATIENCE: Final = 600
+"""Seconds within which a change must enter the ledger."""
+
+
+def ended(owner: PublicIdentity, listed_id: str) -> Topic:
+    """The mark that ends a grant or a service."""
+    return Topic("ended", listed_id, owner)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OwnerValue:
+    """The body of an owner's change. Raises :class:`MalformedError` for invalid values."""
+
+    KIND: ClassVar[str]
+
+    owner: Annotated[str, text(PRINCIPAL)]
+    identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
+
+    def __post_init__(self) -> None:
+        check_members(self, self.KIND)
+
+    @property
+    def topic(self) -> Topic:
+        return Topic(self.KIND, "", self.identity)
+
+    def body(self) -> dict[str, object]:
+        return write_members(self)
+
+    def signed(self, signer: Identity, roster: Roster, now: int, replaces: str = "", last_moment: int = 0) -> bytes:
+        """The envelope of a change with this value. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
+        change = Bulletin(
+            roster.cluster,
+            self.KIND,
+            version=1,
+            issued_at=now,
+            expires_at=now + PATIENCE,
+            body=self.body(),
+            cluster_id=roster.cluster_id,
+            replaces=replaces,
+            last_moment=last_moment if last_moment < 2**53 else 0,
+        )
+        return sign_bulletin(change, [signer])
+
+    @classmethod
+    def read(cls, change: Bulletin) -> Self:
+        """Does not verify signatures. Raises :class:`MalformedError`."""
+        return read_members(cls, Fields(dict(change.body), cls.KIND))
+
+    @classmethod
+    def of(cls, content: bytes) -> Self:
+        """The value of a change that is known to be valid."""
+        return cast(Self, _value_of(cls, content))
+
+    def effect(self, change: Bulletin, state: State) -> Effect:
+        """Raises :class:`RefusedError` if the change is void."""
+        before = state.newest(self.topic)
+        require_predecessor(change, before)
+        require_in_time(change, state)
+        dropped = set() if before is None else self.of(before.content).ids - self.ids
+        # What was dropped once stays ended, even if it is listed again.
+        return Effect(self.topic, change.digest, marks={ended(self.identity, each): "" for each in sorted(dropped)})
+
+    @property
+    def ids(self) -> set[str]:
+        """The grants or services that the value names."""
+        return set()
+
+
+@lru_cache(maxsize=64)
+def _value_of(kind: type[OwnerValue], content: bytes) -> OwnerValue:
+    change = peek_bulletin(content)
+    if change.kind != kind.KIND:
+        raise MalformedError(Reason.BULLETIN, "the change has another kind", expected=kind.KIND, actual=change.kind)
+    return kind.read(change)
