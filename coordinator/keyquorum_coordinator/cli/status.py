@@ -27,7 +27,7 @@ async def fetch_status(directory: Path, timeout: float = 5.0) -> dict[str, objec
     roster = peek_roster(read_bytes(config.path(config.roster), "the roster"))
     identity = load_tls(config, roster)
     name = dns_name(config.cluster, "coordinator", config.name)
-    channel = open_channel(config.listen, identity, identity.certificates, name)
+    channel = open_channel(config.listen, identity, identity.certificates, name, direct=True)
     callers = Callers(config, time.time)
     ending = warnings(expiries(config, roster, callers), int(time.time()))
     try:

@@ -59,7 +59,7 @@ async def admin_channel(directory: Path, address: str = "") -> AsyncIterator[tup
     expiry_of(identity.certificate, "operator", f"the TLS certificate {ADMIN_CERTIFICATE}", remedy).check(now)
     name = tls.dns_name(config.cluster, "custodian", config.id)
     try:
-        async with tls.open_channel(address, identity, roots, name) as channel:
+        async with tls.open_channel(address, identity, roots, name, direct=address == config.admin_listen) as channel:
             yield channel, f"custodian {config.id} at {address}"
     except UnavailableError as error:
         remedy = "Send next/card.json from its folder to the cluster's operators, for `keyquorum roster change --card`."

@@ -15,7 +15,7 @@ import grpc.aio
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1.coordinator_pb2_grpc import ArtifactsStub
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed
-from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.rpc.errors import from_rpc_error, sent_status
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.tls.caller_tls import CallerTls
 
@@ -63,7 +63,8 @@ class CoordinatorConnection(ABC):
 
     def error(self, error: grpc.aio.AioRpcError) -> KeyquorumError:
         """The typed error of a failed call."""
-        return self._tls.explain(from_rpc_error(error, self._peer))
+        meant = from_rpc_error(error, self._peer)
+        return self._tls.explain(meant if sent_status(error) else self._tls.name_proxy(meant))
 
     def fault(self, error: grpc.aio.AioRpcError) -> KeyquorumError:
         """Like :meth:`error`, but always an :class:`UnavailableError` if the call is to be repeated."""

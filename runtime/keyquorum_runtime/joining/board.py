@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import hashlib
-import socket
 import ssl
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Final, cast
 
 import grpc
@@ -17,9 +17,10 @@ from keyquorum_core.joining.documents import MAX_DOCUMENT
 from keyquorum_core.joining.link import Link, pin_of
 from keyquorum_protos.v1 import board_pb2 as pb
 from keyquorum_protos.v1.board_pb2_grpc import BoardStub
-from keyquorum_runtime.listeners.ports import parse_address
-from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.rpc.errors import KEEP_TLS, from_rpc_error
 from keyquorum_runtime.tls.certificates import dns_name
+from keyquorum_runtime.tls.dialing import channel_target, name_proxy, proxy_for
+from keyquorum_runtime.web.route import Route
 
 __all__ = ["BOARD_NAME", "MAX_BOARD", "MAX_MESSAGE", "BoardClient", "by_digest"]
 
@@ -70,41 +71,48 @@ class BoardClient:
     @contextmanager
     def _stub(self) -> Iterator[BoardStub]:
         self._root = self._root or self._certificate()
-        options = [
+        target, options = channel_target(self.link.address)
+        options += [
             ("grpc.ssl_target_name_override", dns_name(*BOARD_NAME)),
             ("grpc.max_receive_message_length", MAX_MESSAGE),
-            ("grpc.enable_http_proxy", 0),
         ]
         credentials = grpc.ssl_channel_credentials(self._root)
         try:
-            with grpc.secure_channel(f"dns:///{self.link.address}", credentials, options) as channel:
+            with grpc.secure_channel(f"dns:///{target}", credentials, options) as channel:
                 yield BoardStub(channel)
         except grpc.RpcError as error:
             raise from_rpc_error(cast("grpc.aio.AioRpcError", error), f"the board at {self.link.address}") from None
 
     def _certificate(self) -> bytes:
         """gRPC can pin only a whole certificate. A handshake without data fetches the one that the link names."""
-        host, port = parse_address(self.link.address, "the link's address")
+        address = self.link.address
+        route = replace(Route.to(f"https://{address}", direct=True), proxy=proxy_for(address))
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         context.set_alpn_protocols(["h2"])
         try:
             with (
-                socket.create_connection((host.strip("[]"), port), self._seconds) as plain,
-                context.wrap_socket(plain) as connection,
+                route.open_socket(self._seconds) as plain,
+                # A load balancer can choose the server by this name.
+                context.wrap_socket(plain, server_hostname=dns_name(*BOARD_NAME)) as connection,
             ):
                 certificate = connection.getpeercert(binary_form=True) or b""
         except (OSError, UnicodeError) as error:
-            raise UnavailableError(
+            unreached = UnavailableError(
                 Reason.UNAVAILABLE,
-                f"the board at {self.link.address} cannot be reached",
-                actual=str(error),
-                next_step="Check that the coordinator runs, that no firewall blocks this port, and the link's age.",
-            ) from None
+                f"the board at {address} cannot be reached",
+                actual=str(error)[:200],
+                next_step=f"Check that the coordinator runs. {KEEP_TLS}"
+                if isinstance(error, ssl.SSLError)
+                else "Check that the coordinator runs, that no firewall blocks this port, and the link's age.",
+            )
+            raise name_proxy(unreached, address) from None
         if pin_of(certificate) != self.link.pin:
             raise RefusedError(
                 Reason.ROOT_NOT_PINNED,
                 f"the server at {self.link.address} is not the coordinator that made this link",
-                next_step="The link may be for another cluster. Ask the coordinator's admin for a new one.",
+                next_step="The link may be for another cluster. Ask the coordinator's admin for a new one."
+                if dns_name(*BOARD_NAME).encode() in certificate
+                else f"Its certificate is not that of a board. {KEEP_TLS}",
             )
         return ssl.DER_cert_to_PEM_cert(certificate).encode()

@@ -39,13 +39,20 @@ from keyquorum_core.errors import (
 from keyquorum_core.release.clocks import compared
 from keyquorum_runtime.timestamps import utc
 
-__all__ = ["NOW_KEY", "STATUS_KEY", "busy", "from_rpc_error", "from_status", "sent_status", "to_status"]
+__all__ = ["KEEP_TLS", "NOW_KEY", "STATUS_KEY", "busy", "from_rpc_error", "from_status", "sent_status", "to_status"]
 
 DOMAIN = "keyquorum"
 STATUS_KEY: Final = "grpc-status-details-bin"
 """The metadata that contains the status of a failed call."""
 NOW_KEY: Final = "keyquorum-now"
 """The metadata that contains the server's time in unix seconds."""
+KEEP_TLS: Final = (
+    "A load balancer, ingress or proxy on the way must pass TLS through, and not end it (docs/networks.md)."
+)
+"""The advice when another TLS server answers."""
+_OTHER_SERVER: Final = re.compile(
+    "WRONG_VERSION_NUMBER|NO_APPLICATION_PROTOCOL|UNRECOGNIZED_NAME|missing selected ALPN|invalid ALPN"
+)
 _CLOCK_SECONDS: Final = 30  # a difference that no slow connection explains
 _TIMELY: Final = frozenset({Reason.NOT_YET_VALID, Reason.EXPIRED, Reason.STALE})
 _MAX_TEXT = 2048
@@ -183,14 +190,8 @@ def from_rpc_error(error: grpc.aio.AioRpcError, peer: str) -> KeyquorumError:
     text = error.details() or ""
     if code is grpc.StatusCode.DEADLINE_EXCEEDED:
         return UnavailableError(Reason.TIMEOUT, f"{peer} did not answer in time", actual=text[:200])
-    if code is grpc.StatusCode.UNAVAILABLE and "CERTIFICATE_VERIFY_FAILED" in text:
-        return UnavailableError(
-            Reason.UNAVAILABLE,
-            f"{peer} could not be reached: its TLS certificate was not accepted",
-            expected=f"the roster's certificate, valid at {utc(int(time.time()))} UTC by this machine's clock",
-            actual=text[text.index("CERTIFICATE_VERIFY_FAILED") :][:200],
-            next_step="Compare the clocks and the rosters of both machines.",
-        )
+    if code is grpc.StatusCode.UNAVAILABLE and (cause := _on_the_way(text, peer)):
+        return cause
     if code in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.CANCELLED, grpc.StatusCode.ABORTED):
         return UnavailableError(
             Reason.UNAVAILABLE,
@@ -213,6 +214,39 @@ def from_rpc_error(error: grpc.aio.AioRpcError, peer: str) -> KeyquorumError:
     if code is grpc.StatusCode.RESOURCE_EXHAUSTED and "larger than max" in text:
         return RefusedError(Reason.TOO_LARGE, f"the message is too large for {peer}", actual=text[:200])
     return KeyquorumError(Reason.INTERNAL, f"{peer} failed: {code.name}", actual=text[:200])
+
+
+def _on_the_way(text: str, peer: str) -> UnavailableError | None:
+    """What gRPC's ``text`` says about a proxy, a load balancer or the server's certificate."""
+    if found := re.search(r"HTTP proxy returned response code (\d+)", text):
+        return UnavailableError(
+            Reason.UNAVAILABLE,
+            f"{peer} could not be reached: the proxy refused the connection",
+            actual=f"HTTP status {found[1]}",
+            next_step="Give the proxy's user and password in `https_proxy`."
+            if found[1] == "407"
+            else "Check that the server runs, and that the proxy permits its port. Or add the host to `no_proxy`.",
+        )
+    if found := re.search("CERTIFICATE_VERIFY_FAILED.{0,175}", text):
+        dates = "expired" in found[0] or "not yet valid" in found[0]
+        return UnavailableError(
+            Reason.UNAVAILABLE,
+            f"{peer} could not be reached: its TLS certificate was not accepted",
+            expected=f"the roster's certificate, valid at {utc(int(time.time()))} UTC by this machine's clock",
+            actual=found[0],
+            next_step="Compare the clocks and the rosters of both machines."
+            if dates
+            else f"The certificate is not in the roster. {KEEP_TLS} If there is none, check the address, and"
+            " compare the rosters of both machines.",
+        )
+    if found := _OTHER_SERVER.search(text):
+        return UnavailableError(
+            Reason.UNAVAILABLE,
+            f"{peer} could not be reached: another kind of server answered",
+            actual=found[0],
+            next_step=f"Check the port. {KEEP_TLS}",
+        )
+    return None
 
 
 def _with_clock(meant: KeyquorumError, error: grpc.aio.AioRpcError, peer: str) -> KeyquorumError:

@@ -2,6 +2,7 @@
 
 - ``certificates``: issues and reads TLS certificates
 - ``connections``: encrypted connections
+- ``dialing``: reaches a server directly or through a proxy
 - ``channels``: a channel whose certificates can change
 - ``tls_files``: the TLS identity of a process, from files that may change
 - ``caller_tls``: the TLS connection of an owner, operator or worker

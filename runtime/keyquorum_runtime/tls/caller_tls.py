@@ -20,6 +20,7 @@ from keyquorum_protos.v1.certificates_pb2_grpc import CertificatesStub
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.tls.certificates import dates_of, same_names
 from keyquorum_runtime.tls.connections import connector, open_channel
+from keyquorum_runtime.tls.dialing import name_proxy
 from keyquorum_runtime.tls.expiry import expired_peer, own_expiry
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
@@ -53,6 +54,7 @@ class CallerTls:
         report: Callable[[str], None] = lambda text: None,
     ) -> None:
         self._files = files
+        self._address = address
         self._peer = peer
         self._roots = tuple(roots)
         self._remedy = remedy
@@ -67,7 +69,7 @@ class CallerTls:
 
     def move(self, address: str, roots: Sequence[bytes], server_name: str, *, peer: str) -> None:
         """Make new calls to the coordinator that has replaced this one."""
-        self._peer, self._roots = peer, tuple(roots)
+        self._address, self._peer, self._roots = address, peer, tuple(roots)
         self.channel.move(connector(address, server_name), roots)
 
     def expired(self) -> KeyquorumError | None:
@@ -83,6 +85,10 @@ class CallerTls:
         """The reason for a failed connection if it is an expired certificate. Otherwise ``error``."""
         unreached = isinstance(error, UnavailableError) and error.reason in (Reason.UNAVAILABLE, Reason.TIMEOUT)
         return (self.expired() if unreached else None) or error
+
+    def name_proxy(self, error: KeyquorumError) -> KeyquorumError:
+        """Add the proxy to the error of a call that failed on the way."""
+        return name_proxy(error, self._address)
 
     def reached(self) -> None:
         """After a successful call: renew the certificate in the background if it is in the last third of its life."""

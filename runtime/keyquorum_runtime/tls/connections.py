@@ -25,6 +25,7 @@ from keyquorum_runtime.tls.certificates import (
     spiffe_id,
 )
 from keyquorum_runtime.tls.channels import Connect, FollowingChannel, Roots, present_roots
+from keyquorum_runtime.tls.dialing import channel_target
 
 __all__ = [
     "MAX_MESSAGE",
@@ -101,21 +102,25 @@ def server_options() -> list[tuple[str, int]]:
     ]
 
 
-def open_channel(address: str, identity: TlsSource, server_roots: Roots, server_name: str) -> FollowingChannel:
+def open_channel(
+    address: str, identity: TlsSource, server_roots: Roots, server_name: str, *, direct: bool = False
+) -> FollowingChannel:
     """Open an encrypted connection as a client.
 
     The server at ``address`` must have a certificate for ``server_name`` (:func:`dns_name`), issued under
-    ``server_roots`` (PEM). Each new call uses the present identity and roots.
+    ``server_roots`` (PEM). Each new call uses the present identity and roots. ``direct`` ignores all proxies.
     """
-    return FollowingChannel(connector(address, server_name), identity, server_roots)
+    return FollowingChannel(connector(address, server_name, direct=direct), identity, server_roots)
 
 
-def connector(address: str, server_name: str) -> Connect:
-    """A function that opens channels to one server."""
+def connector(address: str, server_name: str, *more: tuple[str, int | str], direct: bool = False) -> Connect:
+    """A function that opens channels to one server, with ``more`` options. Raises :class:`MalformedError` if the
+    environment's proxy cannot be used."""
+    target, way = channel_target(address, direct=direct)
 
     def connect(present: TlsIdentity, roots: tuple[bytes, ...]) -> grpc.aio.Channel:
         credentials = grpc.ssl_channel_credentials(b"\n".join(roots), present.key, present.certificate)
-        options = [*_CHANNEL_OPTIONS, ("grpc.ssl_target_name_override", server_name)]
-        return grpc.aio.secure_channel(address, credentials, options=options)
+        options = [*_CHANNEL_OPTIONS, *way, *more, ("grpc.ssl_target_name_override", server_name)]
+        return grpc.aio.secure_channel(target, credentials, options=options)
 
     return connect

@@ -1,21 +1,23 @@
 """The one rule for proxies (docs/spec/configuration.md#proxies).
 
-``https_proxy``, ``http_proxy`` and ``no_proxy`` count in both spellings, and lower case wins. An address that means
-something only on this machine or its link never goes to a proxy.
+``https_proxy``, ``http_proxy`` and ``no_proxy`` count in both spellings, and lower case wins. This machine's own
+address and link-local addresses never go to a proxy.
 """
 
 from __future__ import annotations
 
 import base64
+import os
+import socket
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from http.client import HTTPConnection, HTTPSConnection
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from ipaddress import ip_address, ip_network
-from typing import Final
+from typing import Final, cast
 from urllib.parse import SplitResult, unquote, urlsplit
-from urllib.request import getproxies, proxy_bypass
+from urllib.request import getproxies_environment, proxy_bypass_environment  # type: ignore[attr-defined]
 
 __all__ = ["Proxy", "ProxyError", "Route"]
 
@@ -33,6 +35,10 @@ class Proxy:
     headers: Mapping[str, str] = field(repr=False)
     """The credentials from the proxy's URL."""
 
+    @property
+    def address(self) -> str:
+        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+
 
 @dataclass(frozen=True, slots=True)
 class Route:
@@ -47,10 +53,23 @@ class Route:
     @staticmethod
     def to(url: str, *, direct: bool = False) -> Route:
         """Raises :class:`ValueError` unless ``url`` and its proxy are HTTP or HTTPS."""
+        return Route._by(url, {} if direct else getproxies_environment())
+
+    @staticmethod
+    def for_calls(address: str) -> Route:
+        """The way to a gRPC server at ``address`` (host:port). It is that of HTTPS, and raises the same errors."""
+        settings, given = getproxies_environment(), os.environ.get
+        # Releases 0.1 and 0.2 obeyed these variables in calls.
+        settings["https"] = given("grpc_proxy") or settings.get("https") or given("http_proxy", "")
+        settings["no"] = given("no_grpc_proxy") or settings.get("no", "")
+        return Route._by(f"https://{address}", settings)
+
+    @staticmethod
+    def _by(url: str, settings: Mapping[str, str]) -> Route:
         parts = urlsplit(url)
         if parts.scheme not in _PORTS or not parts.hostname or parts.username is not None:
             raise ValueError("not an HTTP URL")
-        proxy = None if direct else _proxy_for(parts, parts.hostname)
+        proxy = _proxy_for(parts, parts.hostname, settings)
         return Route(parts.scheme, parts.hostname, parts.port or _PORTS[parts.scheme], parts.netloc, proxy)
 
     def target(self, path: str) -> str:
@@ -74,11 +93,23 @@ class Route:
             made.set_tunnel(self.host, self.port, dict(self.proxy.headers))
         return made
 
+    def open_socket(self, seconds: float) -> socket.socket:
+        """A connection to the server, without TLS yet. Raises :class:`OSError`."""
+        first = self.proxy or self
+        made = HTTPConnection(first.host, first.port, timeout=seconds)
+        if self.proxy:
+            made.set_tunnel(self.host, self.port, {"Host": self.name, **self.proxy.headers})
+        try:
+            made.connect()
+        except (OSError, HTTPException) as error:
+            made.close()
+            raise error if isinstance(error, OSError) else ConnectionError("the proxy did not answer in HTTP") from None
+        return cast("socket.socket", made.sock)
 
-def _proxy_for(parts: SplitResult, host: str) -> Proxy | None:
-    settings = getproxies()
+
+def _proxy_for(parts: SplitResult, host: str, settings: Mapping[str, str]) -> Proxy | None:
     named = settings.get(parts.scheme)
-    if not named or _is_exempt(host, settings.get("no", "")) or proxy_bypass(parts.netloc):
+    if not named or _is_exempt(host, settings.get("no", "")) or proxy_bypass_environment(parts.netloc, settings):
         return None
     try:
         proxy = urlsplit(named if "://" in named else f"http://{named}")
@@ -104,7 +135,7 @@ def _is_exempt(host: str, no_proxy: str) -> bool:
     except ValueError:
         return host.removesuffix(".").rpartition(".")[2] == "localhost"
     address = getattr(address, "ipv4_mapped", None) or address
-    if address.is_loopback or address.is_link_local or address.is_unspecified:
+    if str(address) in ("127.0.0.1", "::1") or address.is_link_local or address.is_unspecified:
         return True
     for each in no_proxy.split(","):
         with suppress(ValueError):
