@@ -353,23 +353,33 @@ class AsyncMethods:
     ) -> ServiceRecord:
         """Sign the service that ``service.toml`` in ``folder`` describes. Agents can then run it without you.
 
-        Earlier services with the same name stay in force until you revoke them.
+        Earlier services with the same name stay in force until you revoke them. :meth:`service_update` replaces them.
         """
         return await self._services.service_create(folder, key=key, until=until, replicas=replicas)
+
+    async def service_update(
+        self, folder: str | os.PathLike[str], *, key: str | None = None, until: Time | None = None
+    ) -> ServiceRecord:
+        """Replace a service by the one that ``folder`` describes now, sealed to the key's newest epoch.
+
+        Its key, end date and limit of agents stay, unless you give others. Running agents change to the new version,
+        and all earlier ones end. Raises ``NOT_FOUND`` if there is no service of this name, and ``NO_QUORUM``.
+        """
+        return await self._services.service_update(folder, key=key, until=until)
 
     async def services(self) -> tuple[ServiceRecord, ...]:
         """Return your services, the newest first."""
         return await self._services.services()
 
     async def service_scale(self, service: str, replicas: int) -> ServiceRecord:
-        """Let at most ``replicas`` agents run a service. The latest ones stop at their next renewal.
+        """Let at most ``replicas`` agents run a service. The latest ones stop within seconds.
 
         ``service`` is an id, or the name of the newest active one. Only the coordinator enforces this limit.
         """
         return await self._services.service_scale(service, replicas)
 
     async def service_revoke(self, service: str) -> tuple[ServiceRecord, ...]:
-        """Permanently revoke the service with this id, or all with this name. Agents stop at their next renewal.
+        """Permanently revoke the service with this id, or all with this name. Agents stop within their lease.
 
         Raises :class:`UnavailableError` (``NO_QUORUM``) unless every custodian confirms it. The error says whether the
         revocation is decided, and by when it is in force everywhere.

@@ -13,6 +13,7 @@ import random
 import threading
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -117,18 +118,21 @@ async def keep(
     *,
     clock: Callable[[], float] = boottime,
     look: float = _LOOK_SECONDS,
+    soon: asyncio.Event | None = None,
     jitter: Callable[[], float] = lambda: random.uniform(0.75, 0.95),  # noqa: S311 - spreads callers
 ) -> KeyquorumError:
     """Renew the lease again and again until it ends. Returns the reason why it ended.
 
     ``renew`` makes new evidence and asks the custodians. Between renewals, the clock is read every ``look`` seconds.
+    Setting ``soon`` starts a renewal at once.
     """
+    soon = soon or asyncio.Event()
     at = lease.grant.renew_at(jitter())
     pause = 1.0
     trying: asyncio.Task[QuorumLease] | None = None
     try:
         while not lease.over:
-            if trying is None and clock() >= at:
+            if trying is None and (clock() >= at or soon.is_set()):
                 trying = asyncio.ensure_future(renew())
             if trying is not None and trying.done():
                 try:
@@ -144,10 +148,13 @@ async def keep(
                     at = lease.grant.renew_at(jitter())
                     pause = 1.0
                 trying = None
+                soon.clear()
             if trying is not None:
                 await asyncio.wait([trying], timeout=_LOOK_SECONDS)
             else:
-                await asyncio.sleep(min(look, max(0.0, min(at - clock(), lease.left))))
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(min(look, max(0.0, min(at - clock(), lease.left)))):
+                        await soon.wait()
     finally:
         if trying is not None:
             trying.cancel()

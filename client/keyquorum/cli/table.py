@@ -63,6 +63,7 @@ _SERVICE = CommandGroup(
     "Give secrets and data to servers in attested machines.",
     {
         "create": Command("keyquorum.cli.owners.service:create"),
+        "update": Command("keyquorum.cli.owners.service:update"),
         "list": Command("keyquorum.cli.owners.service:list_services"),
         "scale": Command("keyquorum.cli.owners.service:scale"),
         "revoke": Command("keyquorum.cli.owners.service:revoke"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final, TypeVar
 
@@ -131,6 +131,33 @@ class Listing:
             return replace(value, services=_with(kept, new, "services"))
 
         return await self._update(self._services(name), change, f"service {name}", [mark])
+
+    async def services(self, name: str) -> tuple[ListedService, ...]:
+        """The services of this name that are listed and not withdrawn, also those whose date has passed."""
+        empty, identity = self._services(name), self._owner.identity.public
+        reading = await self._changes.read([empty.topic, withdrawn(identity, name)], contents=True)
+        until = int(reading.statements.newest(withdrawn(identity, name)).means or 0)
+        listed = [each for each in self._value(empty, reading).services if each.issued_at > until]
+        if not listed:
+            return ()
+        marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
+        return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
+
+    async def end_versions(self, name: str, ids: Collection[str]) -> None:
+        """Withdraw the versions of a service that a newer one replaces, and take them off its list.
+
+        Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
+        what, now = f"the end of the earlier versions of service {name}", int(self._session.clock())
+        value = Withdrawal(owner=self._owner.name, identity=self._owner.identity.public, ends=tuple(sorted(ids)))
+        found = await self._changes.enter(await self._sign(value, now, "", 0), restricts=True)
+        if found.outcome not in (Outcome.IN_FORCE, Outcome.DECIDED):
+            raise _unconfirmed(what, found, "The new version is in force. Repeat the command to end the others.")
+
+        def change(value: ServiceValue, _: Reading) -> ServiceValue | None:
+            kept = tuple(each for each in value.services if each.id not in ids)
+            return None if kept == value.services else replace(value, services=kept)
+
+        await self._update(self._services(name), change, what)
 
     async def end_services(self, name: str) -> bool:
         """Withdraw all services of this name, as :meth:`end`. Returns whether the ledger ever listed one."""

@@ -9,14 +9,14 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum_coordinator.api.access import JobRequests
-from keyquorum_coordinator.jobs import services
+from keyquorum_coordinator.jobs import places, services
 from keyquorum_coordinator.jobs.admission import admit, facts_of
 from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from keyquorum_core.encoding.names import JOB_ID, check, within
-from keyquorum_core.errors import KeyquorumError, RefusedError
+from keyquorum_core.errors import KeyquorumError, RefusedError, StateError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import MAX_BUNDLE
 from keyquorum_core.leaves.types import JobSubmitted
@@ -33,9 +33,11 @@ __all__ = ["AGENT_ROLES", "AgentsService"]
 _S: Final = "/keyquorum.v1.Services/"
 AGENT_ROLES: Final = {
     **{_S + name: frozenset({"owner"}) for name in ("Create", "List", "Scale", "Revoke")},
-    **{_S + name: frozenset({"worker"}) for name in ("Fetch", "GetData", "Release", "Leave")},
+    **{_S + name: frozenset({"worker"}) for name in ("Fetch", "GetData", "Release", "Stay", "Leave")},
 }
 _INSTANCE: Final = re.compile(r"[!-~]{1,64}")
+_LISTEN_SECONDS: Final = 30
+"""After a start, agents get this time to connect again before any of them counts as silent."""
 _Context = Any
 
 
@@ -46,6 +48,7 @@ class AgentsService(rpc.ServicesServicer):
         self._job_requests = job_requests
         self._database = job_requests.jobs.database
         self._now: Callable[[], int] = lambda: int(clock())
+        self._started = self._now()
 
     async def Create(self, request: pb.CreateServiceRequest, context: _Context) -> pb.StoredService:
         job_requests, peer = self._job_requests, peer_of(context)
@@ -85,13 +88,20 @@ class AgentsService(rpc.ServicesServicer):
 
     async def GetData(self, request: GetJobDataRequest, context: _Context) -> GetJobDataResponse:
         job = await self._job(request.job_id, context)
-        return GetJobDataResponse(data=await self._job_requests.releases.grants.inputs(facts_of(job).manifest))
+        try:
+            return GetJobDataResponse(data=await self._job_requests.releases.grants.inputs(facts_of(job).manifest))
+        except (RefusedError, StateError) as error:
+            await self._database.write(partial(places.refused, job.job_id, peer_of(context).name, in_words(error)))
+            raise
 
     async def Release(self, request: pb.ServiceReleaseRequest, context: _Context) -> AsyncIterator[AnswerEvent]:
         job_requests, asked, agent = self._job_requests, request.release, _agent(request.instance, context)
         job = await self._job(asked.job_id, context)
         await job_requests.withdrawals.check_worker(job, asked.evidence)
-        await self._database.write(partial(services.take_place, job.job_id, agent, self._now()))
+        listening = self._now() >= self._started + _LISTEN_SECONDS
+        await self._database.write(
+            partial(places.take_place, job.job_id, agent, self._now(), reports=request.reports, listening=listening)
+        )
         quorum = await job_requests.releases.rule(job.key_id, job.epoch)
         until = self._now() + facts_of(job).manifest.service.lease_seconds
         verdicts, shares, refusals = Verdicts(job, asked.evidence), set[str](), dict[str, str]()
@@ -109,19 +119,25 @@ class AgentsService(rpc.ServicesServicer):
                     elif not quorum.is_qualified(shares):
                         shares.add(arrival.custodian)
                         if quorum.is_qualified(shares):
-                            await self._database.write(partial(services.leased, job.job_id, agent, until))
+                            await self._database.write(partial(places.leased, job.job_id, agent, until))
                     yield event
         except KeyquorumError as error:
             why = by_custodian(refusals) or in_words(error)
-            await self._database.write(partial(services.refused, job.job_id, agent, why))
+            await self._database.write(partial(places.refused, job.job_id, agent, why))
             if not refusals:  # otherwise the agent explains the answers itself
                 raise
         finally:
             job_requests.quarantine.judge(verdicts)
 
+    async def Stay(self, request: pb.StayRequest, context: _Context) -> pb.StayResponse:
+        check(JOB_ID, request.service_id, "id of a service")
+        agent = _agent(request.instance, context)
+        return await self._database.write(partial(places.stay, request.service_id, agent, self._now()))
+
     async def Leave(self, request: pb.LeaveServiceRequest, context: _Context) -> pb.LeaveServiceResponse:
         check(JOB_ID, request.service_id, "id of a service")
-        await self._database.write(partial(services.leave, request.service_id, _agent(request.instance, context)))
+        agent = _agent(request.instance, context)
+        await self._database.write(partial(places.leave, request.service_id, agent, why=request.why, now=self._now()))
         return pb.LeaveServiceResponse()
 
     async def _job(self, reference: str, context: _Context) -> StoredJob:

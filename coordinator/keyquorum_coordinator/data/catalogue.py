@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sqlalchemy import ColumnElement, delete, func, select, update
+from sqlalchemy import ColumnElement, delete, func, select, true, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.data_tables import DataSetRow
@@ -17,7 +17,7 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_runtime.blocks.layout import Layout
 
-__all__ = ["announce", "find", "forget", "layout_of", "mark", "page", "under_epochs"]
+__all__ = ["announce", "find", "forget", "layout_of", "mark", "page", "services_under_epochs", "under_epochs"]
 
 _MAX_SETS: Final = 10_000  # of one owner
 _PAGE: Final = 64  # 16 MiB with the largest headers
@@ -34,7 +34,8 @@ def announce(header: DataSetHeader, quota: int, now: int, session: Session) -> p
             Reason.EXISTS,
             f"{about.owner} has another data set named {about.name}",
             actual=row.digest,
-            next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`.",
+            next_step=f"Seal this one under another name, or first run `keyquorum data remove {about.name}`. A running "
+            "service gets new data by another name and `keyquorum service update`.",
         )
     if row is not None and row.epoch >= header.epoch:
         return _message(row)
@@ -125,10 +126,21 @@ def forget(digest: str, session: Session) -> None:
 
 def under_epochs(key_id: str, session: Session) -> list[tuple[str, int, str, str]]:
     """Key, epoch, owner and name of the data sets under one key's remaining epochs, or under all retired epochs."""
-    same = (KeyRow.key_id == DataSetRow.key_id) & (KeyRow.epoch == DataSetRow.epoch)
+    return _under_epochs(DataSetRow, true(), key_id, session)
+
+
+def services_under_epochs(key_id: str, session: Session) -> list[tuple[str, int, str, str]]:
+    """As :func:`under_epochs`, for the services that are not revoked."""
+    return _under_epochs(ServiceRow, ~ServiceRow.revoked, key_id, session)
+
+
+def _under_epochs(
+    table: type[DataSetRow | ServiceRow], which: ColumnElement[bool], key_id: str, session: Session
+) -> list[tuple[str, int, str, str]]:
+    same = (KeyRow.key_id == table.key_id) & (KeyRow.epoch == table.epoch)
     wanted = (KeyRow.key_id == key_id) & (KeyRow.state != "destroyed") if key_id else KeyRow.state == "retired"
-    columns = select(DataSetRow.key_id, DataSetRow.epoch, DataSetRow.owner, DataSetRow.name)
-    rows = session.execute(columns.join(KeyRow, same).where(wanted).order_by(DataSetRow.name))
+    columns = select(table.key_id, table.epoch, table.owner, table.name)
+    rows = session.execute(columns.join(KeyRow, same).where(wanted, which).order_by(table.name))
     return [(row.key_id, row.epoch, row.owner, row.name) for row in rows]
 
 

@@ -19,7 +19,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.background import Shared
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_coordinator.data.catalogue import under_epochs
+from keyquorum_coordinator.data.catalogue import services_under_epochs, under_epochs
 from keyquorum_coordinator.storage.data_tables import NoticeCursorRow, NoticeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
@@ -121,6 +121,11 @@ class Notices:
             most.files = max(most.files, stored[key, epoch, owner])  # its notice may be missing
             if len(most.data_sets) < _NAMED:
                 most.data_sets.append(name)
+        for key, epoch, owner, name in await self._database.read(partial(services_under_epochs, key_id)):
+            most = found.setdefault((key, epoch, owner), pb.Dependent(key_id=key, epoch=epoch, owner=owner))
+            stored[key, epoch, owner] += 1
+            most.files = max(most.files, stored[key, epoch, owner])
+            most.services.append(name)
         return [found[where] for where in sorted(found)]
 
     async def _ask_all(self, call: Callable[[Link], Awaitable[T]]) -> tuple[dict[str, T], dict[str, KeyquorumError]]:

@@ -1,7 +1,8 @@
 """Manages each job from its admission to its end.
 
 - ``admission``: checks a new job
-- ``services``: long-running services and their replicas
+- ``services``: long-running services
+- ``places``: which agents may run a service, and why they stopped
 - ``retention``: deletes finished jobs, and expires abandoned submits
 - ``telemetry``: encrypted reports of workers
 - ``policy``: this coordinator's own Cedar policies

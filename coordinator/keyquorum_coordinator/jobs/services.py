@@ -1,27 +1,27 @@
-"""Stored services and their replicas. Each function is one transaction. An ``agent`` is ``WORKER/INSTANCE``."""
+"""Stored services. Each function is one transaction. Release 0.2 had the functions of ``places`` here."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from sqlalchemy import delete, func, select, update
+from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.jobs.places import describe, leased, leave, refused, take_place
 from keyquorum_coordinator.jobs.stored.moves import check_quarantine
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
-from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceHeaderRow, ServiceRow
+from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_protos.v1 import services_pb2 as pb
+from keyquorum_runtime.timestamps import moment
 
 __all__ = ["add", "as_job", "exists", "fetch", "leased", "leave", "page", "refused", "revoke", "scale", "take_place"]
 
 _MAX_SERVICES: Final = 1000  # of each owner, without those that are revoked
-_MAX_REPLICAS: Final = 10_000
 _KEPT_SECONDS: Final = 30 * 86400  # after a revoked service's end date
-_RESERVED_SECONDS: Final = 30
 _PAGE: Final = 10
 
 
@@ -44,6 +44,8 @@ def add(new: NewJob, name: str, request: pb.CreateServiceRequest, now: int, sess
             replicas=request.replicas if request.HasField("replicas") else None,
             revoked=False,
             problem="",
+            stopped="",
+            stopped_at=0,
             manifest=new.manifest,
             bundle=request.bundle,
         )
@@ -85,8 +87,11 @@ def as_job(reference: str, worker: str, now: int, session: Session) -> StoredJob
     if row is None:
         raise _unknown(reference)
     if row.revoked or row.not_after <= now:
-        reason, what = (Reason.REVOKED, "was revoked") if row.revoked else (Reason.EXPIRED, "has ended")
-        raise RefusedError(reason, f"service {row.name} {what}", next_step=f"Ask {row.owner} to create it again.")
+        step = f"Ask {row.owner} to create it again."
+        if row.revoked:
+            raise RefusedError(Reason.REVOKED, f"service {row.name} was revoked or replaced", next_step=step)
+        step = f"Ask {row.owner} to run `keyquorum service update DIR --until DATE`."
+        raise RefusedError(Reason.EXPIRED, f"service {row.name} has ended on {moment(row.not_after)}", next_step=step)
     return StoredJob(
         job_id=row.service_id,
         owner=row.owner,
@@ -109,43 +114,6 @@ def fetch(service_id: str, session: Session) -> bytes:
     return session.get_one(ServiceRow, service_id).bundle
 
 
-def take_place(service_id: str, agent: str, now: int, session: Session) -> None:
-    """Raises :class:`RefusedError` (``STATE``) if agents that came earlier have all places."""
-    service = session.get_one(ServiceRow, service_id)
-    session.execute(delete(ReplicaRow).where(ReplicaRow.until < now))
-    own = ReplicaRow.service_id == service_id
-    place = session.get(ReplicaRow, (service_id, agent))
-    if place is None:
-        number = 1 + (session.scalar(select(func.max(ReplicaRow.number)).where(own)) or 0)
-        until = now + _RESERVED_SECONDS
-        session.add(place := ReplicaRow(service_id=service_id, agent=agent, number=number, until=until, leased=False))
-    most = _MAX_REPLICAS if service.replicas is None else min(service.replicas, _MAX_REPLICAS)
-    if session.execute(select(func.count()).where(own, ReplicaRow.number < place.number)).scalar_one() >= most:
-        raise RefusedError(
-            Reason.STATE,
-            f"service {service.name} is scaled to {most}, and has no place for this agent",
-            next_step=f"Ask {service.owner} to run `keyquorum service scale`.",
-        )
-
-
-def leased(service_id: str, agent: str, until: int, session: Session) -> None:
-    session.execute(update(ReplicaRow).filter_by(service_id=service_id, agent=agent).values(until=until, leased=True))
-    session.execute(
-        update(ServiceRow).filter_by(service_id=service_id).where(ServiceRow.problem != "").values(problem="")
-    )
-
-
-def refused(service_id: str, agent: str, why: str, session: Session) -> None:
-    """An agent that has never had a lease loses its place."""
-    session.execute(delete(ReplicaRow).filter_by(service_id=service_id, agent=agent, leased=False))
-    shown = "".join(filter(str.isprintable, f"{agent}: {why}"[:1000]))
-    session.execute(update(ServiceRow).filter_by(service_id=service_id).values(problem=shown))
-
-
-def leave(service_id: str, agent: str, session: Session) -> None:
-    session.execute(delete(ReplicaRow).filter_by(service_id=service_id, agent=agent))
-
-
 def _owned(owner: str, service_id: str, session: Session) -> ServiceRow:
     check(JOB_ID, service_id, "id of a service")
     row = session.get(ServiceRow, service_id)
@@ -159,12 +127,9 @@ def _unknown(reference: str) -> StateError:
 
 
 def _message(row: ServiceRow, now: int, session: Session) -> pb.StoredService:
-    agents = select(ReplicaRow.agent).filter_by(service_id=row.service_id, leased=True).where(ReplicaRow.until >= now)
-    return pb.StoredService(
-        manifest=row.manifest,
-        revoked=row.revoked,
-        replicas=row.replicas,
-        running=session.scalars(agents.order_by(ReplicaRow.number)).all(),
-        problem=row.problem,
-        number=row.number,
-    )
+    message = describe(row, now, session)
+    message.manifest, message.revoked = row.manifest, row.revoked
+    message.problem, message.number = row.problem, row.number
+    if row.replicas is not None:
+        message.replicas = row.replicas
+    return message

@@ -23,6 +23,8 @@ class ServiceRow(Base):
     replicas: Mapped[int | None] = mapped_column(BigInteger)
     revoked: Mapped[bool] = mapped_column(Boolean)
     problem: Mapped[str] = mapped_column(Text)
+    stopped: Mapped[str] = mapped_column(Text, default="", server_default="")
+    stopped_at: Mapped[int] = mapped_column(BigInteger, default=0, server_default="0")
     manifest: Mapped[bytes] = mapped_column(LargeBinary)
     bundle: Mapped[bytes] = mapped_column(LargeBinary, deferred=True)
 
@@ -47,3 +49,5 @@ class ReplicaRow(Base):
     number: Mapped[int] = mapped_column(BigInteger)
     until: Mapped[int] = mapped_column(BigInteger)
     leased: Mapped[bool] = mapped_column(Boolean)
+    silent_at: Mapped[int] = mapped_column(BigInteger, default=0, server_default="0")
+    """When the agent counts as silent unless it reports again. 0 if it does not report."""

@@ -22,13 +22,22 @@ _PRIVATE: Final = "/dev/shm"  # noqa: S108 - a new file system hides it
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """The agent uses only ``files`` and ``socket`` in ``path``."""
+    """The agent uses only ``socket`` and names that begin with ``files`` in ``path``."""
 
     path: Path
 
     @property
     def files(self) -> Path:
         return self.path / "files"
+
+    @property
+    def next_files(self) -> Path:
+        """Where the files of a newer version are written while the present one runs."""
+        return self.path / "files.next"
+
+    @property
+    def _old_files(self) -> Path:
+        return self.path / "files.old"
 
     @property
     def socket(self) -> Path:
@@ -72,18 +81,30 @@ class Folder:
             ) from None
         return Folder(Path(_PRIVATE))
 
+    def switch(self) -> None:
+        """Put ``next_files`` in the place of ``files``, and erase those."""
+        self.files.rename(self._old_files)
+        self.next_files.rename(self.files)
+        _erase(self._old_files)
+
     def erase(self) -> None:
-        """Remove everything. Files are emptied first, so that open descriptors and mappings lose them too."""
+        """Remove everything."""
         self.socket.unlink(missing_ok=True)
-        if not os.path.lexists(self.files):
-            return
-        for _, _, names, parent in os.fwalk(self.files):
-            for name in names:
-                with suppress(OSError):
-                    handle = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
-                    try:
-                        os.chmod(f"/proc/self/fd/{handle}", 0o600)
-                        os.truncate(f"/proc/self/fd/{handle}", 0)
-                    finally:
-                        os.close(handle)
-        remove_tree(self.files)
+        for each in (self.next_files, self.files, self._old_files):
+            _erase(each)
+
+
+def _erase(top: Path) -> None:
+    """Files are emptied first, so that open descriptors and mappings lose them too."""
+    if not os.path.lexists(top):
+        return
+    for _, _, names, parent in os.fwalk(top):
+        for name in names:
+            with suppress(OSError):
+                handle = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+                try:
+                    os.chmod(f"/proc/self/fd/{handle}", 0o600)
+                    os.truncate(f"/proc/self/fd/{handle}", 0)
+                finally:
+                    os.close(handle)
+    remove_tree(top)

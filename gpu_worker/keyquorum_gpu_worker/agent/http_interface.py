@@ -29,9 +29,13 @@ class SecretServer:
     """Serves secrets until ``over`` says that the lease has ended."""
 
     def __init__(self, secrets: Mapping[str, bytes], over: Callable[[], bool]) -> None:
-        self._values = {resource_path(name).encode(): value for name, value in secrets.items()}
+        self.serve(secrets)
         self._over = over
         self._connections = 0
+
+    def serve(self, secrets: Mapping[str, bytes]) -> None:
+        """From now on, answer with these secrets and no others."""
+        self._values = {resource_path(name).encode(): value for name, value in secrets.items()}
 
     def answer(self, head: bytes, peer: str | None) -> bytes:
         """The response to a request. ``peer`` is the caller's address, or None on the UNIX socket."""

@@ -1,8 +1,9 @@
 """The keeper: a small second process that ends the service, also if the agent is killed or hangs.
 
-The agent sends it lines of JSON: the lease's deadline, and the command. At the deadline, or when the connection closes,
-the command gets SIGTERM, then SIGKILL, and the files are erased. With a command, the keeper is the first process of a
-process namespace. If it is killed too, the kernel kills all processes of the command.
+The agent sends it lines of JSON: the lease's deadline, the command, and ``stop`` before a newer version's command. At
+the deadline, or when the connection closes, the command gets SIGTERM, then SIGKILL, and the files are erased. With a
+command, the keeper is the first process of a process namespace. If it is killed too, the kernel kills all processes of
+the command.
 """
 
 from __future__ import annotations
@@ -24,10 +25,11 @@ from keyquorum_gpu_worker.jail import kernel
 __all__ = ["start_keeper"]
 
 _LOOK_SECONDS: Final = 1.0  # select() does not count the time of a suspension
+_DYING_SECONDS: Final = 10  # a killed process needs time to give back much memory
 
 
 def start_keeper(folder: Folder, *, for_command: bool) -> socket.socket:
-    """Returns the connection to the keeper, which sends ``status`` or ``error``. Call this before any thread starts."""
+    """Returns a connection on which the keeper sends ``status``, ``stopped`` or ``error``. No thread may run yet."""
     ours, theirs = socket.socketpair()
     if child := os.fork():
         theirs.close()
@@ -72,10 +74,13 @@ class _Keeper:
         try:
             self._watch()
         finally:
-            if os.getpid() == 1:  # only then does -1 mean the command's processes, and no others
-                self._signal(signal.SIGTERM, self._stop_seconds)
-                self._signal(signal.SIGKILL, 1)
+            self._stop()
             folder.erase()
+
+    def _stop(self) -> None:
+        self._signal(signal.SIGTERM, self._stop_seconds)
+        self._signal(signal.SIGKILL, 1)
+        self._command = 0
 
     def _watch(self) -> None:
         pending = b""
@@ -87,6 +92,14 @@ class _Keeper:
                 for message in map(json.loads, lines):
                     if "command" in message:
                         self._start(ConfinedCommand(**message["command"]))
+                    elif "stop" in message:
+                        self._stop()
+                        self._signal(signal.SIGKILL, _DYING_SECONDS)
+                        # A process of the earlier version must not see the secrets of the next one.
+                        if self._reap()[0]:
+                            _say(self._agent, error="a process of the earlier version does not end")
+                            return
+                        _say(self._agent, stopped=True)
                     else:
                         self._until, self._stop_seconds = message["until"], message["stop_seconds"]
             if self._command and (status := self._reap()[1].get(self._command)) is not None:
@@ -104,6 +117,8 @@ class _Keeper:
                 os._exit(126)
 
     def _signal(self, number: int, seconds: float) -> None:
+        if os.getpid() != 1:  # only for the first process does -1 mean the command's processes, and no others
+            return
         with suppress(ProcessLookupError):
             os.kill(-1, number)
         until = _now() + seconds

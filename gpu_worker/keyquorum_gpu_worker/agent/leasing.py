@@ -6,6 +6,7 @@ import asyncio
 import time
 from contextlib import suppress
 from functools import partial
+from typing import Final, NoReturn
 
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.datasets.parts import DataInput, Parts, job_inputs
@@ -26,10 +27,13 @@ from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
 from keyquorum_protos.v1.sealing_pb2 import GetJobDataRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
-from keyquorum_runtime.rpc.claimed import ignored, part, to_verify
+from keyquorum_runtime.rpc.claimed import hint, ignored, part, to_verify
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Leasing", "open_service"]
+
+_REPORT_SECONDS: Final = 3
+_LONGEST_PAUSE: Final = 300
 
 
 def open_service(envelope: bytes, wanted: str) -> tuple[Manifest, JobBinding]:
@@ -57,7 +61,10 @@ class Leasing:
         self._instance = instance
         self._rosters = RosterInUse(config)
         self._tls = load_tls(config)
-        self._asked = False
+        self._fetched = ""
+        self._connected = asyncio.Lock()  # closing a channel would cancel the task that reports
+        self.problem: KeyquorumError | None = None
+        """Why the latest request for a lease has failed, or has no quorum yet. None after a lease."""
         self._connect()
 
     def _connect(self) -> None:
@@ -70,6 +77,7 @@ class Leasing:
         answer = await self.link.unary(self._stub.Fetch, pb.FetchServiceRequest(service=wanted))
         job = part(answer, lambda each: each.job)
         self.manifest, self.binding = open_service(to_verify(job).manifest, wanted)
+        self._fetched = self.binding.job_id
         await self._follow_roster()
         self._quorum, self._terms = rules_of(job, self.manifest, self._rosters.current)
         self._keys = JobKeys.generate(suite_of(self.manifest.owner_hpke))
@@ -77,6 +85,15 @@ class Leasing:
 
     async def lease(self) -> tuple[Parts, QuorumLease]:
         """Attest, and get the keys of the bundle and of the data sets. Raises the errors of :func:`gather`."""
+        try:
+            leased = await self._lease()
+        except KeyquorumError as error:
+            self.problem = error
+            raise
+        self.problem = None
+        return leased
+
+    async def _lease(self) -> tuple[Parts, QuorumLease]:
         manifest, service_id, asked_at = self.manifest, self.binding.job_id, boottime()
         await self._follow_roster()
         link, roster = self.link, self._rosters.current
@@ -96,7 +113,6 @@ class Leasing:
             terms=self._terms,
             parts=parts,
         )
-        self._asked = True
         await gather(
             link,
             answers,
@@ -105,9 +121,11 @@ class Leasing:
             self._keys,
             self.sources,
             send=lambda request: link.stream(
-                self._stub.Release, pb.ServiceReleaseRequest(release=request, instance=self._instance), timeout=60
+                self._stub.Release,
+                pb.ServiceReleaseRequest(release=request, instance=self._instance, reports=True),
+                timeout=60,
             ),
-            said=partial(_say_why, answers),
+            said=partial(self._say_why, answers),
         )
         seconds = min(answers.lease().seconds, manifest.service.lease_seconds)
         return parts, QuorumLease(asked_at, LeaseTerms(seconds, min(seconds, answers.lease().reattest_seconds)))
@@ -118,19 +136,38 @@ class Leasing:
             if envelope := to_verify(await self.link.once(self.link.workers.GetChallenge, request)).roster:
                 await asyncio.to_thread(self._rosters.follow, envelope)
         if self._rosters.current.coordinator_tls != self._pinned:
-            await self.link.close()
-            self._connect()
+            async with self._connected:
+                await self.link.close()
+                self._connect()
 
-    async def close(self) -> None:
-        """Free this agent's place among the replicas, if the coordinator answers."""
-        if self._asked:
-            request = pb.LeaveServiceRequest(service_id=self.binding.job_id, instance=self._instance)
+    def _say_why(self, answers: Answers, event: str, values: dict[str, object]) -> None:
+        """A lease can end while :func:`gather` still asks again, and its error would then never be seen."""
+        if "refused" in values:
+            self.problem = answers.failure()
+            logger().warning(event, **values, why=self.problem.message)
+
+    async def stay(self, renew_now: asyncio.Event) -> NoReturn:
+        """Tell the coordinator that this agent still runs. Its answer can only make the agent ask the custodians."""
+        pause = _REPORT_SECONDS
+        while True:
+            request = pb.StayRequest(service_id=self.binding.job_id, instance=self._instance)
+            # The lease alone decides how long the service runs. A coordinator of release 0.2 lacks this call.
             with suppress(KeyquorumError):
-                ignored(await self.link.once(self._stub.Leave, request, timeout=2))
+                async with self._connected:
+                    answer = hint(await self.link.once(self._stub.Stay, request, timeout=2 * pause))
+                pause = min(max(answer.seconds, _REPORT_SECONDS), _LONGEST_PAUSE)
+                if answer.ask_again:
+                    renew_now.set()
+            await asyncio.sleep(pause)
+
+    async def leave(self, service_id: str, why: str = "") -> None:
+        """Free this agent's place among the replicas, if the coordinator answers."""
+        request = pb.LeaveServiceRequest(service_id=service_id, instance=self._instance, why=why[:1000])
+        with suppress(KeyquorumError):
+            ignored(await self.link.once(self._stub.Leave, request, timeout=2))
+
+    async def close(self, why: str = "") -> None:
+        """``why`` is for the owner's ``service list``. It must have nothing that the host may not see."""
+        if self._fetched:
+            await self.leave(self._fetched, why)
         await self.link.close()
-
-
-def _say_why(answers: Answers, event: str, values: dict[str, object]) -> None:
-    """A lease can end while :func:`gather` still asks again, and its error would then never be seen."""
-    if "refused" in values:
-        logger().warning(event, **values, why=answers.failure().message)

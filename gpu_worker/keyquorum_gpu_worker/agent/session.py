@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import os
 import signal
 import socket
@@ -14,9 +15,11 @@ from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Final
 
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.release.answers import in_words
 from keyquorum_gpu_worker.agent.confinement import INSIDE, ConfinedCommand
 from keyquorum_gpu_worker.agent.contents import Contents, open_bundle, placements, write_code, write_files
 from keyquorum_gpu_worker.agent.folder import Folder
@@ -30,8 +33,12 @@ from keyquorum_gpu_worker.jail.specification import PATH, choose_user, device_gr
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, boottime, keep
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.timestamps import moment
 
 __all__ = ["AgentSession", "Exec", "command_of"]
+
+_FETCH_SECONDS: Final = 10
+"""How long a revoked version goes on while the agent looks for a newer one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +62,11 @@ def _require_allowed(manifest: Manifest, asked: Exec | None) -> None:
             expected=" ".join(manifest.entrypoint)[:200],
             next_step="Use `agent exec` without a command and without --read.",
         )
+
+
+def _for_owner(error: Exception) -> str:
+    """The values in an error can be the output of the service's own programs, so only its message leaves."""
+    return f"{error.reason}: {error.message}" if isinstance(error, KeyquorumError) else type(error).__name__
 
 
 def command_of(
@@ -98,6 +110,13 @@ class AgentSession:
         self._tasks: list[asyncio.Task[None]] = []
         self._ending = threading.Event()
         self._servers: list[asyncio.Server] = []
+        self._secrets = SecretServer({}, self._over)
+        self._renew_now = asyncio.Event()
+        self._command_stopped = asyncio.Event()
+        self._started = False
+        self._earlier_until = math.inf
+        """During an update, the end of the earlier version's lease. Its plaintext must not stay any longer."""
+        self._why = "it was told to stop"
 
     async def run(self, config: WorkerConfig, keeper: socket.socket) -> int:
         """Returns the command's exit status, or 0 after SIGTERM. Raises the error that ended or prevented the lease, or
@@ -109,8 +128,9 @@ class AgentSession:
         self._leasing = Leasing(config, self._settings.instance)
         reader, self._keeper = await asyncio.open_connection(sock=keeper)
         listening = asyncio.create_task(self._listen(reader))
-        self._spawn(self._begin())
+        self._spawn(self._first())
         end = await self._end
+        why = self._why
         self._ending.set()
         for server in self._servers:
             server.close()
@@ -121,7 +141,7 @@ class AgentSession:
         await asyncio.wait([listening, *self._tasks])
         self._keeper.close()
         self._folder.erase()  # a download may have written after the keeper's end
-        await self._leasing.close()
+        await self._leasing.close(_for_owner(end) if isinstance(end, Exception) else why)
         if isinstance(end, Exception):
             raise end
         return end
@@ -147,20 +167,37 @@ class AgentSession:
         with suppress(OSError):
             async for line in keeper:
                 said = json.loads(line)
+                if "stopped" in said:
+                    self._command_stopped.set()
+                    continue
                 if "status" in said:
                     self._report(said["status"], said["signal"])
                 failed = RefusedError(Reason.SANDBOX, "the service cannot be run", actual=said.get("error"))
                 self._finish(said.get("status", failed))
         if self._lease is not None and boottime() >= self._until:
-            step = "Check the service's end date, this machine's clock, and that coordinator and custodians answer."
-            self._finish(RefusedError(Reason.LEASE, "the service's lease has ended", next_step=step))
+            self._finish(self._lease_ended())
         self._finish(RefusedError(Reason.SANDBOX, "the agent's keeper was killed"))
+
+    def _lease_ended(self) -> RefusedError:
+        manifest, problem = self._leasing.manifest, self._leasing.problem
+        if boottime() >= self._earlier_until:
+            cause, step = "the newer version was not ready in time", "Start the agent again."
+        elif time.time() >= manifest.not_after - 1:
+            cause = f"its end date was {moment(manifest.not_after)}"
+            step = f"Ask {manifest.owner} to run `keyquorum service update DIR --until DATE`."
+        elif problem is not None:
+            cause, step = in_words(problem), problem.next_step or ""
+        else:
+            cause = "no renewal was answered in time"
+            step = "Check that this machine reaches the coordinator, and that it was not paused."
+        return RefusedError(Reason.LEASE, f"the service's lease has ended: {cause}", next_step=step)
 
     def _report(self, status: int, number: int) -> None:
         """The host sees the status anyway, because it is the agent's own."""
         values: dict[str, object] = {"status": status}
         if number:
             values["signal"] = signal.strsignal(number)
+        self._why = f"its command ended with status {status}" + (f" ({signal.strsignal(number)})" if number else "")
         service = self._leasing.manifest.service
         if not (service.logs or service.shared):
             values["next_step"] = (
@@ -181,11 +218,14 @@ class AgentSession:
             await asyncio.gather(installing, return_exceptions=True)
             raise
 
-    async def _begin(self) -> None:
-        leasing, settings, asked, top = self._leasing, self._settings, self._asked, self._folder.files
-        if leasing.sources.development:
+    async def _first(self) -> None:
+        if self._leasing.sources.development:
             self._log.warning("DEVELOPMENT EVIDENCE: this agent's evidence does not prove anything about its hardware")
-        bundle = await leasing.fetch(settings.service)
+        await self._begin(await self._leasing.fetch(self._settings.service))
+
+    async def _begin(self, bundle: bytes, earlier: str = "") -> None:
+        """Start the version that was fetched. ``earlier`` is the id of the one that runs until this one is ready."""
+        leasing, settings, asked, top = self._leasing, self._settings, self._asked, self._folder.files
         manifest = leasing.manifest
         _require_allowed(manifest, asked)
         require_python(manifest)
@@ -195,18 +235,34 @@ class AgentSession:
         parts, grant = await leasing.lease()
         self._lease = JobLease(grant)
         self._extend(grant)
+        self._renew_now.clear()
         self._spawn(self._keep(self._lease))
+        if not earlier:
+            self._spawn(leasing.stay(self._renew_now))
         contents = open_bundle(bundle, parts.key(0), manifest, leasing.binding)
         if self._over():  # the answers came too late
             return
-        await write_files(top, files, contents, parts, leasing)
+        await write_files(self._folder.next_files if earlier else top, files, contents, parts, leasing)
+        if earlier:
+            self._command_stopped.clear()
+            self._tell(stop=True)
+            await self._command_stopped.wait()
+            self._folder.switch()
         if asked is None:
-            await self._serve(contents)
-        else:
+            self._secrets.serve({name: each.value for name, each in contents.secrets.items()})
+        if earlier:
+            self._earlier_until = math.inf
+            self._extend(self._lease.grant)
+            self._spawn(leasing.leave(earlier))
+        if asked is not None:
             write_code(top / "code", contents, access)
             packages = await self._install(user)
             self._tell(command=asdict(command_of(manifest, asked, contents, top, user, packages)))
-        self._log.info("service started", id=leasing.binding.job_id, lease_seconds=grant.terms.seconds)
+        elif not earlier:
+            await self._serve()
+        self._started = True
+        event = "service updated" if earlier else "service started"
+        self._log.info(event, id=leasing.binding.job_id, lease_seconds=grant.terms.seconds)
         asyncio.get_running_loop().call_soon(return_memory)
 
     def _over(self) -> bool:
@@ -214,7 +270,7 @@ class AgentSession:
 
     def _extend(self, grant: QuorumLease) -> None:
         manifest = self._leasing.manifest
-        self._until: float = min(grant.until, boottime() + manifest.not_after - time.time())
+        self._until: float = min(grant.until, boottime() + manifest.not_after - time.time(), self._earlier_until)
         self._tell(until=self._until, stop_seconds=manifest.service.stop_seconds)
 
     async def _keep(self, lease: JobLease) -> None:
@@ -227,13 +283,31 @@ class AgentSession:
                 return_memory()
             self._log.info(event, **values)
 
-        why = await keep(lease, renew, said, look=5.0)
-        if refused := why.details.get("refused_with"):  # otherwise the keeper's deadline has come, too
-            message = f"the service's lease was not renewed: {why.message[why.message.index(refused) :]}"
-            raise RefusedError(Reason.LEASE, message, expected=why.expected, actual=why.actual, next_step=why.next_step)
+        why = await keep(lease, renew, said, look=5.0, soon=self._renew_now)
+        refused, earlier = why.details.get("refused_with"), self._leasing.binding.job_id
+        if not refused:  # the keeper's deadline has come, too
+            return
+        if refused == Reason.REVOKED and (bundle := await self._newer_version()) is not None:
+            await self._begin(bundle, earlier)
+            return
+        message = f"the service's lease was not renewed: {why.message[why.message.index(refused) :]}"
+        raise RefusedError(Reason.LEASE, message, expected=why.expected, actual=why.actual, next_step=why.next_step)
 
-    async def _serve(self, contents: Contents) -> None:
-        resources = SecretServer({name: each.value for name, each in contents.secrets.items()}, self._over)
+    async def _newer_version(self) -> bytes | None:
+        """The bundle of the service that has this one's name now. It needs a lease of its own, as after a restart."""
+        wanted, earlier = self._settings.service, self._leasing.binding.job_id
+        if wanted == earlier or not self._started:
+            return None
+        self._started, self._earlier_until = False, self._until
+        with suppress(KeyquorumError, TimeoutError):
+            async with asyncio.timeout(_FETCH_SECONDS):
+                bundle = await self._leasing.fetch(wanted)
+            if self._leasing.binding.job_id != earlier:
+                return bundle
+        return None
+
+    async def _serve(self) -> None:
+        resources = self._secrets
         path, access = self._folder.socket, self._settings.access
         ready = {"ready": True, "service": self._leasing.binding.job_id, "files": str(self._folder.files)}
         if self._settings.listen is not None:

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&keyquorum_protos/v1/data_notices.proto\x12\x0ckeyquorum.v1\"%\n\x13RecordNoticeRequest\x12\x0e\n\x06notice\x18\x01 \x01(\x0c\"E\n\x14RecordNoticeResponse\x12-\n\x08receipts\x18\x01 \x03(\x0b\x32\x1b.keyquorum.v1.NoticeReceipt\"D\n\rNoticeReceipt\x12\x11\n\tcustodian\x18\x01 \x01(\t\x12\x0f\n\x07receipt\x18\x02 \x01(\x0c\x12\x0f\n\x07problem\x18\x03 \x01(\t\"#\n\x11KeepNoticeRequest\x12\x0e\n\x06notice\x18\x01 \x01(\x0c\"%\n\x12KeepNoticeResponse\x12\x0f\n\x07receipt\x18\x01 \x01(\x0c\"\'\n\x15ListDependentsRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"E\n\x16ListDependentsResponse\x12+\n\ndependents\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.Dependent\"o\n\tDependent\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\r\n\x05owner\x18\x03 \x01(\t\x12\r\n\x05\x66iles\x18\x04 \x01(\x04\x12\x12\n\nkeep_until\x18\x05 \x01(\x04\x12\x11\n\tdata_sets\x18\x06 \x03(\t2\xb1\x01\n\x0b\x44\x61taNotices\x12O\n\x06Record\x12!.keyquorum.v1.RecordNoticeRequest\x1a\".keyquorum.v1.RecordNoticeResponse\x12Q\n\x04List\x12#.keyquorum.v1.ListDependentsRequest\x1a$.keyquorum.v1.ListDependentsResponse2\xb0\x01\n\x10\x44\x61taNoticeKeeper\x12I\n\x04Keep\x12\x1f.keyquorum.v1.KeepNoticeRequest\x1a .keyquorum.v1.KeepNoticeResponse\x12Q\n\x04List\x12#.keyquorum.v1.ListDependentsRequest\x1a$.keyquorum.v1.ListDependentsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n&keyquorum_protos/v1/data_notices.proto\x12\x0ckeyquorum.v1\"%\n\x13RecordNoticeRequest\x12\x0e\n\x06notice\x18\x01 \x01(\x0c\"E\n\x14RecordNoticeResponse\x12-\n\x08receipts\x18\x01 \x03(\x0b\x32\x1b.keyquorum.v1.NoticeReceipt\"D\n\rNoticeReceipt\x12\x11\n\tcustodian\x18\x01 \x01(\t\x12\x0f\n\x07receipt\x18\x02 \x01(\x0c\x12\x0f\n\x07problem\x18\x03 \x01(\t\"#\n\x11KeepNoticeRequest\x12\x0e\n\x06notice\x18\x01 \x01(\x0c\"%\n\x12KeepNoticeResponse\x12\x0f\n\x07receipt\x18\x01 \x01(\x0c\"\'\n\x15ListDependentsRequest\x12\x0e\n\x06key_id\x18\x01 \x01(\t\"E\n\x16ListDependentsResponse\x12+\n\ndependents\x18\x01 \x03(\x0b\x32\x17.keyquorum.v1.Dependent\"\x81\x01\n\tDependent\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\r\n\x05owner\x18\x03 \x01(\t\x12\r\n\x05\x66iles\x18\x04 \x01(\x04\x12\x12\n\nkeep_until\x18\x05 \x01(\x04\x12\x11\n\tdata_sets\x18\x06 \x03(\t\x12\x10\n\x08services\x18\x07 \x03(\t2\xb1\x01\n\x0b\x44\x61taNotices\x12O\n\x06Record\x12!.keyquorum.v1.RecordNoticeRequest\x1a\".keyquorum.v1.RecordNoticeResponse\x12Q\n\x04List\x12#.keyquorum.v1.ListDependentsRequest\x1a$.keyquorum.v1.ListDependentsResponse2\xb0\x01\n\x10\x44\x61taNoticeKeeper\x12I\n\x04Keep\x12\x1f.keyquorum.v1.KeepNoticeRequest\x1a .keyquorum.v1.KeepNoticeResponse\x12Q\n\x04List\x12#.keyquorum.v1.ListDependentsRequest\x1a$.keyquorum.v1.ListDependentsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -45,10 +45,10 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LISTDEPENDENTSREQUEST']._serialized_end=351
   _globals['_LISTDEPENDENTSRESPONSE']._serialized_start=353
   _globals['_LISTDEPENDENTSRESPONSE']._serialized_end=422
-  _globals['_DEPENDENT']._serialized_start=424
-  _globals['_DEPENDENT']._serialized_end=535
-  _globals['_DATANOTICES']._serialized_start=538
-  _globals['_DATANOTICES']._serialized_end=715
-  _globals['_DATANOTICEKEEPER']._serialized_start=718
-  _globals['_DATANOTICEKEEPER']._serialized_end=894
+  _globals['_DEPENDENT']._serialized_start=425
+  _globals['_DEPENDENT']._serialized_end=554
+  _globals['_DATANOTICES']._serialized_start=557
+  _globals['_DATANOTICES']._serialized_end=734
+  _globals['_DATANOTICEKEEPER']._serialized_start=737
+  _globals['_DATANOTICEKEEPER']._serialized_end=913
 # @@protoc_insertion_point(module_scope)

@@ -176,6 +176,7 @@ class Dependent(_message.Message):
     FILES_FIELD_NUMBER: _builtins.int
     KEEP_UNTIL_FIELD_NUMBER: _builtins.int
     DATA_SETS_FIELD_NUMBER: _builtins.int
+    SERVICES_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     epoch: _builtins.int
     owner: _builtins.str
@@ -186,6 +187,10 @@ class Dependent(_message.Message):
     def data_sets(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Only from a coordinator: the names of the first 20 of these files that are data sets in its store."""
 
+    @_builtins.property
+    def services(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only from a coordinator: the name of each service among these files."""
+
     def __init__(
         self,
         *,
@@ -195,10 +200,11 @@ class Dependent(_message.Message):
         files: _builtins.int = ...,
         keep_until: _builtins.int = ...,
         data_sets: _abc.Iterable[_builtins.str] | None = ...,
+        services: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_sets", b"data_sets", "epoch", b"epoch", "files", b"files", "keep_until", b"keep_until", "key_id", b"key_id", "owner", b"owner"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_sets", b"data_sets", "epoch", b"epoch", "files", b"files", "keep_until", b"keep_until", "key_id", b"key_id", "owner", b"owner", "services", b"services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

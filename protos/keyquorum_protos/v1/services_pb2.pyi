@@ -59,6 +59,8 @@ class StoredService(_message.Message):
     RUNNING_FIELD_NUMBER: _builtins.int
     PROBLEM_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
+    STOPPED_FIELD_NUMBER: _builtins.int
+    STOPPED_AT_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     revoked: _builtins.bool
     replicas: _builtins.int
@@ -66,6 +68,9 @@ class StoredService(_message.Message):
     """Why the latest release had no quorum. Empty if it had one."""
     number: _builtins.int
     """Later services of an owner have higher numbers."""
+    stopped: _builtins.str
+    """Which agent stopped last, why, and when (Unix seconds). Empty and 0 if none has."""
+    stopped_at: _builtins.int
     @_builtins.property
     def running(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """WORKER/INSTANCE of each agent that has a lease."""
@@ -79,10 +84,12 @@ class StoredService(_message.Message):
         running: _abc.Iterable[_builtins.str] | None = ...,
         problem: _builtins.str = ...,
         number: _builtins.int = ...,
+        stopped: _builtins.str = ...,
+        stopped_at: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "replicas", b"replicas"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "manifest", b"manifest", "number", b"number", "problem", b"problem", "replicas", b"replicas", "revoked", b"revoked", "running", b"running"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "manifest", b"manifest", "number", b"number", "problem", b"problem", "replicas", b"replicas", "revoked", b"revoked", "running", b"running", "stopped", b"stopped", "stopped_at", b"stopped_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
@@ -228,8 +235,11 @@ class ServiceReleaseRequest(_message.Message):
 
     RELEASE_FIELD_NUMBER: _builtins.int
     INSTANCE_FIELD_NUMBER: _builtins.int
+    REPORTS_FIELD_NUMBER: _builtins.int
     instance: _builtins.str
     """Distinguishes agents with the same TLS identity."""
+    reports: _builtins.bool
+    """Whether this agent calls Stay. Others keep their place until their lease ends."""
     @_builtins.property
     def release(self) -> _coordinator_pb2.WorkerReleaseRequest: ...
     def __init__(
@@ -237,17 +247,18 @@ class ServiceReleaseRequest(_message.Message):
         *,
         release: _coordinator_pb2.WorkerReleaseRequest | None = ...,
         instance: _builtins.str = ...,
+        reports: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["release", b"release"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "release", b"release"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "release", b"release", "reports", b"reports"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ServiceReleaseRequest: _TypeAlias = ServiceReleaseRequest  # noqa: Y015
 
 @_typing.final
-class LeaveServiceRequest(_message.Message):
+class StayRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SERVICE_ID_FIELD_NUMBER: _builtins.int
@@ -263,6 +274,56 @@ class LeaveServiceRequest(_message.Message):
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
     _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "service_id", b"service_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StayRequest: _TypeAlias = StayRequest  # noqa: Y015
+
+@_typing.final
+class StayResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SECONDS_FIELD_NUMBER: _builtins.int
+    ASK_AGAIN_FIELD_NUMBER: _builtins.int
+    seconds: _builtins.int
+    """The pause before the next call."""
+    ask_again: _builtins.bool
+    """The service was revoked or replaced, or the agent has no place. It should renew its lease now."""
+    def __init__(
+        self,
+        *,
+        seconds: _builtins.int = ...,
+        ask_again: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ask_again", b"ask_again", "seconds", b"seconds"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StayResponse: _TypeAlias = StayResponse  # noqa: Y015
+
+@_typing.final
+class LeaveServiceRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_ID_FIELD_NUMBER: _builtins.int
+    INSTANCE_FIELD_NUMBER: _builtins.int
+    WHY_FIELD_NUMBER: _builtins.int
+    service_id: _builtins.str
+    instance: _builtins.str
+    why: _builtins.str
+    """Why the agent stops. Empty if it goes on with a newer version."""
+    def __init__(
+        self,
+        *,
+        service_id: _builtins.str = ...,
+        instance: _builtins.str = ...,
+        why: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["instance", b"instance", "service_id", b"service_id", "why", b"why"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -72,6 +72,11 @@ class ServicesStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.ServiceReleaseRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AnswerEvent.FromString,
                 _registered_method=True)
+        self.Stay = channel.unary_unary(
+                '/keyquorum.v1.Services/Stay',
+                request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.StayRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.StayResponse.FromString,
+                _registered_method=True)
         self.Leave = channel.unary_unary(
                 '/keyquorum.v1.Services/Leave',
                 request_serializer=keyquorum__protos_dot_v1_dot_services__pb2.LeaveServiceRequest.SerializeToString,
@@ -130,6 +135,13 @@ class ServicesServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Stay(self, request, context):
+        """An agent with a lease says that it still runs. The place of a silent agent goes to the next one that asks.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Leave(self, request, context):
         """Frees that place.
         """
@@ -174,6 +186,11 @@ def add_ServicesServicer_to_server(servicer, server):
                     servicer.Release,
                     request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.ServiceReleaseRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AnswerEvent.SerializeToString,
+            ),
+            'Stay': grpc.unary_unary_rpc_method_handler(
+                    servicer.Stay,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_services__pb2.StayRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_services__pb2.StayResponse.SerializeToString,
             ),
             'Leave': grpc.unary_unary_rpc_method_handler(
                     servicer.Leave,
@@ -371,6 +388,33 @@ class Services:
             '/keyquorum.v1.Services/Release',
             keyquorum__protos_dot_v1_dot_services__pb2.ServiceReleaseRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.AnswerEvent.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Stay(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Services/Stay',
+            keyquorum__protos_dot_v1_dot_services__pb2.StayRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_services__pb2.StayResponse.FromString,
             options,
             channel_credentials,
             insecure,

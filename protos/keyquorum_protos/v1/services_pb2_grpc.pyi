@@ -47,6 +47,8 @@ class ServicesStub:
     """The headers and grants that the custodians will get."""
     Release: _grpc.UnaryStreamMultiCallable[_services_pb2.ServiceReleaseRequest, _coordinator_pb2.AnswerEvent]
     """As Workers.Release. It also takes or keeps a place among the service's replicas."""
+    Stay: _grpc.UnaryUnaryMultiCallable[_services_pb2.StayRequest, _services_pb2.StayResponse]
+    """An agent with a lease says that it still runs. The place of a silent agent goes to the next one that asks."""
     Leave: _grpc.UnaryUnaryMultiCallable[_services_pb2.LeaveServiceRequest, _services_pb2.LeaveServiceResponse]
     """Frees that place."""
 
@@ -67,6 +69,8 @@ class ServicesAsyncStub(ServicesStub):
     """The headers and grants that the custodians will get."""
     Release: _aio.UnaryStreamMultiCallable[_services_pb2.ServiceReleaseRequest, _coordinator_pb2.AnswerEvent]  # type: ignore[assignment]
     """As Workers.Release. It also takes or keeps a place among the service's replicas."""
+    Stay: _aio.UnaryUnaryMultiCallable[_services_pb2.StayRequest, _services_pb2.StayResponse]  # type: ignore[assignment]
+    """An agent with a lease says that it still runs. The place of a silent agent goes to the next one that asks."""
     Leave: _aio.UnaryUnaryMultiCallable[_services_pb2.LeaveServiceRequest, _services_pb2.LeaveServiceResponse]  # type: ignore[assignment]
     """Frees that place."""
 
@@ -126,6 +130,14 @@ class ServicesServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_coordinator_pb2.AnswerEvent], _abc.AsyncIterator[_coordinator_pb2.AnswerEvent]]:
         """As Workers.Release. It also takes or keeps a place among the service's replicas."""
+
+    @_abc_1.abstractmethod
+    def Stay(
+        self,
+        request: _services_pb2.StayRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_services_pb2.StayResponse, _abc.Awaitable[_services_pb2.StayResponse]]:
+        """An agent with a lease says that it still runs. The place of a silent agent goes to the next one that asks."""
 
     @_abc_1.abstractmethod
     def Leave(

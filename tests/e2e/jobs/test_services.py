@@ -119,6 +119,87 @@ def test_an_owner_creates_scales_and_revokes(running, client, tmp_path, capsys):
         first.ends(75, "REVOKED")
 
 
+def listed(client, name):
+    return next(each for each in client.services() if each.name == name)
+
+
+def test_the_replacement_of_a_crashed_agent_gets_its_place_long_before_the_lease_ends(running, client, tmp_path):
+    made = client.service_create(describe(tmp_path, "crashing"), key=KEY, until="1h", replicas=1).id
+    with Agent(running.layout, "run", made, instance="web-7f9c") as first:
+        first.ready()
+        with Agent(running.layout, "run", made, instance="web-b21d") as second:
+            second.ends(125, "/web-7f9c, for ")
+            first.process.kill()
+            eventually(lambda: "web-7f9c: it fell silent" in listed(client, "crashing").stopped, "it is missed", 90)
+            assert not listed(client, "crashing").running
+
+            def serves():
+                if second.process.poll() is not None:  # a new coordinator first listens for half a minute
+                    second.start()
+                return '"ready"' in second.output
+
+            eventually(serves, "the replacement serves", 90)
+            assert [each.partition("/")[2] for each in listed(client, "crashing").running] == ["web-b21d"]
+    assert listed(client, "crashing").stopped.endswith("web-b21d: it was told to stop")
+
+
+def test_a_running_agent_gets_new_secrets_and_data_and_frees_the_old_epoch(running, client, tmp_path, capsys):
+    def command(*arguments, status=0):
+        own = ["--profile", running.layout.profile, "--passphrase-file", running.layout.owner_passphrase]
+        assert run([*map(str, [*arguments, *own])]) == status
+        return " ".join("".join(capsys.readouterr()).split())
+
+    client.key_create("updated")
+    for name in ("first", "second"):
+        push(replace(running, key="updated"), client, write(tmp_path / name, {"table": name}), name)
+    folder = describe(tmp_path / "model", "model", 'shared = true\ndata = ["first"]')
+    old = client.service_create(folder, key="updated", until="1h", replicas=2)
+    with Agent(running.layout, "run", "alice/model", settings='listen = "127.0.0.1:0"') as agent:
+        port = agent.ready()["port"]
+        client.key_rotate("updated")
+        assert "service model of alice. Owners run `keyquorum data rewrap` and `keyquorum service update" in command(
+            "key", "show", "updated"
+        )
+        assert "keeps the retired epoch 1" in command("service", "list")
+
+        describe(folder, "model", 'shared = true\ndata = ["second"]', files={"token": "a new token"})
+        with (agent.files / "secrets/TOKEN").open() as held:
+            assert "active model" in command("service", "update", folder)
+            agent.line("service updated")
+            assert held.read() == ""
+        assert sorted(each.name for each in agent.home.iterdir()) == ["agent.sock", "files"]
+        assert [each.name for each in (agent.files / "data").iterdir()] == ["second"]
+        assert (
+            http(HTTPConnection("127.0.0.1", port), "GET", "/cdh/resource/keyquorum/secret/TOKEN")[1] == b"a new token"
+        )
+        new, earlier = (each for each in client.services() if each.name == "model")
+        assert (new.epoch, new.not_after, new.replicas, new.warning) == (2, old.not_after, 2, "")
+        assert (earlier.id, earlier.state) == (old.id, "revoked")
+        (needed,) = (each for each in client.key_dependents("updated") if each.epoch == 1)
+        assert (needed.files, needed.services) == (2, ())
+
+        client.service_revoke("model")
+        agent.ends(75, "REVOKED")
+    assert "REVOKED" in listed(client, "model").stopped
+    with pytest.raises(KeyquorumError, match="you have no service model"):
+        client.service_update(folder)
+
+
+@confined
+def test_an_update_ends_every_process_of_the_old_command_before_the_new_one_starts(running, client, tmp_path):
+    stubborn(client, tmp_path, "replaced")
+    with Agent(running.layout, "exec", "alice/replaced") as agent:
+        agent.line("serving")
+        program = "import os; print('processes:', len([p for p in os.listdir('/proc') if p.isdigit()])); exit(3)"
+        describe(
+            tmp_path / "replaced", "replaced", 'entrypoint = "python main.py"\nlogs = true', files={"main.py": program}
+        )
+        client.service_update(tmp_path / "replaced", until="2h")
+        agent.ends(3, "processes: 2\n")
+        assert agent.output.count("got SIGTERM") == 2
+    assert listed(client, "replaced").stopped.endswith("its command ended with status 3")
+
+
 def test_a_pod_cannot_ask_for_the_service_of_another_pod(running, client, tmp_path):
     made = create(client, tmp_path, "elsewhere", machine=f'sev-snp.host_data = "{"ab" * 32}"')
     with Agent(running.layout, "run", made) as agent:

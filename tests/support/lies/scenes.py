@@ -505,7 +505,25 @@ def _has_ended(me: Person) -> bool:
     return all(each.issued_at <= until or me.stage.newest(ended(me.identity, each.id)) for each in _listed(me))
 
 
+def _to_update(me: Person) -> None:
+    _served_twice(me)
+    me.facts.earlier = {each.id for each in _listed(me)}
+
+
+def _is_updated(me: Person) -> bool:
+    has_ended = all(me.stage.newest(ended(me.identity, each)) for each in me.facts.earlier)
+    return has_ended and any(each.id not in me.facts.earlier for each in _listed(me))
+
+
 SERVICES = [
+    Changing(
+        prepare=_to_update,
+        done=_is_updated,
+        ways={
+            "service_update": lambda me: me.client.service_update(me.facts.service),
+            "service update": _command("service update {service}"),
+        },
+    ),
     Changing(
         prepare=_describe,
         done=lambda me: bool(_listed(me)),

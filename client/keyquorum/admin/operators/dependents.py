@@ -25,11 +25,22 @@ class Dependent:
     keep_until: int
     data_sets: tuple[str, ...] = ()
     """The names of the first 20 of these files that are in the coordinator's store."""
+    services: tuple[str, ...] = ()
+    """The name of each service among these files."""
+
+    @property
+    def data_files(self) -> int:
+        """How many of the files are no services."""
+        return max(0, self.files - len(self.services))
 
     def __str__(self) -> str:
-        found = [f"{self.files} file{'s' if self.files != 1 else ''} of {self.owner}"] if self.files else []
+        files = self.data_files
+        found = [f"{files} file{'s' if files != 1 else ''} of {self.owner}"] if files else []
         if self.data_sets:
             found.append(f"in the store: {', '.join(self.data_sets)}")
+        if names := list(dict.fromkeys(self.services)):
+            more = f" and {len(names) - 5} more" if len(names) > 5 else ""
+            found.append(f"service{'s' if len(names) > 1 else ''} {', '.join(names[:5])}{more} of {self.owner}")
         if self.keep_until:
             found.append(f"{self.owner} asks to keep it until {utc(self.keep_until)} UTC")
         return "; ".join(found)
@@ -53,6 +64,7 @@ async def list_dependents(
             each.files,
             min(each.keep_until, LAST_SECOND) if each.keep_until > now else 0,
             tuple(name[:64] for name in each.data_sets[:20]),
+            tuple(name[:64] for name in each.services[:1000]),
         )
         for each in answer.dependents
         if each.files or each.keep_until > now

@@ -24,10 +24,14 @@ def erasure_warning(due: int, dependents: Sequence[Dependent], now: int) -> str:
     needs = "; ".join(map(str, dependents[:_NAMED]))
     if len(dependents) > _NAMED:
         needs += f"; {len(dependents) - _NAMED} more owners"
+    services = any(each.services for each in dependents)
+    commands = ["`keyquorum data rewrap`"] if not services or any(each.data_files for each in dependents) else []
+    commands += ["`keyquorum service update DIR` (or `service revoke`)"] if services else []
+    step = f"Owners run {' and '.join(commands)}"
     if now < due:
-        return f"should be erased on {date}, but stays while needed: {needs}. Owners run `keyquorum data rewrap`"
+        return f"should be erased on {date}, but stays while needed: {needs}. {step}"
     return (
-        f"was not erased on {date}, because it is needed: {needs}. Owners run `keyquorum data rewrap`, or operators"
+        f"was not erased on {date}, because it is needed: {needs}. {step}, or operators"
         " decide with `keyquorum key destroy`"
     )
 

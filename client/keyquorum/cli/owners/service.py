@@ -12,7 +12,7 @@ from keyquorum.cli.ui import output
 if TYPE_CHECKING:
     from keyquorum.jobs.services.record import ServiceRecord
 
-__all__ = ["create", "list_services", "revoke", "scale"]
+__all__ = ["create", "list_services", "revoke", "scale", "update"]
 
 
 Service = Annotated[str, typer.Argument(metavar="SERVICE", help="The service's name or id.")]
@@ -25,6 +25,8 @@ def _show(service: ServiceRecord) -> None:
     output.line(f"  running  {len(service.running)}{limit}  {', '.join(service.running[:8])}".rstrip())
     if service.problem:
         output.line(f"  refused  {service.problem}")
+    if service.stopped:
+        output.line(f"  stopped  {output.when(service.stopped_at)}  {service.stopped}")
     if service.warning:
         output.line(f"  warning  {service.warning}")
 
@@ -49,6 +51,25 @@ def create(
                 )
 
 
+def update(
+    folder: Annotated[Path, typer.Argument(metavar="DIR", help="The folder with service.toml.")],
+    key: Annotated[str | None, typer.Option(help="Another key. Default: the present one.")] = None,
+    until: Annotated[
+        str | None, typer.Option(help="Another end: ISO 8601, or a time span from now. Default: the present one.")
+    ] = None,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Replace a service's code, secrets, data or end date.
+
+    Running agents change to the new version, and the earlier ones end. It is sealed to the key's newest epoch.
+    """
+    with output.client_of(profile, passphrase_file) as client:
+        made = client.service_update(folder, key=key, until=until)
+    output.emit(made.as_dict()) if as_json else _show(made)
+
+
 def list_services(
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -60,8 +81,11 @@ def list_services(
     if as_json:
         output.emit({"services": [each.as_dict() for each in found]})
         return
+    seen = set()
     for each in found:
-        _show(each)
+        if each.state != "revoked" or each.running or each.name not in seen:  # only --json has all earlier versions
+            _show(each)
+        seen.add(each.name)
     if not found:
         output.line("no services")
 
@@ -75,7 +99,7 @@ def scale(
 ) -> None:
     """Limit how many agents run a service.
 
-    This starts no machines. Agents above the limit stop at their next renewal.
+    This starts no machines. Agents above the limit stop within seconds.
     """
     with output.client_of(profile, passphrase_file) as client:
         found = client.service_scale(service, replicas)
@@ -90,7 +114,7 @@ def revoke(
 ) -> None:
     """Revoke a service at every custodian.
 
-    A name means all services with that name. Agents stop at their next renewal.
+    A name means all services with that name. Agents stop within seconds, at the latest when their lease ends.
     """
     with output.client_of(profile, passphrase_file) as client:
         found = client.service_revoke(service)

@@ -13,6 +13,7 @@ from pathlib import Path
 
 from keyquorum.cluster.arguments import Time, unix_time, wrong
 from keyquorum.cluster.asking import CLOCK_SKEW
+from keyquorum.cluster.keys import fetch_key
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
@@ -32,7 +33,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.encoding.names import PRINCIPAL, within
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.artifact import ciphertext_size
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.bundle import bundle_size
@@ -44,7 +45,7 @@ from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
 from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, to_verify
-from keyquorum_runtime.timestamps import utc
+from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
 __all__ = ["ServiceMethods"]
 
@@ -52,7 +53,7 @@ _MAX_REPLICAS = 10_000
 
 
 class ServiceMethods:
-    """Creates, lists, scales and revokes services."""
+    """Creates, updates, lists, scales and revokes services."""
 
     def __init__(self, session: Session) -> None:
         self._session = session
@@ -62,10 +63,57 @@ class ServiceMethods:
     ) -> ServiceRecord:
         """Sign the service that ``service.toml`` in ``folder`` describes. Agents can then run it without you.
 
-        Earlier services with the same name stay in force until you revoke them.
+        Earlier services with the same name stay in force until you revoke them. :meth:`service_update` replaces them.
         """
         within(0 if replicas is None else replicas, "replicas", 0, _MAX_REPLICAS)
+        return await self._create(await asyncio.to_thread(read_service, Path(folder)), key, until, replicas)
+
+    async def service_update(
+        self, folder: str | os.PathLike[str], *, key: str | None = None, until: Time | None = None
+    ) -> ServiceRecord:
+        """Replace a service by the one that ``folder`` describes now, sealed to the key's newest epoch.
+
+        Its key, end date and limit of agents stay, unless you give others. Running agents change to the new version,
+        and all earlier ones end. Raises ``NOT_FOUND`` if there is no service of this name, and ``NO_QUORUM``.
+        """
         found = await asyncio.to_thread(read_service, Path(folder))
+        assert found.settings.options.service is not None  # noqa: S101 - read_service sets it
+        name = found.settings.options.service.name
+        listing = await Listing.of(self._session)
+        stored = [each for each in await self._stored() if each.name == name and each.state != "revoked"]
+        # The coordinator could hide a version, so that its secrets stay in use.
+        listed = set() if listing is None else {each.id for each in await listing.services(name)}
+        if not (stored or listed):
+            raise StateError(
+                Reason.NOT_FOUND, f"you have no service {name}", next_step="Make it with `keyquorum service create`."
+            )
+        # It could also show a revoked version, to get its later end date.
+        last = next((each for each in stored if listing is None or _ledger_id(each) in listed), None)
+        if key is None:
+            if last is None:
+                raise wrong("key", f"a key, because the custodians confirm no stored version of {name}", "none")
+            key = last.key_id
+        if until is None:
+            if last is None or last.state == "ended":
+                raise wrong("until", f"an end date, because no version of {name} is confirmed to be in force", "none")
+            until = last.not_after
+        made = await self._create(found, key, until, stored[0].replicas if stored else None)
+        if made.state == "pending":
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"the new version of service {name} is not decided yet, so the earlier ones stay in force",
+                next_step="Repeat the command when more custodians answer. See `keyquorum cluster status`.",
+            )
+        if listing is None:
+            for each in stored:
+                await self.service_revoke(each.id)
+            return made
+        await listing.end_versions(name, listed | set(map(_ledger_id, stored)))
+        for each in stored:
+            await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
+        return made
+
+    async def _create(self, found: JobFolder, key: str, until: Time, replicas: int | None) -> ServiceRecord:
         found = replace(found, settings=await resolve(self._session, found.settings))
         to, owner, now = (
             await DataMethods(self._session).key_export(key),
@@ -94,17 +142,21 @@ class ServiceMethods:
 
     async def services(self) -> tuple[ServiceRecord, ...]:
         """Return your services, the newest first."""
+        newest: dict[str, int] = {}
+        return tuple([await self._with_warning(each, newest) for each in await self._stored()])
+
+    async def _stored(self) -> list[ServiceRecord]:
         connection, found, after = self._session.connection("owner"), dict[str, ServiceRecord](), 0
         while True:
             page = await connection.unary(ServicesStub(connection.channel).List, pb.ListServicesRequest(after=after))
             records = [await self._service(each) for each in parts(page, lambda listed: listed.services)]
             if all(each.id in found for each in records):
-                return tuple([await self._with_warning(each) for each in reversed(found.values())])
+                return list(reversed(found.values()))
             found |= {each.id: each for each in records}
             after = hint(page).services[-1].number
 
     async def service_scale(self, service: str, replicas: int) -> ServiceRecord:
-        """Let at most ``replicas`` agents run a service. The latest ones stop at their next renewal.
+        """Let at most ``replicas`` agents run a service. The latest ones stop within seconds.
 
         ``service`` is an id, or the name of the newest active one. Only the coordinator enforces this limit.
         """
@@ -117,7 +169,7 @@ class ServiceMethods:
         return await self._service(await connection.unary(ServicesStub(connection.channel).Scale, request))
 
     async def service_revoke(self, service: str) -> tuple[ServiceRecord, ...]:
-        """Permanently revoke the service with this id, or all with this name. Agents stop at their next renewal.
+        """Permanently revoke the service with this id, or all with this name. Agents stop within their lease.
 
         Raises :class:`UnavailableError` (``NO_QUORUM``) unless every custodian confirms it. The error says whether the
         revocation is decided, and by when it is in force everywhere.
@@ -126,7 +178,7 @@ class ServiceMethods:
             return await self._withdraw(listing, service)
         owner, connection, answers = await self._session.unlocked("owner"), self._session.connection("owner"), []
         for each in await self._named(service):
-            name = revocation_id(bytes.fromhex(each.manifest_sha256))
+            name = _ledger_id(each)
             revocation = GrantRevocation(self._session.profile.cluster, owner.name, name)
             signed = RevokeGrantRequest(revocation=revocation.sign(owner.identity))
             request = pb.RevokeServiceRequest(service_id=each.id, signed=signed)
@@ -149,36 +201,45 @@ class ServiceMethods:
         for each in found:
             # A service of release 0.2 is in no list, and can be dated after the withdrawal.
             if each.name != name or each.state != "revoked":
-                await listing.end(revocation_id(bytes.fromhex(each.manifest_sha256)), f"service {each.id}")
+                await listing.end(_ledger_id(each), f"service {each.id}")
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return tuple(replace(each, state="revoked") for each in found)
 
     async def _named(self, service: str) -> list[ServiceRecord]:
         owner = await self._session.unlocked("owner")
-        found = [each for each in await self.services() if service in (each.id, each.name, f"{owner.name}/{each.name}")]
+        found = [each for each in await self._stored() if service in (each.id, each.name, f"{owner.name}/{each.name}")]
         if not found:
             raise StateError(
                 Reason.NOT_FOUND, f"you have no service {service}", next_step="See `keyquorum service list`."
             )
         return found
 
-    async def _with_warning(self, service: ServiceRecord) -> ServiceRecord:
-        """A service stays sealed to the custodians of its epoch, also when others join later."""
-        if service.state != "active" or self._session.profile.roster.version == 1:
+    async def _with_warning(self, service: ServiceRecord, newest: dict[str, int]) -> ServiceRecord:
+        """A service stays sealed to its epoch and its custodians. ``newest`` remembers each key's newest epoch."""
+        if service.state != "active":
             return service
+        connection, profile, key_id = self._session.connection("owner"), self._session.profile, service.key_id
         try:
-            made_for = (
-                await self._session.certified(self._session.connection("owner"), service.key_id, service.epoch)
-            ).quorum
+            if key_id not in newest:
+                newest[key_id] = (await fetch_key(connection, profile, key_id, None)).epoch
+            made_for = profile.quorum
+            if profile.roster.version > 1:
+                made_for = (await self._session.certified(connection, key_id, service.epoch)).quorum
         except KeyquorumError as error:  # a list must not fail because of one entry
             return replace(service, warning=f"its key's epoch can't be verified: {error.message}")
-        if made_for == self._session.profile.quorum:
-            return service
-        warning = (
-            f"only its epoch's custodians serve it ({', '.join(made_for.ids)}), and they must also be a quorum for its "
-            "data sets. Create it again, so that it survives as many losses as the cluster"
-        )
-        return replace(service, warning=warning)
+        if made_for != profile.quorum:
+            warning = (
+                f"only its epoch's custodians serve it ({', '.join(made_for.ids)}), and they must also be a quorum for "
+                "its data sets. Run `keyquorum service update DIR`, so that it survives as many losses as the cluster"
+            )
+            return replace(service, warning=warning)
+        if service.epoch < newest[key_id]:
+            warning = (
+                f"it keeps running, but keeps the retired epoch {service.epoch} of key {key_id} from being erased. "
+                "`keyquorum service update DIR` moves it to the newest"
+            )
+            return replace(service, warning=warning)
+        return service
 
     async def _service(self, claimed: Claimed[pb.StoredService]) -> ServiceRecord:
         stored = to_verify(claimed)
@@ -194,7 +255,13 @@ class ServiceMethods:
             replicas=stored.replicas if stored.HasField("replicas") else None,
             running=tuple(stored.running),
             problem=stored.problem,
+            stopped=stored.stopped,
+            stopped_at=min(stored.stopped_at, LAST_SECOND),
         )
+
+
+def _ledger_id(service: ServiceRecord) -> str:
+    return revocation_id(bytes.fromhex(service.manifest_sha256))
 
 
 def _listed(folder: JobFolder) -> JobFolder:

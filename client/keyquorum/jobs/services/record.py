@@ -29,7 +29,11 @@ class ServiceRecord:
     problem: str
     """Why the latest request of an agent failed, if it did."""
     warning: str = ""
-    """Why the service should be created again, if it should."""
+    """Why the service should be updated, if it should."""
+    stopped: str = ""
+    """Which agent stopped last, and why."""
+    stopped_at: int = 0
+    """When it did, in unix seconds."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""

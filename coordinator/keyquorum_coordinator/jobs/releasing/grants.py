@@ -121,8 +121,13 @@ class Grants:
     def _input(self, session: Session, manifest: Manifest, digest: str) -> pb.DataInput:
         stored = session.scalar(select(DataSetRow.header).filter_by(digest=digest, complete=True))
         if stored is None:
+            path = next(mount for mount, each in manifest.options.data.items() if each == digest)
             raise StateError(
-                Reason.NOT_FOUND, f"there is no data set {digest}", next_step="Push it with `keyquorum data push`."
+                Reason.NOT_FOUND,
+                f"there is no data set {digest}: the data set for {path} was removed, or its push did not end",
+                next_step="Push it with `keyquorum data push`."
+                if manifest.options.service is None
+                else "Push the same file again. For other data, run `keyquorum service update DIR` after the push.",
             )
         if manifest.options.service is not None:
             kept = select(ServiceHeaderRow.header).filter_by(digest=digest)

@@ -1,0 +1,105 @@
+"""Who holds the places of a service, second by second."""
+
+import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.jobs import places
+from keyquorum_coordinator.storage.database import Base
+from keyquorum_coordinator.storage.service_tables import ReplicaRow, ServiceRow
+from keyquorum_core.errors import RefusedError
+
+ID, LEASE = "0" * 26, 600
+
+
+class Service:
+    """A service with one place. Each call is a transaction, as in the coordinator."""
+
+    def __init__(self, engine):
+        self._engine = engine
+        Base.metadata.create_all(engine, [ServiceRow.__table__, ReplicaRow.__table__])
+        same = {"owner": "alice", "number": 1, "name": "web", "key_id": "demo", "epoch": 1, "not_after": 10**6}
+        row = ServiceRow(service_id=ID, replicas=1, revoked=False, problem="", manifest=b"", bundle=b"", **same)
+        self.write(lambda session: session.add(row))
+
+    def write(self, work):
+        with Session(self._engine) as session, session.begin():
+            return work(session)
+
+    def start(self, agent, now, *, reports=True, listening=True):
+        self.write(lambda session: places.take_place(ID, agent, now, session, reports=reports, listening=listening))
+        self.write(lambda session: places.leased(ID, agent, now + LEASE, session))
+
+    def must_ask_again(self, agent, now):
+        return self.write(lambda session: places.stay(ID, agent, now, session)).ask_again
+
+    def shown(self, now):
+        return self.write(lambda session: places.describe(session.get_one(ServiceRow, ID), now, session))
+
+    def set(self, name, value):
+        self.write(lambda session: setattr(session.get_one(ServiceRow, ID), name, value))
+
+
+@pytest.fixture
+def service():
+    engine = create_engine("sqlite://")
+    yield Service(engine)
+    engine.dispose()
+
+
+def test_an_agent_that_reports_keeps_its_place_and_a_silent_one_loses_it(service):
+    service.start("w/one", 100)
+    for now in range(103, 200, 3):
+        assert not service.must_ask_again("w/one", now)
+    with pytest.raises(RefusedError) as refusal:
+        service.start("w/two", 205)
+    assert refusal.value.actual == "held by w/one, for 6 s more unless it is heard again"
+    assert (service.shown(211).running, service.shown(211).stopped) == (["w/one"], "")
+    assert not service.shown(212).running
+
+    service.start("w/two", 212)
+    shown = service.shown(213)
+    assert (shown.running, shown.stopped_at) == (["w/two"], 211)
+    assert shown.stopped.startswith("w/one: it fell silent")
+    # It was only cut off. It is told to renew, and that is refused.
+    assert service.must_ask_again("w/one", 214)
+    with pytest.raises(RefusedError, match="scaled to 1"):
+        service.start("w/one", 214)
+
+
+def test_a_silent_agent_keeps_a_place_that_no_one_wants(service):
+    service.set("replicas", 2)
+    service.start("w/one", 100)
+    service.start("w/two", 300)
+    assert not service.must_ask_again("w/one", 301)
+    assert service.shown(302).running == ["w/one", "w/two"]
+
+
+@pytest.mark.parametrize(("reports", "listening"), [(False, True), (True, False)], ids=["0.2 agent", "just started"])
+def test_silence_counts_only_if_a_report_could_have_been_heard(service, reports, listening):
+    service.start("w/one", 100, reports=reports)
+    with pytest.raises(RefusedError, match="no place"):
+        service.start("w/two", 100 + LEASE, listening=listening)
+    service.start("w/two", 101 + LEASE, listening=listening)
+
+
+def test_reports_neither_make_a_place_nor_outlast_the_lease(service):
+    assert service.must_ask_again("w/stranger", 100)
+    service.write(lambda session: places.take_place(ID, "w/stranger", 100, session, reports=True))
+    assert service.must_ask_again("w/stranger", 129)  # no quorum has answered it
+    service.start("w/one", 131)
+    service.must_ask_again("w/one", 131 + LEASE)
+    service.start("w/two", 132 + LEASE)
+    assert service.shown(133 + LEASE).stopped == "w/one: its lease ended without a renewal"
+
+
+@pytest.mark.parametrize(("name", "value"), [("replicas", 0), ("revoked", True)])
+def test_an_agent_hears_at_once_that_it_should_not_run(service, name, value):
+    service.start("w/one", 100)
+    service.set(name, value)
+    assert service.must_ask_again("w/one", 101)
+
+
+def test_the_cause_of_a_stop_is_short_and_printable(service):
+    service.write(lambda session: places.leave(ID, "w/one", session, why="\x1b[2J" + "x" * 5000, now=100))
+    assert service.shown(101).stopped == "w/one: [2J" + "x" * 989
