@@ -20,6 +20,7 @@ from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
+from keyquorum_core.times import moment
 
 __all__ = [
     "NOTHING",
@@ -153,7 +154,7 @@ class Revocations:
             Reason.REVOKED,
             f"the operators revoked this {entry.target}: {entry.reason}",
             expected=f"a {entry.target} that is not revoked",
-            actual=f"{entry.subject}, revoked at {entry.at}",
+            actual=f"{entry.subject}, revoked at {moment(entry.at)}",
             next_step="If this is a mistake, ask the operators to lift the revocation in the next version of the list.",
             details={"target": entry.target, "revocations_version": str(self.version)},
         )

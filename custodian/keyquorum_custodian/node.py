@@ -72,7 +72,7 @@ from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.timestamps import moment
+from keyquorum_runtime.timestamps import duration, moment
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
 __all__ = ["Node", "assemble", "load_roster", "open_node"]
@@ -180,10 +180,10 @@ class Node:
         now, half = int(self.clock()), self.config.max_decision_age // 2
         if self.witness.log and now - self.witness.decided_at > half:
             late = sorted(name for name, until in self.witness.vouched_until.items() if now - until > half)
-            since = f"for {now - self.witness.decided_at} s" if self.witness.decided_at else "so far"
+            since = f"for {duration(now - self.witness.decided_at)}" if self.witness.decided_at else "so far"
             out.append(
                 f"{since} too few custodians or witnesses have vouched for this view of"
-                f" the ledger. Missing: {', '.join(late)}. After {self.config.max_decision_age} s releases stop"
+                f" the ledger. Missing: {', '.join(late)}. After {duration(self.config.max_decision_age)} releases stop"
             )
         out += self.ledger_warnings()
         if self.quarantine.in_force:

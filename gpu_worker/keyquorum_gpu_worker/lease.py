@@ -19,6 +19,7 @@ from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.release.protocol import LeaseTerms
+from keyquorum_core.times import duration
 
 __all__ = ["JobLease", "QuorumLease", "Stop", "boottime", "keep"]
 
@@ -76,7 +77,7 @@ class JobLease:
                 RefusedError(
                     Reason.LEASE,
                     "the lease on the job's key ended before it was renewed",
-                    expected=f"a quorum's answer within {self._grant.terms.seconds} seconds",
+                    expected=f"a quorum's answer within {duration(self._grant.terms.seconds)}",
                     actual="none",
                     next_step="Check that coordinator and custodians are running, then submit the job again.",
                 )

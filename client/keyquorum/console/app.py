@@ -23,6 +23,7 @@ from keyquorum.console.reports import Reports
 from keyquorum.console.signing import Signing
 from keyquorum.console.views import Views
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
+from keyquorum_core.times import duration
 from keyquorum_runtime.listeners.http_listener import HttpListener
 
 __all__ = ["serving"]
@@ -99,7 +100,7 @@ def _view(path: str, handle: Callable[[Request], Awaitable[Response]], method: s
         except KeyquorumError as error:
             problem = error
         except TimeoutError:
-            problem = UnavailableError(Reason.TIMEOUT, f"the coordinator did not answer in {_PAGE_SECONDS:.0f} s")
+            problem = UnavailableError(Reason.TIMEOUT, f"the coordinator did not answer in {duration(_PAGE_SECONDS)}")
         except Exception as error:  # its text could contain secrets
             problem = UnavailableError(Reason.INTERNAL, f"unexpected {type(error).__name__} in the console")
         return render("error", _STATUS.get(problem.kind, 503), error=problem)

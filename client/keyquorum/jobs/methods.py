@@ -53,6 +53,7 @@ from keyquorum_core.datasets.review import is_held
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Resources
+from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, part, shown, to_verify
 from keyquorum_runtime.tracing import ROOT, Span
@@ -314,7 +315,7 @@ class JobMethods:
                     report(Progress(Stage.WAIT, event.sequence, 0, f"{event.state} {event.detail}".strip()))
         except TimeoutError:
             raise UnavailableError(
-                Reason.TIMEOUT, f"job {job_id} has not ended yet", expected=f"within {limit:g} s", actual=state
+                Reason.TIMEOUT, f"job {job_id} has not ended yet", expected=f"within {duration(limit)}", actual=state
             ) from None
         return state
 

@@ -39,7 +39,7 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.timestamps import utc
+from keyquorum_runtime.timestamps import between, moment
 
 __all__ = [
     "DEFAULT_WINDOW",
@@ -123,8 +123,8 @@ def _check_window(start: int, end: int, now: int) -> None:
         raise MalformedError(
             Reason.MALFORMED,
             "not_after is " + ("too late" if end > max(start, now) else "too early"),
-            expected=f"a time from {utc(max(start, now))} to {utc(start + MAX_LIFETIME)} UTC",
-            actual=f"{utc(end)} UTC",
+            expected=f"a time {between(max(start, now), start + MAX_LIFETIME)}",
+            actual=moment(end),
             next_step=f"A job's time window lasts at most {MAX_LIFETIME // 86400} days. A number is a unix time; write "
             'a duration as "12h" or as a timedelta.',
         )

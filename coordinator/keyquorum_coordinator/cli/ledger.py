@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum_coordinator.cli.options import Directory, Json
+from keyquorum_core.times import moment
 from keyquorum_runtime.terminal.refusals import refusals
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ def status(directory: Directory, as_json: Json = False) -> None:
             typer.echo(json.dumps(found))
             return
         typer.echo(f"log {found['origin']}: {found['size']} leaves, root {found['root']}")
-        typer.echo(f"  signed at {found['signed_at']}; {unsealed} leaves are not in tiles yet")
+        typer.echo(f"  signed at {moment(found['signed_at'])}; {unsealed} leaves are not in tiles yet")
         if witnessed is None:
             typer.echo("  not cosigned yet")
         else:

@@ -24,7 +24,8 @@ from keyquorum_coordinator.custodians.release_stream import Lane
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError, failure
 from keyquorum_core.operators.roster import RosterCustodian
-from keyquorum_core.release.protocol import WINDOW_SECONDS, Window, open_window
+from keyquorum_core.release.protocol import WINDOW_SECONDS, Window, open_window, window_in_words
+from keyquorum_core.times import duration
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2_grpc import CeremoniesStub, CustodianStub
 from keyquorum_protos.v1.drills_pb2_grpc import CanaryFaultsStub
@@ -315,8 +316,8 @@ class Link:
                 RefusedError(
                     Reason.STALE,
                     f"{self.id} answered in a window for which it gives no statement",
-                    expected=f"window {self._latest.window if self._latest else 'unknown'}",
-                    actual=f"window {answer.share.window}",
+                    expected=window_in_words(self._latest.window) if self._latest else "a known window",
+                    actual=window_in_words(answer.share.window),
                 ),
             )
         else:
@@ -345,7 +346,9 @@ class Link:
         for request_id in late:
             pending = self._pending.pop(request_id)
             self.circuit.failed(now)
-            self.last_error = UnavailableError(Reason.TIMEOUT, f"{self.id} did not answer within {self._deadline:g} s")
+            self.last_error = UnavailableError(
+                Reason.TIMEOUT, f"{self.id} did not answer within {duration(self._deadline)}"
+            )
             if pending.waiting is not None:
                 pending.waiting.failed(self.id, self.last_error)
         if self._pending:

@@ -28,6 +28,7 @@ from keyquorum_core.operators.roster import Roster, RosterCustodian
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import by_custodian, in_words
 from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.times import duration
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime import tracing
 from keyquorum_runtime.rpc.errors import from_status, to_status
@@ -178,7 +179,7 @@ class Release:
         for custodian in tuple(self._outstanding):
             self._fanout.links[custodian].release(self._request_id)
             self.failed(
-                custodian, UnavailableError(Reason.TIMEOUT, f"{custodian} did not answer within {deadline:g} s")
+                custodian, UnavailableError(Reason.TIMEOUT, f"{custodian} did not answer within {duration(deadline)}")
             )
 
 

@@ -10,6 +10,7 @@ from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.drills.probing import Probe
 from keyquorum_coordinator.drills.rehearsal import Rehearsal
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.times import duration
 
 __all__ = ["custodian_loss", "lying_custodian", "slow_custodian"]
 
@@ -31,7 +32,7 @@ async def custodian_loss(drill: Rehearsal) -> None:
     drill.check(
         "releases reach the quorum with the same key, and do not wait for the silent custodian",
         all(drill.right(each) and _before(each, drill.tools.deadline) for each in found),
-        expected=f"the same key within {drill.tools.deadline:g} s, {_ASKED_AT_ONCE} times",
+        expected=f"the same key within {duration(drill.tools.deadline)}, {_ASKED_AT_ONCE} times",
         actual=_quorum_times(found),
     )
     drill.check(

@@ -21,6 +21,7 @@ from keyquorum_coordinator.storage.database import DrillPartRow, DrillRow
 from keyquorum_core.drill_report import FULL, DrillOutcome, DrillReport
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.leaves.types import Drill
+from keyquorum_core.times import duration
 
 __all__ = [
     "LEASE_SECONDS",
@@ -134,7 +135,7 @@ def end(session: Session, found: DrillReport, envelope: bytes, runner: str, now:
         raise StateError(
             Reason.STATE,
             "another coordinator has undone this drill, because this coordinator seemed to be dead",
-            expected=f"a heartbeat at least every {LEASE_SECONDS} s",
+            expected=f"a heartbeat at least every {duration(LEASE_SECONDS)}",
             next_step="Check whether this coordinator is overloaded or its clock is wrong, then run the drill again",
         )
     row.state = str(found.outcome)

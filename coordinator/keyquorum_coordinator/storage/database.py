@@ -46,6 +46,7 @@ from keyquorum_coordinator.storage.engine import (
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
+from keyquorum_core.times import duration
 
 __all__ = [
     "ArtifactPartRow",
@@ -496,7 +497,7 @@ class Database:
                 raise UnavailableError(
                     Reason.STORAGE,
                     "the coordinator's database is too slow or does not answer; nothing was changed",
-                    expected=f"an answer within {LONGEST_TRANSACTION:g} s",
+                    expected=f"an answer within {duration(LONGEST_TRANSACTION)}",
                     next_step="Check the database, then try again",
                 ) from None
-            raise outcome_unknown(f"no answer for {LONGEST_TRANSACTION:g} s") from None
+            raise outcome_unknown(f"no answer for {duration(LONGEST_TRANSACTION)}") from None

@@ -19,6 +19,7 @@ from sqlalchemy.exc import ArgumentError, DBAPIError
 from sqlalchemy.orm import Session
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
+from keyquorum_core.times import duration
 
 __all__ = [
     "LONGEST_TRANSACTION",
@@ -125,7 +126,7 @@ def _postgres(url: URL) -> Engine:
                 if limit is None or time.monotonic() - began < limit:
                     raise
                 self.pgconn.finish()
-                raise psycopg.OperationalError(f"the database did not answer for {limit} s") from error
+                raise psycopg.OperationalError(f"the database did not answer for {duration(limit)}") from error
 
     class Text(StrDumper):
         """Texts from callers can contain NUL, which SQLite stores and PostgreSQL refuses."""

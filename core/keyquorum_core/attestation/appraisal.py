@@ -34,6 +34,7 @@ from keyquorum_core.attestation.tpm_counters import QuoteState, proceed
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.release.protocol import WINDOW_SECONDS
+from keyquorum_core.times import between, duration, moment
 
 if TYPE_CHECKING:
     from keyquorum_core.attestation.services import Service
@@ -180,7 +181,11 @@ def appraise(
     attested_at = _check_fresh(parsed, now, own_id, current_nonces)
     fresh_until = attested_at + reference.max_evidence_age
     if now > fresh_until:
-        raise _stale("the evidence is too old", f"at most {reference.max_evidence_age} s", f"{now - attested_at} s")
+        raise _stale(
+            "the evidence is too old",
+            f"at most {duration(reference.max_evidence_age)}",
+            duration(now - attested_at),
+        )
     case = Case(parsed, inventory, tpm or NoTpmRecords(), now, [])
     items = tuple(_appraise_type(each, reference, case) for each in types)
     machine = inventory.machine_of(each for item in items for each in item.hardware)
@@ -260,13 +265,19 @@ def _check_fresh(document: EvidenceDocument, now: int, own_id: str, current_nonc
             f"a nonce of {own_id}",
             f"nonces of {', '.join(each.custodian for each in document.nonces)}"[:200],
         )
-    windows = ", ".join(str(window) for window in sorted(current_nonces)) or "no window is current"
     current = current_nonces.get(own.window)
     if current is None:
-        raise _stale(f"the nonce of custodian {own_id} is not current", f"window {windows}", f"window {own.window}")
+        oldest = min(current_nonces, default=now // WINDOW_SECONDS) * WINDOW_SECONDS
+        raise _stale(
+            f"the nonce of custodian {own_id} is not current",
+            f"a nonce {between(oldest, now)}",
+            f"a nonce from {moment(own.window * WINDOW_SECONDS)}",
+        )
     if not hmac.compare_digest(current, own.nonce):
         raise _stale(
-            f"custodian {own_id} did not publish this nonce", f"its nonce of window {own.window}", "another nonce"
+            f"custodian {own_id} did not publish this nonce",
+            "a nonce that it published since its start",
+            "another nonce",
         )
     return min(now, own.window * WINDOW_SECONDS)
 

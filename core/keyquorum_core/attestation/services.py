@@ -24,6 +24,7 @@ from keyquorum_core.attestation.formats.reference_members import bad, one_of
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import moment
 
 __all__ = ["MAX_SERVICES", "MAX_TOKEN", "TYPES", "Service", "Token", "check_tokens"]
 
@@ -165,10 +166,12 @@ def _check(service: Service, tokens: Sequence[Token], report_data: str, measurem
         )
     start, end = token.claim("nbf") or 0, token.claim("exp")
     if not isinstance(end, int | float) or not now + 1 <= end < 2**53:
-        raise RefusedError(Reason.EXPIRED, f"{what} has expired", expected=f"an end after {now}", actual=ascii(end))
+        raise RefusedError(
+            Reason.EXPIRED, f"{what} has expired", expected=f"an end after {moment(now)}", actual=_date(end)
+        )
     if isinstance(start, str) or not start <= now + _CLOCK_SKEW:
         raise RefusedError(
-            Reason.NOT_YET_VALID, f"{what} is not valid yet", expected=f"a start by {now}", actual=ascii(start)
+            Reason.NOT_YET_VALID, f"{what} is not valid yet", expected=f"a start by {moment(now)}", actual=_date(start)
         )
     for name, signed in ((service.report_data_claim, report_data), (service.measurement_claim, measurement)):
         said = token.claim(name)
@@ -202,3 +205,7 @@ def _key(text: str) -> Key:
     if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name in _CURVES.values():
         return key
     raise bad(_WHAT, "keys", "RSA of at least 2048 bits, P-256, P-384 or P-521", "another key")
+
+
+def _date(claim: object) -> str:
+    return moment(claim) if isinstance(claim, int | float) else ascii(claim)

@@ -32,6 +32,7 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS, MAX_INTEGER, SHA256_HEX
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.times import moment
 
 __all__ = [
     "MAX_TESTIMONY",
@@ -75,7 +76,7 @@ class KnownEpoch:
         if self.state != "destroyed" and (self.state == "retired") != (self.retired_at > 0):
             raise MalformedError(
                 Reason.MALFORMED,
-                f"state and time of an epoch do not fit: {self.state}, retired at {self.retired_at}",
+                f"state and time of an epoch do not fit: {self.state}, retired at {moment(self.retired_at)}",
                 expected="a time above 0 only for a retired epoch",
             )
 

@@ -26,6 +26,7 @@ from keyquorum_core.crypto.signing import Unverified, peek_type
 from keyquorum_core.deciding import meets_deciding_sets
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.times import moment
 
 __all__ = ["Proof", "UnprovenError", "judge"]
 
@@ -117,7 +118,9 @@ def _open(envelopes: Sequence[bytes], subject: str, nonce: bytes, now: int, rost
             if expected != actual:
                 raise _refused(f"{name} testified to {what}", expected, actual)
         if abs(testimony.time - now) > NONCE_LIFETIME + TESTIMONY_SKEW:
-            raise _refused(f"the date of {name}'s testimony is too far from this clock", now, testimony.time)
+            raise _refused(
+                f"the date of {name}'s testimony is too far from this clock", moment(now), moment(testimony.time)
+            )
         if name == subject:
             raise _refused(f"{name} testified for itself", "another custodian", name)
         if name in given:

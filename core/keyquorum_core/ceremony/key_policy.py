@@ -17,6 +17,7 @@ from keyquorum_core.encoding.names import within
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import MAX_CUSTODIANS
+from keyquorum_core.times import duration
 
 __all__ = ["MAX_LEASE", "MIN_LEASE", "STRICTER", "KeyPolicy"]
 
@@ -68,8 +69,8 @@ class KeyPolicy:
             raise MalformedError(
                 Reason.MALFORMED,
                 "the key policy rotates too often",
-                expected=f"0 for never, or at least {_MIN_ROTATION} seconds",
-                actual=self.rotate_after_seconds,
+                expected=f"0 for never, or at least {duration(_MIN_ROTATION)}",
+                actual=duration(self.rotate_after_seconds),
             )
 
     def as_dict(self) -> dict[str, int | bool]:

@@ -38,6 +38,7 @@ from keyquorum_core.encoding.names import CUSTODIAN_ID, check
 from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.quorum import Quorum, load_quorum_document
+from keyquorum_core.times import between, moment
 
 __all__ = [
     "MAX_PLAN",
@@ -261,8 +262,8 @@ def check_date(plan: CeremonyPlan, now: int) -> None:
         raise RefusedError(
             Reason.STALE,
             "the date of the ceremony plan is too far from this custodian's clock",
-            expected=f"{now - PLAN_LIFETIME}…{now + PLAN_SKEW}",
-            actual=plan.created_at,
+            expected=f"a time {between(now - PLAN_LIFETIME, now + PLAN_SKEW)}",
+            actual=moment(plan.created_at),
             next_step="Order the ceremony again. If this happens again, compare the clocks.",
         )
 
@@ -320,7 +321,7 @@ def _needs_operators(what: str, *, expected: object, actual: object) -> RefusedE
 
 def _require_due(plan: CeremonyPlan, due: int, now: int) -> None:
     if now < due:
-        raise _too_soon(plan, "the key's policy does not allow this yet", f"{due} or later", now)
+        raise _too_soon(plan, "the key's policy does not allow this yet", f"{moment(due)} or later", moment(now))
 
 
 def _too_soon(plan: CeremonyPlan, why: str, expected: str, actual: object = None) -> StateError:

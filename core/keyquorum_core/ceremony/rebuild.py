@@ -34,6 +34,7 @@ from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.quorum import MAX_CUSTODIANS, MAX_SEEDS_EACH
+from keyquorum_core.times import between, moment
 
 __all__ = [
     "GIFT_TYPE",
@@ -141,8 +142,8 @@ def check_request(plan: CeremonyPlan, request: RebuildRequest, now: int) -> None
         raise RefusedError(
             Reason.STALE,
             f"the rebuild request of {plan.target} is not recent",
-            expected=f"{now - REQUEST_LIFETIME}…{now + PLAN_SKEW}",
-            actual=request.time,
+            expected=f"a time {between(now - REQUEST_LIFETIME, now + PLAN_SKEW)}",
+            actual=moment(request.time),
             next_step=f"Ask {plan.target} for a new request. If this happens again, compare the clocks.",
             details={"custodians": plan.target},
         )

@@ -10,6 +10,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.times import moment
 
 __all__ = ["Effect", "InForce", "State", "require_in_time", "require_predecessor", "roster_in_force"]
 
@@ -89,6 +90,6 @@ def require_in_time(change: Bulletin, state: State) -> None:
         raise RefusedError(
             Reason.EXPIRED,
             f"{change.name} entered the ledger too late",
-            expected=f"until {change.last_moment}",
-            actual=state.time,
+            expected=f"until {moment(change.last_moment)}",
+            actual=moment(state.time),
         )

@@ -30,6 +30,7 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.times import moment
 
 __all__ = ["GRANT_TYPE", "GRANT_TYPE_V2", "Grant", "code_digest", "no_grant", "require_usable"]
 
@@ -190,7 +191,7 @@ class Grant(JsonRecord, SignedRecord):
         if revoked:
             raise self._refusal(Reason.REVOKED, "was revoked")
         if now >= self.not_after:
-            raise self._refusal(Reason.EXPIRED, "has ended", f"a time before {self.not_after}", now)
+            raise self._refusal(Reason.EXPIRED, "has ended", f"a time before {moment(self.not_after)}", moment(now))
 
     def _refusal(self, reason: Reason, why: str, expected: object = None, actual: object = None) -> RefusedError:
         step = "Ask the data's owner for another grant."

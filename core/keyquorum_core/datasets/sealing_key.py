@@ -25,6 +25,7 @@ from keyquorum_core.encoding.transcript import H, transcript, u64be
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.operators.roster import Roster, open_signed_roster, operators_file, peek_roster
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.times import moment
 
 __all__ = [
     "ENDORSEMENT_TYPE",
@@ -208,8 +209,8 @@ class SealingKey:
             raise RefusedError(
                 Reason.EXPIRED,
                 f"the sealing key of {self.key_id} has ended",
-                expected=f"a time before {self.not_after}",
-                actual=now,
+                expected=f"a time before {moment(self.not_after)}",
+                actual=moment(now),
                 next_step=f"Ask for a new file: keyquorum key export {self.key_id} --out FILE",
             )
 

@@ -22,6 +22,7 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import moment
 
 __all__ = [
     "DEREGISTER",
@@ -80,8 +81,8 @@ class DataNotice(JsonRecord):
             raise MalformedError(
                 Reason.MALFORMED,
                 f"{self.NAME}: bad date",
-                expected=f"at most {latest}",
-                actual=self.until,
+                expected=f"at most {moment(latest)}" if latest else "no date",
+                actual=moment(self.until),
                 next_step="Ask for an earlier date, and ask again before it.",
             )
 
@@ -92,7 +93,7 @@ class DataNotice(JsonRecord):
             raise RefusedError(
                 Reason.NOT_YET_VALID,
                 "the data notice has a date in the future",
-                expected=f"at most {now + _SKEW}",
-                actual=self.number // 1000,
+                expected=f"at most {moment(now + _SKEW)}",
+                actual=moment(self.number // 1000),
                 next_step="Correct the clock of the machine that signed it.",
             )

@@ -57,6 +57,7 @@ from keyquorum_core.job.statements import (
     open_result,
     sign_result,
 )
+from keyquorum_core.times import between, duration, moment
 
 __all__ = [
     "DATA_PURPOSE",
@@ -274,8 +275,8 @@ def _check_times(not_before: int, not_after: int, issued_at: int, longest: int) 
     if not not_before < not_after <= not_before + longest or issued_at >= not_after:
         raise _bad(
             "bad time window",
-            f"not_before < not_after ≤ not_before + {longest}, issued_at < not_after",
-            f"{not_before}…{not_after}, issued at {issued_at}",
+            f"a period of at most {duration(longest)} that ends after it was issued",
+            f"{between(not_before, not_after)}, issued at {moment(issued_at)}",
         )
 
 
@@ -380,7 +381,7 @@ def check_window(manifest: _InTime, now: int) -> None:
     raise RefusedError(
         Reason.NOT_YET_VALID if early else Reason.EXPIRED,
         "the manifest is not yet valid" if early else "the manifest has expired",
-        expected=f"{manifest.not_before}…{manifest.not_after}",
-        actual=now,
+        expected=f"a time {between(manifest.not_before, manifest.not_after)}",
+        actual=moment(now),
         next_step="Wait until then." if early else "Submit the job again with a new time window.",
     )

@@ -26,6 +26,7 @@ from keyquorum_core.ledger.merkle import HASH_SIZE, MAX_SIZE
 from keyquorum_core.ledger.notes import Note, NoteSignature
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey, check_key_name
 from keyquorum_core.ledger.witness_keys import WitnessKeys
+from keyquorum_core.times import moment
 
 __all__ = [
     "CLOCK_SKEW",
@@ -47,7 +48,7 @@ _SUBTREE_LABEL: Final = b"subtree/v1\n\x00"
 
 def _check_time(timestamp: int) -> None:
     if not 0 <= timestamp <= MAX_SIZE:
-        raise MalformedError(Reason.MALFORMED, "bad time of a cosignature", expected=f"0…{MAX_SIZE}", actual=timestamp)
+        raise MalformedError(Reason.MALFORMED, "bad time of a cosignature", actual=moment(timestamp))
 
 
 def cosignature_message(text: bytes, timestamp: int) -> bytes:
@@ -71,7 +72,7 @@ def subtree_message(cosigner: str, timestamp: int, origin: str, start: int, end:
             Reason.MALFORMED,
             "this subtree cannot be signed",
             expected="start ≤ end, a 32-byte root, and no time unless start is 0",
-            actual=f"leaves {start}…{end}, {len(root)} bytes, time {timestamp}",
+            actual=f"leaves {start}…{end}, {len(root)} bytes, time {moment(timestamp)}",
         )
     name, log = cosigner.encode(), origin.encode()
     return b"".join(
@@ -190,7 +191,9 @@ class Cosigner:
         :class:`MalformedError` if ``now`` is 0: the cosignature would then not show that the checkpoint is the latest.
         """
         if now <= 0:
-            raise MalformedError(Reason.MALFORMED, "a cosignature needs a time", expected="POSIX seconds", actual=now)
+            raise MalformedError(
+                Reason.MALFORMED, "a cosignature needs a time", expected="a time after 1970", actual=moment(now)
+            )
         first, second = self._keys
         timestamped = u64be(now) + self._ed25519.sign(cosignature_message(checkpoint.text(), now))
         return (

@@ -18,6 +18,7 @@ from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.cosignatures import sign_ml_dsa_44, signing_keys, verify_signature
 from keyquorum_core.ledger.notes import Note, NoteSignature, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
+from keyquorum_core.times import moment
 
 __all__ = [
     "LogKeys",
@@ -192,7 +193,9 @@ class LogSigner:
         Raises :class:`MalformedError` for an invalid size, root or time.
         """
         if now <= 0:
-            raise MalformedError(Reason.MALFORMED, "a checkpoint needs a time", expected="POSIX seconds", actual=now)
+            raise MalformedError(
+                Reason.MALFORMED, "a checkpoint needs a time", expected="a time after 1970", actual=moment(now)
+            )
         checkpoint = Checkpoint(self.origin, size, root)
         text, key = checkpoint.text(), self._keys.ed25519
         first = NoteSignature(key.name, key.key_id, self._ed25519.sign(text))

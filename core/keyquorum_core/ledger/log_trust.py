@@ -21,6 +21,7 @@ from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Witnessed, witnessed
 from keyquorum_core.ledger.log_keys import LogKeys, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.verifier_keys import VerifierKey
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.times import between, moment
 
 __all__ = ["DECISION_AGE", "LogTrust", "QuorumCheckpoint"]
 
@@ -108,11 +109,15 @@ class LogTrust:
 
     def _refusal(self, seen: Witnessed, now: int, oldest: int, skew: int) -> RefusedError:
         untimely = self.quorum.is_qualified({*seen.current, *seen.stale, *seen.early})
-        found = [f"{name} at {time}" for part in (seen.current, seen.stale, seen.early) for name, time in part.items()]
+        found = [
+            f"{name} at {moment(time)}"
+            for part in (seen.current, seen.stale, seen.early)
+            for name, time in part.items()
+        ]
         return RefusedError(
             Reason.STALE if untimely else Reason.NO_QUORUM,
             f"the checkpoint is not cosigned{' in time' if untimely else ''} by a quorum of custodians",
-            expected=f"{self.quorum.words()}, at {max(oldest, 1)}…{now + skew}",
+            expected=f"{self.quorum.words()}, {between(oldest, now + skew)}",
             actual=", ".join(found) or "no custodian with both cosignatures",
             next_step="Read the checkpoint again later. If this does not help, ask the custodians what they cosigned.",
         )

@@ -24,6 +24,7 @@ from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, Witnessed, witnessed
 from keyquorum_core.ledger.log_keys import LogKeys, verify_log_lines
 from keyquorum_core.ledger.notes import Note, parse_note
 from keyquorum_core.ledger.verifier_keys import SignatureType, VerifierKey
+from keyquorum_core.times import between, moment
 
 __all__ = ["MAX_LOGS", "MAX_POLICY", "MAX_WITNESSES", "Group", "WitnessPolicy", "WitnessedCheckpoint", "witness_policy"]
 
@@ -240,11 +241,15 @@ class WitnessPolicy:
 
     def _refusal(self, seen: Witnessed, now: int, oldest: int, skew: int) -> RefusedError:
         untimely = self.is_met_by({*seen.current, *seen.stale, *seen.early})
-        found = [f"{name} at {time}" for part in (seen.current, seen.stale, seen.early) for name, time in part.items()]
+        found = [
+            f"{name} at {moment(time)}"
+            for part in (seen.current, seen.stale, seen.early)
+            for name, time in part.items()
+        ]
         return RefusedError(
             Reason.STALE if untimely else Reason.NO_QUORUM,
             f"the checkpoint is not cosigned{' in time' if untimely else ''} by the quorum of witnesses",
-            expected=f"{self.quorum[:64]!a}, at {max(oldest, 1)}…{now + skew}",
+            expected=f"{self.quorum[:64]!a}, {between(oldest, now + skew)}",
             actual=ascii(", ".join(found)[:400]) if found else "no cosignature of a known witness",
         )
 

@@ -32,6 +32,7 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import within
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import between, moment
 
 __all__ = [
     "BULLETIN_TYPE",
@@ -127,8 +128,8 @@ class Bulletin:
         raise RefusedError(
             Reason.NOT_YET_VALID if early else Reason.EXPIRED,
             f"{self.name} is not yet valid" if early else f"{self.name} has expired",
-            expected=f"{self.issued_at}…{self.expires_at}",
-            actual=now,
+            expected=f"a time {between(self.issued_at, self.expires_at)}",
+            actual=moment(now),
             next_step="Compare the clocks." if early else "Ask the operators to sign a new version.",
         )
 

@@ -8,12 +8,12 @@ roster. An attacker never controls a whole deciding set, and so cannot shorten t
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import Final
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Operator, Roster, open_signed_roster
 from keyquorum_core.operators.succession import check_only_operators_change, own_signatures, read_successor
+from keyquorum_core.times import moment
 
 __all__ = ["WAITING_SECONDS", "differences", "open_recovery"]
 
@@ -37,16 +37,16 @@ def open_recovery(envelope: bytes, current: Roster, now: int) -> Roster:
         raise RefusedError(
             Reason.NOT_YET_VALID,
             "the roster is not yet valid",
-            expected=f"issued at {now} or before",
-            actual=claimed.issued_at,
+            expected=f"issued at {moment(now)} or before",
+            actual=moment(claimed.issued_at),
             next_step="Compare the clocks.",
         )
     if claimed.expires_at <= now + WAITING_SECONDS:
         raise RefusedError(
             Reason.EXPIRED,
             "the roster expires before custodians may sign it",
-            expected=f"valid after {now + WAITING_SECONDS}",
-            actual=claimed.expires_at,
+            expected=f"valid after {moment(now + WAITING_SECONDS)}",
+            actual=moment(claimed.expires_at),
             next_step="Ask the new operators to make a roster that is valid for longer.",
         )
     return claimed
@@ -61,7 +61,7 @@ def differences(current: Roster, following: Roster) -> list[str]:
     lines += [f"  {_named(each)} stays" for each in following.operators if each in before]
     for what, old, new in (
         ("signatures needed", _needed(current), _needed(following)),
-        ("valid until", _date(current.expires_at), _date(following.expires_at)),
+        ("valid until", moment(current.expires_at), moment(following.expires_at)),
     ):
         lines += [f"- {what}: {old}", f"+ {what}: {new}"] if old != new else []
     return lines
@@ -73,7 +73,3 @@ def _named(operator: Operator) -> str:
 
 def _needed(roster: Roster) -> str:
     return f"{roster.operator_threshold} of {len(roster.operators)} operators"
-
-
-def _date(seconds: int) -> str:
-    return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%d %H:%M:%S UTC")

@@ -61,6 +61,7 @@ from keyquorum_core.operators.roster_entries import (
     check_url,
 )
 from keyquorum_core.quorum import Custodian, Quorum
+from keyquorum_core.times import between, moment
 
 __all__ = [
     "CARD_TYPE",
@@ -424,8 +425,8 @@ def open_roster(
         raise RefusedError(
             Reason.NOT_YET_VALID if early else Reason.EXPIRED,
             "the roster is not yet valid" if early else "the roster has expired",
-            expected=f"{roster.issued_at}…{roster.expires_at}",
-            actual=now,
+            expected=f"a time {between(roster.issued_at, roster.expires_at)}",
+            actual=moment(now),
             next_step="Compare the clocks." if early else "Ask the operators for a newer roster.",
         )
     return roster

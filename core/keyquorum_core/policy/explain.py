@@ -7,6 +7,7 @@ used for refusals and for people.
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 import cedarpy
@@ -18,6 +19,7 @@ from keyquorum_core.policy.engine import Decision, ask
 from keyquorum_core.policy.facts import MISSING, Path, Request, Seat
 from keyquorum_core.policy.policies import Policy, PolicySet
 from keyquorum_core.policy.syntax import Condition, paths_of
+from keyquorum_core.times import moment
 
 __all__ = ["ConditionFound", "Explanation", "PolicyFound", "explain", "refusal", "spell", "why_denied"]
 
@@ -161,8 +163,8 @@ def refusal(seat: Seat, policies: PolicySet, request: Request, decision: Decisio
     return RefusedError(
         Reason.POLICY,
         message,
-        expected=expected[:_SHOWN],
-        actual=actual[:_SHOWN],
+        expected=_with_dates(expected)[:_SHOWN],
+        actual=_with_dates(actual)[:_SHOWN],
         next_step=GENERAL if decision.failed else next_step(policies, request, forbids),
         details={
             "field": field,
@@ -171,6 +173,15 @@ def refusal(seat: Seat, policies: PolicySet, request: Request, decision: Decisio
             "policy_version": str(decision.bundle_version),
             "decision_sha256": decision.digest.hex(),
         },
+    )
+
+
+def _with_dates(text: str) -> str:
+    """Writes the times in a condition about ``context.now``, or in its values, as dates."""
+    return (
+        re.sub(r"(?<![\w.])[0-9]{10}(?![\w.])", lambda found: moment(int(found[0])), text)
+        if "context.now" in text
+        else text
     )
 
 

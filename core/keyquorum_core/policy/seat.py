@@ -28,6 +28,7 @@ from keyquorum_core.policy.facts import (
 )
 from keyquorum_core.policy.lists import LIST_KINDS, ControlledList
 from keyquorum_core.policy.requests import Situation
+from keyquorum_core.times import moment
 
 __all__ = ["CLOCK_TOLERANCE", "Documents", "PolicySeat", "SteadyTime"]
 
@@ -72,8 +73,8 @@ class SteadyTime:
             raise StateError(
                 Reason.STATE,
                 "the clock was set back, so expired documents could become valid again",
-                expected=f"at least {self.highest - CLOCK_TOLERANCE}",
-                actual=shown,
+                expected=f"at least {moment(self.highest - CLOCK_TOLERANCE)}",
+                actual=moment(shown),
                 next_step="Correct the clock. If it was ahead before, see docs/acceptance.md.",
             )
         return self.now()

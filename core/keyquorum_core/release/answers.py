@@ -34,6 +34,7 @@ from keyquorum_core.release.protocol import (
     open_share,
     open_window,
     verify_answer,
+    window_in_words,
 )
 
 __all__ = ["Answers", "by_custodian", "check_leaf", "check_shown", "in_words"]
@@ -241,7 +242,7 @@ class Answers:
                 Reason.STALE,
                 f"{answer.custodian} answered in a window that is not known here",
                 expected="a known window, or a window statement with the answer",
-                actual=f"window {answer.window}",
+                actual=window_in_words(answer.window),
             )
         verify_answer(
             answer,

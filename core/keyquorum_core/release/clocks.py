@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.times import duration
 
 __all__ = ["AHEAD", "about_clocks", "compared"]
 
@@ -14,8 +15,8 @@ AHEAD: Final = "clock_ahead"
 
 
 def compared(ahead: float) -> str:
-    """Completes a sentence about a clock that is ``ahead`` by so many seconds: ``180 s ahead of``, or ``… behind``."""
-    return f"{abs(ahead):.0f} s {'ahead of' if ahead > 0 else 'behind'}"
+    """Completes a sentence about a clock that is ``ahead`` by so many seconds: ``3 min ahead of``, or ``… behind``."""
+    return f"{duration(round(abs(ahead)))} {'ahead of' if ahead > 0 else 'behind'}"
 
 
 def about_clocks(errors: Mapping[str, KeyquorumError | None], asked: Iterable[str]) -> str:

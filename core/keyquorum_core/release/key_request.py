@@ -33,6 +33,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.job.manifest import KEY_PURPOSES, Manifest
 from keyquorum_core.release.job_binding import JobBinding
+from keyquorum_core.times import between, duration, moment
 
 __all__ = [
     "KEY_PURPOSES",
@@ -103,8 +104,8 @@ class KeyRequest(JsonRecord, SignedRecord):
             raise MalformedError(
                 Reason.MALFORMED,
                 "bad time window",
-                expected=f"not_before < not_after ≤ not_before + {MAX_REQUEST_LIFETIME}, issued_at < not_after",
-                actual=f"{self.not_before}…{self.not_after}, issued at {self.issued_at}",
+                expected=f"a period of at most {duration(MAX_REQUEST_LIFETIME)} that ends after it was issued",
+                actual=f"{between(self.not_before, self.not_after)}, issued at {moment(self.issued_at)}",
             )
 
     @classmethod

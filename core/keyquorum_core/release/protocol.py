@@ -33,6 +33,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.options import EGRESS, MAX_DATA_SETS
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import AHEAD, compared
+from keyquorum_core.times import between, duration, moment
 
 __all__ = [
     "LEAF_TYPE",
@@ -58,6 +59,7 @@ __all__ = [
     "sign_answer",
     "verify_answer",
     "verify_receipt",
+    "window_in_words",
     "window_of",
 ]
 
@@ -136,7 +138,7 @@ class Leaf:
             f'{{{data}"development":{"true" if self.development else "false"},{egress}"epoch":{self.epoch},'
             f'"evidence_sha256":"{self.evidence_sha256}","job_id":"{self.job_id}",'
             f'"key_id":"{self.key_id}","manifest_sha256":"{self.manifest_sha256}","recipient":"{self.recipient}",'
-            f'"recipient_sha256":"{self.recipient_sha256}","time":{self.time},"type":"{self.type}"}}'
+            f'"recipient_sha256":"{self.recipient_sha256}","time":{self.time},"type":"{self.type}"}}'  # for programs
         ).encode()
 
     def hash(self) -> bytes:
@@ -248,7 +250,7 @@ class Window(JsonRecord, SignedRecord):
                 Reason.MALFORMED,
                 "the times of a window do not fit its number",
                 expected=f"{self.window * WINDOW_SECONDS}…{self.window * WINDOW_SECONDS + WINDOW_LIFETIME}",
-                actual=f"{self.not_before}…{self.not_after}",
+                actual=between(self.not_before, self.not_after),
             )
         ed25519_public(bytes.fromhex(self.answer_key))
 
@@ -291,8 +293,8 @@ def open_window(
         raise RefusedError(
             Reason.STALE,
             f"{what} is not current: its clock is about {compared(ahead)} this machine's",
-            expected=f"{window.not_before - skew}…{window.not_after + skew}",
-            actual=now,
+            expected=f"a time {between(window.not_before - skew, window.not_after + skew)}",
+            actual=moment(now),
             next_step="Correct the clock that is wrong. If both are right, the coordinator sent an old window.",
             details={AHEAD: str(ahead)},
         )
@@ -342,6 +344,11 @@ def sign_answer(
     return Answer(custodian_id, key_id, epoch, window, sealed, answer_private.sign(message))
 
 
+def window_in_words(number: int) -> str:
+    """Names a window by its beginning, for messages."""
+    return f"the window that began at {moment(number * WINDOW_SECONDS)}"
+
+
 def verify_answer(answer: Answer, window: Window, subject: bytes, leaf_hash: bytes, *, key_id: str, epoch: int) -> None:
     """Checks that ``answer`` is from the custodian of ``window``, which is verified, and for this leaf, key and epoch.
 
@@ -362,9 +369,10 @@ def verify_receipt(
         (Reason.EPOCH, "epoch", epoch, receipt.epoch),
     ):
         if expected != actual:
-            raise RefusedError(
-                reason, f"{window.custodian} answered for another {what}", expected=expected, actual=ascii(actual)[:80]
-            )
+            wanted, got = str(expected), ascii(actual)[:80]
+            if reason is Reason.STALE:
+                wanted, got = window_in_words(window.window), window_in_words(receipt.window)
+            raise RefusedError(reason, f"{window.custodian} answered for another {what}", expected=wanted, actual=got)
     message = _message(subject, leaf_hash, window.custodian, key_id, epoch, window.window, receipt.sealed_sha256)
     try:
         ed25519_public(bytes.fromhex(window.answer_key)).verify(receipt.signature, message)
@@ -398,7 +406,7 @@ class LeaseTerms:
         """The terms as text for messages."""
         if not self.seconds:
             return "no lease"
-        return f"a lease of {self.seconds} s with evidence every {self.reattest_seconds} s"
+        return f"a lease of {duration(self.seconds)} with evidence every {duration(self.reattest_seconds)}"
 
 
 NO_LEASE: Final = LeaseTerms(0, 0)

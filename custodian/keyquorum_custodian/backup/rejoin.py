@@ -33,6 +33,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.times import duration
 from keyquorum_custodian.backup.unproven import approved_without, ask_without, withdraw_question
 from keyquorum_custodian.keys.epochs import Epochs
 from keyquorum_custodian.keystore.records import DESTROYED
@@ -122,8 +123,8 @@ class Restoration:
             raise RefusedError(
                 Reason.STALE,
                 "the testimonies do not answer an open question of this custodian",
-                expected=f"a nonce that this custodian made in the last {NONCE_LIFETIME} s",
-                actual="an unknown nonce" if asked_at is None else f"a nonce that is {now - asked_at} s old",
+                expected=f"a nonce that this custodian made in the last {duration(NONCE_LIFETIME)}",
+                actual="an unknown nonce" if asked_at is None else f"a nonce that is {duration(now - asked_at)} old",
                 next_step="Get a new nonce from this custodian, and ask the others again.",
             )
         self._accept(documents)

@@ -19,6 +19,7 @@ from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, Kind, 
 from keyquorum_core.changes.cancellations import ceremony_topic, require_not_cancelled
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
+from keyquorum_core.times import between, moment
 from keyquorum_custodian.ceremonies.context import CeremonySeat, another_request, check_move, wrong_state
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.make import Making, Shared
@@ -170,8 +171,8 @@ class Steps:
             raise RefusedError(
                 Reason.STALE,
                 "a plan that the key's policy orders must be recent",
-                expected=f"{now - PLAN_SKEW}…{now + PLAN_SKEW}",
-                actual=plan.created_at,
+                expected=f"a time {between(now - PLAN_SKEW, now + PLAN_SKEW)}",
+                actual=moment(plan.created_at),
             )
 
     def _require_approval(self, plan: CeremonyPlan, row: CeremonyRow, *, fresh: bool = False) -> None:

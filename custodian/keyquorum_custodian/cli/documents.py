@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError, printable
+from keyquorum_core.times import moment
 from keyquorum_custodian.cli.options import Directory, Json, PassphraseFile, passphrase_from
 from keyquorum_runtime.terminal.refusals import refusals
 
@@ -135,4 +136,4 @@ def forget_time(directory: Directory, passphrase_file: PassphraseFile = None, as
         if as_json:
             typer.echo(json.dumps({"highest_before": before, "now": now}))
         else:
-            typer.echo(f"The saved time was {before}. It is now {now} (Unix seconds).")
+            typer.echo(f"The saved time was {moment(before)}. It is now {moment(now)}.")

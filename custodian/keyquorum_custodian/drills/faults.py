@@ -22,6 +22,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogKeys
 from keyquorum_core.ledger.log_trust import LogTrust
+from keyquorum_core.times import duration
 from keyquorum_custodian.backup.create import write_epoch
 from keyquorum_custodian.canary import Falsify, require_canary
 from keyquorum_custodian.keys.epochs import HeldEpoch, hold
@@ -114,7 +115,9 @@ class CanaryFaults:
         if not _DRILL_ID.fullmatch(drill_id):
             raise _bad("a drill id must be 16 bytes in hex", "32 lowercase hex digits", drill_id)
         if not 1 <= seconds <= MAX_SECONDS:
-            raise _bad("the duration of the fault is out of range", f"1…{MAX_SECONDS} seconds", seconds)
+            raise _bad(
+                "the duration of the fault is out of range", f"1 s to {duration(MAX_SECONDS)}", duration(seconds)
+            )
         if (what is FaultKind.SLOW) != bool(delay_ms) or not 0 <= delay_ms <= MAX_DELAY_MS:
             raise _bad("the delay does not fit the fault", f"1…{MAX_DELAY_MS} ms for slow, 0 otherwise", delay_ms)
         held = require_canary(self._epochs, key_id)

@@ -21,6 +21,7 @@ from typing import Final
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW
 from keyquorum_core.ledger.log_trust import LogTrust
+from keyquorum_core.times import duration
 from keyquorum_custodian.ledger.store import LedgerStore
 
 __all__ = ["DECIDED", "Vouchers"]
@@ -129,14 +130,14 @@ class Vouchers:
         if -CLOCK_SKEW <= age <= self._max_age:
             return
         late = [
-            f"{name} ({f'{now - until} s' if until else 'never'})"
+            f"{name} ({duration(now - until) if until else 'never'})"
             for name, until in sorted(self._until.items())
             if now - until > self._max_age
         ]
         raise RefusedError(
             Reason.LEDGER_UNWITNESSED,
             "too few others vouched for this custodian's view of the ledger recently, so a second history is possible",
-            expected=f"cosignatures of the last {self._max_age} s by {self._trust.deciders()}",
+            expected=f"cosignatures of the last {duration(self._max_age)} by {self._trust.deciders()}",
             actual=f"nothing newer from {', '.join(late)}" if late else "a roster that the ledger has not decided yet",
             next_step="Start the missing custodians or witnesses again, or ask the operators to replace them in the"
             " roster. If they are running, the coordinator shows them another history, or it is too old to pass on all"

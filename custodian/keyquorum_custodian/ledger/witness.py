@@ -33,6 +33,7 @@ from keyquorum_core.ledger.log_keys import SignedCheckpoint, bare, log_name, ori
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust
 from keyquorum_core.ledger.merkle import EMPTY_ROOT, MAX_PROOF, verify_consistency, verify_inclusion
 from keyquorum_core.ledger.notes import Note, NoteSignature
+from keyquorum_core.times import duration
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore, StoredCheckpoint
 from keyquorum_custodian.ledger.vouchers import Vouchers
 
@@ -388,8 +389,8 @@ class Witness:
             raise RefusedError(
                 Reason.LEDGER_UNWITNESSED,
                 "no quorum of custodians has cosigned the ledger recently",
-                expected=f"cosignatures of the last {self._max_age} s by {trust.quorum.words()}",
-                actual=f"cosignatures that are {age} s old"
+                expected=f"cosignatures of the last {duration(self._max_age)} by {trust.quorum.words()}",
+                actual=f"cosignatures that are {duration(age)} old"
                 if self._witnessed_at
                 else "no cosignatures since this custodian started",
                 next_step="Check that a quorum of custodians is running. The coordinator then collects cosignatures.",

@@ -16,6 +16,7 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import KIND, MAX_REVOKED, RevocationList, list_of, revoked
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
@@ -91,7 +92,7 @@ class RevokedGrants:
                 Reason.STALE,
                 f"this custodian was set up, upgraded or restored after {what} was made, so it cannot know whether it "
                 "was revoked",
-                expected=f"one from {self._since} or later",
-                actual=issued_at,
+                expected=f"one from {moment(self._since)} or later",
+                actual=moment(issued_at),
                 next_step=f"Ask {owner} to create it again.",
             )

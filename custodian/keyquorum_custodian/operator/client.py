@@ -21,7 +21,7 @@ from keyquorum_protos.v1 import renewal_pb2 as renewal
 from keyquorum_protos.v1 import renewal_pb2_grpc as renewal_rpc
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.errors import from_rpc_error
-from keyquorum_runtime.timestamps import iso
+from keyquorum_runtime.timestamps import duration, iso
 from keyquorum_runtime.tls import connections as tls
 from keyquorum_runtime.tls.expiry import expired_peer, expiry_of
 
@@ -306,14 +306,14 @@ def _show_sealing(found: dict[str, Any]) -> list[str]:
         lines.append(f"  shares         {state['shares_held']} of {state['shares_needed']} entered")
     if state["failed_attempts"]:
         wait = max(0, state["next_attempt_at"] - found["now"])
-        lines.append(f"  attempts       {state['failed_attempts']} failed; the next is possible in {wait} s")
+        lines.append(f"  attempts       {state['failed_attempts']} failed; the next is possible in {duration(wait)}")
     return lines
 
 
 def _vouched(found: dict[str, Any]) -> str:
     at, decided = found["ledger_witnessed_at"], found["ledger_decided_at"]
-    quorum = f"cosigned by a quorum {max(0, found['now'] - at)} s ago" if at else "not yet cosigned by a quorum"
-    return quorum + (f", by a deciding set {max(0, found['now'] - decided)} s ago" if decided else "")
+    quorum = f"cosigned by a quorum {duration(max(0, found['now'] - at))} ago" if at else "not yet cosigned by a quorum"
+    return quorum + (f", by a deciding set {duration(max(0, found['now'] - decided))} ago" if decided else "")
 
 
 def show_bulletin(each: dict[str, Any]) -> str:

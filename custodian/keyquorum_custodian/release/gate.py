@@ -44,6 +44,7 @@ from keyquorum_core.release.protocol import (
     sign_answer,
 )
 from keyquorum_core.revocations import Revocations
+from keyquorum_core.times import moment
 from keyquorum_custodian.canary import Canary, Falsify
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keys.from_token import Computed
@@ -287,8 +288,8 @@ class Gate:
             raise RefusedError(
                 Reason.EXPIRED,
                 "this custodian's roster has expired",
-                expected=f"before {self._roster_expires_at}",
-                actual=case.now,
+                expected=f"before {moment(self._roster_expires_at)}",
+                actual=moment(case.now),
                 next_step="The cluster's operators must sign a new roster. Then install it and restart the custodian.",
             )
 

@@ -13,6 +13,7 @@ from typing import Final
 
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.leaves.types import JobSubmitted
+from keyquorum_core.times import moment
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
@@ -79,7 +80,7 @@ class JobStarts:
         self._witness.require_included(leaf.hash(), first.inclusion)
         # The job began too late, even by the coordinator's word.
         if leaf.time > deadline:
-            raise _too_late(epoch, deadline, f"a first ledger entry of {leaf.time}")
+            raise _too_late(epoch, deadline, f"a first ledger entry of {moment(leaf.time)}")
         log, size = self._closed.get((epoch.key_id, epoch.epoch), (self._witness.log, first.inclusion.size))
         # In a later log, a new job can have a low index.
         if log != self._witness.log:
@@ -121,7 +122,7 @@ def _too_late(epoch: HeldEpoch, deadline: int, actual: str) -> StateError:
     return StateError(
         Reason.KEY_STATE,
         f"epoch {epoch.epoch} of key {epoch.key_id} is retired, and the job did not begin in time",
-        expected=f"a job whose first ledger entry is from {deadline} or earlier",
+        expected=f"a job whose first ledger entry is from {moment(deadline)} or earlier",
         actual=actual,
         next_step="Submit the job again with the key's newest epoch. If the job did begin in time,"
         " upgrade the coordinator.",

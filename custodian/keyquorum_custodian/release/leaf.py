@@ -11,6 +11,7 @@ from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.release.clocks import compared
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.times import between, moment
 
 __all__ = ["LEAF_SKEW", "check_names_recipient", "check_names_request", "check_size"]
 
@@ -53,8 +54,8 @@ def check_names_request(
         raise RefusedError(
             Reason.STALE,
             f"this custodian's clock is {compared(now - leaf.time)} the time of the ledger entry",
-            expected=f"{now - LEAF_SKEW}…{now + LEAF_SKEW}",
-            actual=leaf.time,
+            expected=f"a time {between(now - LEAF_SKEW, now + LEAF_SKEW)}",
+            actual=moment(leaf.time),
             next_step="Try again. If this repeats, compare the clocks of the coordinator and the custodian.",
         )
 

@@ -32,6 +32,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.release.presentation import check_presentation
 from keyquorum_core.release.protocol import WINDOW_LIFETIME
 from keyquorum_core.revocations import Revocations, names_of_worker
+from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.release.appraisal_codec import decode, encode
 from keyquorum_custodian.release.lease_count import LeaseCount
@@ -336,7 +337,7 @@ def _check_renewal(before: Appraisal, now_shown: Appraisal, policy: KeyPolicy, n
         raise RefusedError(
             Reason.STALE,
             "the worker's evidence is too old to renew its lease",
-            expected=f"evidence of {oldest} or later",
-            actual=now_shown.attested_at,
+            expected=f"evidence of {moment(oldest)} or later",
+            actual=moment(now_shown.attested_at),
             next_step="The worker must make new evidence with the custodians' present nonces.",
         )

@@ -15,6 +15,7 @@ from typing import Final
 
 from keyquorum_core.attestation.inventory import HardwareId
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.store import Keystore
 
 __all__ = ["Quarantine", "QuarantineEntry", "worker_subject"]
@@ -157,7 +158,7 @@ class Quarantine:
                     Reason.QUARANTINED,
                     "this custodian has put the worker in quarantine",
                     expected="a worker that is not in quarantine",
-                    actual=f"{subject[:80]}: {entry.reason}, at {entry.raised_at}",
+                    actual=f"{subject[:80]}: {entry.reason}, at {moment(entry.raised_at)}",
                     next_step="This custodian's admin can read the evidence with `keyquorum-custodian quarantine"
                     " list`, and end the quarantine with `quarantine lift`.",
                 )

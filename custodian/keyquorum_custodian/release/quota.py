@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Iterable
 
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.times import duration
 
 __all__ = ["Quota"]
 
@@ -36,7 +37,8 @@ class Quota:
                 f"owner {owner} has reached this custodian's limit of releases per hour",
                 expected=f"fewer than {self._limit} in the last hour",
                 actual=len(times),
-                next_step=f"Try again in {times[0] + _HOUR - now} s, or ask the custodian's admin to raise the limit.",
+                next_step=f"Try again in {duration(times[0] + _HOUR - now)},"
+                " or ask the custodian's admin to raise the limit.",
             )
 
     def count(self, owner: str, now: int) -> None:

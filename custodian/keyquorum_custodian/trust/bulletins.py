@@ -39,6 +39,7 @@ from keyquorum_core.operators.bulletin import (
     verify_bulletin,
 )
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_core.times import between, moment
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.offload import Work, at_once, on_the_spot
 from keyquorum_custodian.trust.owners import Operators
@@ -185,8 +186,8 @@ class Bulletins:
             raise RefusedError(
                 Reason.NOT_YET_VALID if early else Reason.EXPIRED,
                 f"this custodian's {found.kind} (version {found.version}) {'is not yet valid' if early else 'expired'}",
-                expected=f"{found.issued_at}…{found.expires_at}",
-                actual=now,
+                expected=f"a time {between(found.issued_at, found.expires_at)}",
+                actual=moment(now),
                 next_step="Check the clock of this machine." if early else "Ask the operators to sign a new version.",
             )
         return cast("Accepted[T]", found)

@@ -20,6 +20,7 @@ from types import TracebackType
 from typing import Any, Self
 
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.times import duration
 from keyquorum_local.layout import WORKER, Layout, Spawn, program
 
 __all__ = ["Cluster", "Process"]
@@ -80,7 +81,7 @@ class Process:
             try:
                 line = lines.get(timeout=max(0.0, deadline - time.monotonic()))
             except queue.Empty:
-                raise self._failed(f"{self.name} was not ready within {seconds:.0f} s") from None
+                raise self._failed(f"{self.name} was not ready within {duration(seconds)}") from None
             if not line:
                 raise self._failed(f"{self.name} stopped before it was ready")
             if line.startswith("{") and json.loads(line).get("ready"):

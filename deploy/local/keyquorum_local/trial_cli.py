@@ -10,6 +10,7 @@ from typing import Annotated
 import typer
 
 from keyquorum_core.errors import Reason, UnavailableError, printable
+from keyquorum_core.times import duration
 
 __all__ = ["job_try", "service_try"]
 
@@ -90,6 +91,8 @@ def service_try(
         typer.echo(json.dumps({"exit_code": status}))
     else:
         _note(
-            f"still running after {seconds} s; stopped" if status is None else f"the command ended with status {status}"
+            f"still running after {duration(seconds)}; stopped"
+            if status is None
+            else f"the command ended with status {status}"
         )
     raise typer.Exit(int(bool(status)))

@@ -20,6 +20,7 @@ from keyquorum_core.attestation.formats import base64url
 from keyquorum_core.attestation.tpm2.verify import qualifying_data
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.times import duration
 from keyquorum_gpu_worker.evidence.external import ask, read_url
 from keyquorum_gpu_worker.evidence.sev_snp import endorsements_for
 from keyquorum_gpu_worker.evidence.source import Binding, unavailable
@@ -72,7 +73,7 @@ class AzureVm:
                 time.sleep(0.25)
         raise unavailable(
             "Azure's paravisor made no new report",
-            expected=f"a report with the worker's data within {self.patience:.0f} s",
+            expected=f"a report with the worker's data within {duration(self.patience)}",
             actual="a report with other data",
             next_step=f"Stop other programs that write to NV index {_USER_DATA_INDEX:#010x}.",
         )

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
+from keyquorum_core.times import duration
 from keyquorum_gpu_worker.evidence.source import unavailable
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.web.blocking import request
@@ -80,7 +81,7 @@ def run(command: Sequence[str], next_step: str, given: bytes = b"") -> bytes:
     except OSError as error:
         problem = str(error.strerror)
     except subprocess.TimeoutExpired:
-        problem = f"no end after {_SECONDS:.0f} s"
+        problem = f"no end after {duration(_SECONDS)}"
     raise unavailable(
         f"the program {command[0]} failed",
         expected=f"exit status 0 and 1 … {_MAX_ANSWER} bytes",

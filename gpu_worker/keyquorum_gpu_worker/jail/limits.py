@@ -16,6 +16,7 @@ import time
 from collections.abc import Callable
 
 from keyquorum_core.job.manifest import Resources
+from keyquorum_core.times import duration
 from keyquorum_gpu_worker.jail.namespaces import private_bytes_used
 from keyquorum_gpu_worker.jail.processes import Usage, exact_memory, usage_of
 from keyquorum_gpu_worker.jail.scratch import MAX_DEPTH, ScratchFolder, measure
@@ -74,7 +75,7 @@ class Watch:
             self.verdict = ("cancelled", "the job was cancelled or given to another worker")
             return
         if seconds > limits.wall_seconds:
-            self._end("timeout", f"ran longer than its limit of {limits.wall_seconds} s", "wall_seconds")
+            self._end("timeout", f"ran longer than its limit of {duration(limits.wall_seconds)}", "wall_seconds")
             return
         if len(pids) > self.most_processes:  # first, because measuring each of them would give a fork bomb time
             self._end("failed", f"started more than {self.most_processes} processes", "cpus")

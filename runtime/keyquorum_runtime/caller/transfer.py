@@ -17,6 +17,7 @@ import grpc
 import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.ahead import ahead
@@ -177,7 +178,7 @@ class Transfer:
                     raise UnavailableError(
                         Reason.TIMEOUT,
                         f"the transfer of the {self._kind} has stalled",
-                        expected=f"some data within {self._stall_seconds:g} s",
+                        expected=f"some data within {duration(self._stall_seconds)}",
                         actual="nothing",
                         next_step="Try again. The transfer continues where it stopped.",
                     )

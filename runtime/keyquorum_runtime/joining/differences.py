@@ -24,7 +24,7 @@ from keyquorum_core.joining.words import words_of
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import REVOCATIONS, Revocations
-from keyquorum_runtime.timestamps import utc
+from keyquorum_runtime.timestamps import moment, utc
 from keyquorum_runtime.tls.certificates import dates_of, name_of
 
 __all__ = ["certificate_facts", "changes", "differences", "names_keys_of"]
@@ -98,11 +98,7 @@ def _facts(document: Document) -> dict[str, object]:
 def _entries(revocations: Revocations) -> Iterator[tuple[str, str]]:
     for state, entries in (("REVOKED", revocations.revoked), ("no longer revoked", revocations.lifted)):
         for each in entries.values():
-            yield f"{each.target} {each.subject}", f"{state} since {_date(each.at)}: {each.reason}"
-
-
-def _date(seconds: int) -> str:
-    return f"{utc(seconds)} UTC" if seconds < 10**11 else f"unix time {seconds}"
+            yield f"{each.target} {each.subject}", f"{state} since {moment(each.at)}: {each.reason}"
 
 
 def _duration(seconds: int) -> str:
@@ -123,7 +119,7 @@ def _shown(path: str, value: object) -> str:
         return "[" + ", ".join(_shown(path, each) for each in value) + "]"
     if type(value) is int and value > 0:
         if _DATE.search(path):
-            return _date(value)
+            return moment(value)
         if _DURATION.search(path):
             return _duration(value)
     return json.dumps(value)

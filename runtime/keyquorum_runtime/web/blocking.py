@@ -13,6 +13,7 @@ from http.client import HTTPException
 from urllib.parse import urlsplit
 
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.times import duration
 from keyquorum_runtime.web.route import Route
 
 __all__ = ["Response", "hang_up", "request"]
@@ -51,7 +52,7 @@ def request(
                 with connection.getresponse() as response:
                     data = response.read(max_bytes + 1)
     except TimeoutError:
-        raise _failed(Reason.TIMEOUT, f"no answer within {seconds:g} s") from None
+        raise _failed(Reason.TIMEOUT, f"no answer within {duration(seconds)}") from None
     except (OSError, ValueError, HTTPException) as error:
         raise _failed(Reason.UNAVAILABLE, getattr(error, "strerror", None) or type(error).__name__) from None
     if len(data) > max_bytes:

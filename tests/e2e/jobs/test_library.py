@@ -75,5 +75,5 @@ async def test_errors_name_the_valid_keys_and_the_clock_that_differs(running, jo
             await client.submit(job, key="missing", regions=running.region)
         with pytest.raises(keyquorum.RefusedError) as refused:
             await client.submit(job, key=running.key, regions=running.region)
-    assert "the owner's clock is 36" in refused.value.next_step
-    assert "s ahead of the coordinator's" in refused.value.next_step
+    assert "the owner's clock is 1 h" in refused.value.next_step
+    assert " ahead of the coordinator's" in refused.value.next_step

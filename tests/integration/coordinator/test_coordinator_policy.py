@@ -24,6 +24,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_core.leaves.types import NO_POLICY, JobDenied, parse_leaf
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.policy.lists import ControlledList, ListEntry
+from keyquorum_core.times import moment
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from tests.support import policies
@@ -158,7 +159,7 @@ def test_a_clock_set_back_is_noticed_also_over_a_restart(desk: Desk) -> None:
     desk.denies(Reason.STATE)
     desk.database.close()
     desk.again()
-    assert desk.denies(Reason.STATE).expected == f"at least {now + 4000 - 120}"
+    assert desk.denies(Reason.STATE).expected == f"at least {moment(now + 4000 - 120)}"
 
 
 def test_installing_verifies_first(desk: Desk, committee: FakeCommittee) -> None:

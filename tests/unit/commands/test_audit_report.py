@@ -201,7 +201,7 @@ def test_a_log_that_makes_up_its_time_is_shown_as_it_is(tmp_path: Path, capsys: 
     signed = at.world.cosign(at.world.signer.sign(0, at.log.root(), 1 << 62), END, ["ch-1", "de-1", "fr-1"])
     (tmp_path / "log/checkpoint").write_bytes(signed.encode())
     assert run(["audit", "report", *at.offline, "--out", str(tmp_path / "out")]) == 0
-    assert "4611686018427387904 s after 1970" in (tmp_path / "out/report.html").read_text()
+    assert "after the year 9999" in (tmp_path / "out/report.html").read_text()
     assert run(["ledger", "checkpoint", *at.offline]) == 0
     assert "4611686018427387904" in capsys.readouterr().out
 

@@ -186,7 +186,7 @@ def _unmentioned(message: pb.ClusterStatusResponse) -> None:
     [
         (_seal, "sealed"),
         (_unreachable, "unreachable"),
-        (_hung, "no report for 300 s"),
+        (_hung, "no report for 5 min"),
         (_alarmed, "stopped by a ledger alarm"),
         (_restored, "restored from a backup, and still needs testimonies"),
         (_open, "paused after repeated failures"),

@@ -81,7 +81,7 @@ def test_a_worker_s_own_error_says_the_rest(reason: Reason, valid: bool, reachab
 @pytest.mark.parametrize(
     ("reason", "actual", "added"),
     [
-        (Reason.NOT_YET_VALID, 400, ": the worker's clock is about 600 s behind the coordinator's"),
+        (Reason.NOT_YET_VALID, 400, ": the worker's clock is about 10 min behind the coordinator's"),
         (Reason.EXPIRED, 1090, ": the worker's clock is about 90 s ahead of the coordinator's"),
         (Reason.EXPIRED, 998, ""),
         (Reason.EXPIRED, "yesterday", ""),

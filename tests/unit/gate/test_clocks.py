@@ -32,8 +32,8 @@ def stale(custodian: str, theirs: int, ours: int) -> RefusedError:
 def test_this_machines_clock_is_named_if_all_others_differ_from_it() -> None:
     errors = {name: stale(name, NOW + 5 * number, NOW - 180) for number, name in enumerate(("ch-1", "de-1", "is-1"))}
     said = about_clocks(errors, errors)
-    assert said.startswith("this machine's clock is about 1")
-    assert said.endswith(" s behind the clocks of ch-1, de-1, is-1")
+    assert said.startswith("this machine's clock is about 3 min")
+    assert said.endswith(" behind the clocks of ch-1, de-1, is-1")
     assert "ahead of this machine's" in errors["ch-1"].message
 
 
@@ -48,7 +48,7 @@ def test_another_clock_is_named_if_it_is_the_only_one() -> None:
     assert about_clocks(both, both) == ""
 
 
-@pytest.mark.parametrize(("ahead", "said"), [(600, "600 s ahead of"), (-600, "600 s behind"), (5, None)])
+@pytest.mark.parametrize(("ahead", "said"), [(600, "10 min ahead of"), (-600, "10 min behind"), (5, None)])
 def test_a_caller_learns_that_its_clock_and_the_servers_differ(
     ahead: int, said: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -21,6 +21,7 @@ from keyquorum_core.derivation import Combiner, context
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job import manifest
 from keyquorum_core.release.protocol import NO_LEASE, Leaf, LeaseTerms, open_share, open_window, verify_answer
+from keyquorum_core.times import moment
 from keyquorum_custodian.ledger.witness import NOWHERE
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.release.gate import CHECKS, LEAF_SKEW, ReleaseRequest
@@ -302,7 +303,7 @@ def test_a_manifest_whose_window_has_not_begun_is_refused(committee: Committee, 
     now = int(committee.clock())
     envelope = signed(committee, not_before=now + 1, not_after=now + 100)
     error = refused(node, committee.owner_request(envelope), "window", Reason.NOT_YET_VALID)
-    assert error.actual == str(now)
+    assert error.actual == moment(now)
 
 
 def test_a_manifest_whose_window_is_past_is_refused(committee: Committee, node: Node) -> None:
@@ -406,7 +407,7 @@ def test_an_owner_over_its_quota_is_refused_until_the_hour_has_passed(tmp_path: 
     for request in requests[:3]:
         node.gate.release(request)
     error = refused(node, requests[3], "quota", Reason.QUOTA)
-    assert "3600 s" in error.next_step
+    assert "in 1 h," in error.next_step
     node.gate.release(requests[0])  # answered before: asking again is free
     committee.nodes.pop("ch-1").close()
     node = committee.open("ch-1")

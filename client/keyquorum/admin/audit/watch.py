@@ -28,6 +28,7 @@ from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import check_growth
 from keyquorum_core.release.protocol import LEAF_TYPE, Leaf
+from keyquorum_core.times import duration
 
 __all__ = ["Monitor", "Watching"]
 
@@ -174,7 +175,7 @@ class Monitor:
     def _say_if_stalled(self, quorum_time: int, say: Callable[[Event], None]) -> None:
         now, limit = int(time.time()), self._watching.max_age
         if limit and now - quorum_time > limit:
-            message = f"the log has stalled: no quorum has cosigned it for more than {limit} s"
+            message = f"the log has stalled: no quorum has cosigned it for more than {duration(limit)}"
             say(Event(EventKind.STALLED, now, message, {"quorum_time": quorum_time, "max_age": limit}, standing=True))
 
     def _say_if_undecided(self, decision: Decision, trust: LogTrust, say: Callable[[Event], None]) -> None:
@@ -182,7 +183,7 @@ class Monitor:
         if not limit or now - decision.decided_at <= limit:
             return
         missing = ", ".join(decision.missing(trust, now - limit))
-        message = f"there may be another history: no cosignature from {missing} for more than {limit} s"
+        message = f"there may be another history: no cosignature from {missing} for more than {duration(limit)}"
         details = {
             "decided_at": decision.decided_at,
             "max_decision_age": limit,

@@ -18,7 +18,7 @@ from keyquorum.admin.status.health import (
 )
 from keyquorum.cluster.files.known_keys import Unconfirmed
 from keyquorum_core.quorum import Quorum
-from keyquorum_runtime.timestamps import utc
+from keyquorum_runtime.timestamps import duration, utc
 from keyquorum_runtime.tls.expiry import Expiry
 
 __all__ = ["Finding", "find", "idle_findings", "key_findings", "outlook_findings"]
@@ -90,9 +90,12 @@ def find(
         for each in ending
     ]
     if abs(coordinator_skew_ms) > 1000 * max(max_skew, 2):  # the coordinator reports its time in whole seconds
+        skew = "+" * (coordinator_skew_ms > 0) + duration(round(coordinator_skew_ms / 1000))
         found.append(
             Finding(
-                False, "coordinator", f"its clock differs from this machine's by {coordinator_skew_ms / 1000:+.0f} s"
+                False,
+                "coordinator",
+                f"its clock differs from this machine's by {skew}",
             )
         )
     if ledger.problem:
@@ -102,7 +105,8 @@ def find(
             Finding(
                 False,
                 "ledger",
-                f"no quorum has cosigned it for {now - ledger.witnessed_at} s: custodians will stop releasing keys",
+                f"no quorum has cosigned it for {duration(now - ledger.witnessed_at)}:"
+                " custodians will stop releasing keys",
             )
         )
     elif not ledger.witnessed_at and ledger.size:

@@ -11,6 +11,7 @@ from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.survival import Survival
+from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2
 
@@ -175,7 +176,7 @@ def _why(said: pb.CustodianStatus, now: int) -> str:
     if said.health.circuit == "open":
         return "paused after repeated failures"
     if not fresh:
-        return f"no report for {now - said.described_at} s" if said.described_at else "no report yet"
+        return f"no report for {duration(now - said.described_at)}" if said.described_at else "no report yet"
     if said.described.ledger_alarms:
         return "stopped by a ledger alarm"
     if said.described.restored:

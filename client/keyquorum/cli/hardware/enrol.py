@@ -17,6 +17,7 @@ import typer
 
 from keyquorum.cli.ui import output
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.times import duration
 
 __all__ = ["challenge", "confirm", "google"]
 
@@ -62,7 +63,7 @@ def challenge(
         return
     output.line(f"TPM: {asked.ek.manufacturer} {asked.ek.model}, version {asked.ek.version}")
     output.line(f"attestation key: {asked.ak_fingerprint}")
-    output.line(f"Send {out} to the worker, and confirm its answer within {ENROLMENT_SECONDS} seconds.")
+    output.line(f"Send {out} to the worker, and confirm its answer within {duration(ENROLMENT_SECONDS)}.")
 
 
 def confirm(

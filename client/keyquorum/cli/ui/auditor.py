@@ -14,6 +14,7 @@ import typer
 
 from keyquorum.cli.ui import durations, output
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.times import duration
 
 if TYPE_CHECKING:
     from keyquorum.cluster.ledger.decision import Decision
@@ -159,7 +160,7 @@ async def decision_of(
         raise RefusedError(
             Reason.LEDGER_UNWITNESSED,
             "too few custodians or witnesses cosigned this history to rule out a second one",
-            expected=f"{who.trust.deciders()}, in the last {max_age} s",
+            expected=f"{who.trust.deciders()}, in the last {duration(max_age)}",
             actual=f"nothing from {', '.join(found.missing(who.trust, now - max_age))}",
             next_step="Ask the operators of the missing ones which checkpoint they cosigned last.",
         )

@@ -17,6 +17,7 @@ from urllib.parse import urlsplit
 import h11
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.times import duration
 from keyquorum_runtime.rpc.retry import Backoff
 from keyquorum_runtime.web.route import ProxyError, Route
 from keyquorum_runtime.web.streams import HttpStream, StaleError
@@ -184,7 +185,7 @@ class HttpSource:
         return UnavailableError(
             Reason.TIMEOUT if late else Reason.UNAVAILABLE,
             f"{self._url}/{path} can't be read",
-            expected=f"the file within {self._file_seconds:g} s, tried for {patience:g} s",
+            expected=f"the file within {duration(self._file_seconds)}, tried for {duration(patience)}",
             actual="no answer in time" if late else str(error)[:200] or type(error).__name__,
             next_step="Check the address and the network, and try again.",
         )

@@ -17,6 +17,7 @@ from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.interim import open_piece
+from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
@@ -89,7 +90,7 @@ async def read_log(
                     page = to_verify(await connection.unary(connection.jobs.ReadLog, request))
         except TimeoutError:
             raise UnavailableError(
-                Reason.TIMEOUT, f"job {job_id} has not ended yet", expected=f"within {seconds:g} s"
+                Reason.TIMEOUT, f"job {job_id} has not ended yet", expected=f"within {duration(seconds)}"
             ) from None
         except UnavailableError as error:
             if follow or error.reason is not Reason.UNSUPPORTED:

@@ -38,6 +38,7 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.bundle_names import check_name
 from keyquorum_core.job.manifest import peek_manifest
+from keyquorum_core.times import duration
 from keyquorum_protos.v1 import reviews_pb2 as pb
 from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsStub
 from keyquorum_runtime.rpc.claimed import hint, ignored, to_verify
@@ -388,7 +389,7 @@ class ReviewMethods:
             ("for", f"{manifest.owner} ({manifest.owner_identity.fingerprint})"),
             *[("reads", f"{mount}: data set {digest}") for mount, digest in manifest.options.data.items()],
             ("outcome", f"{end.outcome}, exit code {end.exit_code} {end.reason}".strip()),
-            ("ran for", f"{end.finished_at - end.started_at} s"),
+            ("ran for", duration(end.finished_at - end.started_at)),
             ("reviewers", ", ".join(each.name for each in lock.reviewers)),
         ]
         return Review(

@@ -17,6 +17,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import by_custodian, in_words
 from keyquorum_core.release.clocks import compared
+from keyquorum_core.times import moment, read_moment
 
 __all__ = ["Cause", "cause_of", "naming_clock"]
 
@@ -104,10 +105,14 @@ def cause_of(
 
 def naming_clock(error: KeyquorumError, now: int) -> KeyquorumError:
     """A worker's report. If it is about a document's dates, it says how wrong the worker's clock is."""
-    dated = error.reason in (Reason.EXPIRED, Reason.NOT_YET_VALID) and re.fullmatch("[0-9]{1,12}", error.actual)
-    if not dated or abs(ahead := int(error.actual) - now) < _WRONG_CLOCK:
+    if error.reason not in (Reason.EXPIRED, Reason.NOT_YET_VALID):
+        return error
+    # Workers of earlier releases give their time as a number.
+    its_time = int(error.actual) if re.fullmatch("[0-9]{1,12}", error.actual) else read_moment(error.actual)
+    if its_time is None or abs(ahead := its_time - now) < _WRONG_CLOCK:
         return error
     shown = copy(error)
+    shown.actual = moment(its_time)
     shown.message += f": the worker's clock is about {compared(ahead)} the coordinator's"
     return shown
 

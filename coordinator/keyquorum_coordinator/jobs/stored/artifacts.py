@@ -41,6 +41,7 @@ from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import RETRY_AFTER, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.attachments import SHARED_KIND
+from keyquorum_core.times import duration
 
 __all__ = ["CHECKPOINTS", "CHUNK", "KINDS", "PART", "ArtifactState", "ArtifactStore", "Upload", "WriteRight"]
 
@@ -234,11 +235,11 @@ class ArtifactStore:
         task.add_done_callback(lambda done: done.cancelled() or done.exception())
         done, _ = await asyncio.wait({task}, timeout=_ANSWER_SECONDS)
         if not done:
-            self.problem = f"no answer for {_ANSWER_SECONDS:g} s"
+            self.problem = f"no answer for {duration(_ANSWER_SECONDS)}"
             raise UnavailableError(
                 Reason.STORAGE,
                 "the coordinator's artifact store does not answer; data that was committed before is intact",
-                expected=f"an answer within {_ANSWER_SECONDS:g} s",
+                expected=f"an answer within {duration(_ANSWER_SECONDS)}",
                 next_step="Check the store, then continue from the committed offset",
             )
         return task.result()

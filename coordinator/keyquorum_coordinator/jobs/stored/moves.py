@@ -16,6 +16,7 @@ from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.times import duration, moment
 from keyquorum_runtime import tracing
 
 __all__ = [
@@ -134,8 +135,8 @@ def expired(row: JobRow, now: int) -> RefusedError:
     return RefusedError(
         Reason.EXPIRED,
         f"the time window of job {row.job_id} has ended",
-        expected=f"before {row.not_after}",
-        actual=now,
+        expected=f"before {moment(row.not_after)}",
+        actual=moment(now),
         next_step="Submit the job again with a new time window",
     )
 
@@ -187,7 +188,7 @@ def take_away(session: Session, row: JobRow, now: int, seconds: int) -> None:
     if to is JobState.READY:
         row.worker = None
         row.heartbeat_at = None
-        detail = f"no news from worker {worker} for {seconds} s; attempt {row.attempts} of {MAX_ATTEMPTS} lost"
+        detail = f"no news from worker {worker} for {duration(seconds)}; attempt {row.attempts} of {MAX_ATTEMPTS} lost"
         move(session, row, to, now, detail)
     else:
         error = expired(row, now) if to is JobState.EXPIRED else gave_up(row, "stopped answering")

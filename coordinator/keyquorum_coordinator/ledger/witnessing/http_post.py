@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
+from keyquorum_core.times import duration
 from keyquorum_runtime.web.route import Route
 from keyquorum_runtime.web.streams import HttpStream
 
@@ -32,7 +33,7 @@ async def post(url: str, body: bytes, *, seconds: float, max_bytes: int) -> Answ
         async with asyncio.timeout(seconds):
             return await _post(url, body, max_bytes)
     except TimeoutError:
-        raise UnavailableError(Reason.TIMEOUT, f"{url} did not answer within {seconds:g} s") from None
+        raise UnavailableError(Reason.TIMEOUT, f"{url} did not answer within {duration(seconds)}") from None
     except MalformedError:
         actual = f"the response has more than {max_bytes} bytes"
         raise UnavailableError(Reason.UNAVAILABLE, f"the request to {url} failed", actual=actual) from None

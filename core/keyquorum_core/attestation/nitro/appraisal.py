@@ -31,6 +31,7 @@ from keyquorum_core.attestation.nitro.reference import REQUIRED_PCRS, NitroImage
 from keyquorum_core.attestation.nitro.verify import VerifiedDocument
 from keyquorum_core.attestation.roles import Roles, common_roles
 from keyquorum_core.errors import Reason
+from keyquorum_core.times import moment
 
 __all__ = [
     "NITRO",
@@ -104,8 +105,8 @@ def evaluate(
             "timestamp",
             Reason.STALE,
             "the document is too old",
-            expected=f"made at or after {now - reference.max_document_age}",
-            actual=document.timestamp,
+            expected=f"made at or after {moment(now - reference.max_document_age)}",
+            actual=moment(document.timestamp),
         ),
         *about,
         finding(
@@ -211,6 +212,6 @@ def _compare(verified: VerifiedDocument, image: NitroImage, now: int) -> Iterato
             "image.until",
             Reason.MEASUREMENT,
             f"the grace period of the image {image.name!r} has ended",
-            expected=f"at or before {image.until}",
-            actual=now,
+            expected=f"at or before {moment(image.until)}",
+            actual=moment(now),
         )

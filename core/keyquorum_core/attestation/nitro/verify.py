@@ -37,6 +37,7 @@ from keyquorum_core.attestation.nitro.document import Document, parse_document
 from keyquorum_core.attestation.roots import AWS_NITRO_ROOTS
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import between, moment
 
 __all__ = ["CLOCK_SKEW", "Document", "VerifiedDocument", "parse_document", "verify"]
 
@@ -100,8 +101,8 @@ def verify(document: bytes, *, pinned_roots: Collection[str], now: int) -> Verif
         raise RefusedError(
             Reason.NOT_YET_VALID,
             "the document's time is in the future",
-            expected=f"at or before {now + CLOCK_SKEW}",
-            actual=parsed.timestamp,
+            expected=f"at or before {moment(now + CLOCK_SKEW)}",
+            actual=moment(parsed.timestamp),
         )
     _check_validity(chain, max(now, parsed.timestamp), "now")
     return VerifiedDocument(parsed, chain.root, chain.root not in AWS_NITRO_ROOTS, chain.not_before, chain.not_after)
@@ -204,8 +205,8 @@ def _check_validity(chain: _Chain, at: int, when: str) -> None:
         raise RefusedError(
             Reason.NOT_YET_VALID if early else Reason.EXPIRED,
             f"a certificate of the document {'is not valid yet' if early else 'has expired'}, {when}",
-            expected=f"a time in {chain.not_before} … {chain.not_after}",
-            actual=at,
+            expected=f"a time {between(chain.not_before, chain.not_after)}",
+            actual=moment(at),
             next_step="" if early else "request a new document from the enclave",
         )
 

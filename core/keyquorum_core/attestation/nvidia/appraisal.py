@@ -59,6 +59,7 @@ from keyquorum_core.attestation.nvidia.verify import (
 )
 from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS, NVIDIA_RIM_ROOTS
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.times import moment
 
 __all__ = ["AppraisedGpus", "appraise", "check_settings", "evaluate"]
 
@@ -294,14 +295,17 @@ def _version(field: str, what: str, actual: str, allowed: Versions, now: int, en
     ok = actual in allowed and (end is None or now <= end)
     if ok and end is not None:
         ends.append(end)
-    over = f"; its grace period ended at {end}" if end is not None and not ok else ""
+    over = f"; its grace period ended at {moment(end)}" if end is not None and not ok else ""
     return finding(
         ok,
         field,
         Reason.TCB,
         f"the {what} version is not in the allowlist{over}",
         expected=", ".join(
-            sorted(f"{version}" + ("" if until is None else f" until {until}") for version, until in allowed.items())
+            sorted(
+                f"{version}" + ("" if until is None else f" until {moment(until)}")
+                for version, until in allowed.items()
+            )
         )[:400],
         actual=actual,
     )

@@ -44,6 +44,7 @@ from keyquorum_core.attestation.formats.x509_files import as_der, is_pem
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.attestation.roots import NVIDIA_DEVICE_ROOTS
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import moment
 
 __all__ = [
     "DEVICE_INFO",
@@ -139,15 +140,15 @@ def check_validity(chain: Sequence[Certificate], now: int) -> None:
             raise RefusedError(
                 Reason.NOT_YET_VALID,
                 f"the certificate {each.common_name!r} is not valid yet",
-                expected=f"at or after {each.not_before}",
-                actual=now,
+                expected=f"at or after {moment(each.not_before)}",
+                actual=moment(now),
             )
         if now > each.not_after:
             raise RefusedError(
                 Reason.EXPIRED,
                 f"the certificate {each.common_name!r} has expired",
-                expected=f"at or before {each.not_after}",
-                actual=now,
+                expected=f"at or before {moment(each.not_after)}",
+                actual=moment(now),
                 next_step="fetch a new certificate from the vendor",
             )
 

@@ -36,6 +36,7 @@ from keyquorum_core.attestation.formats.collateral_files import MAX_OCSP_AGE
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.attestation.nvidia.certificates import Certificate
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import moment
 
 __all__ = ["Revocation", "looks_like_ocsp", "require_responses", "verify_revocation"]
 
@@ -214,15 +215,15 @@ def _check_times(response: ocsp.OCSPResponse, certificate: Certificate, now: int
         raise RefusedError(
             Reason.NOT_YET_VALID,
             f"the OCSP response for {certificate.common_name} is not valid yet",
-            expected=f"an update at or before {now}",
-            actual=start,
+            expected=f"an update at or before {moment(now)}",
+            actual=moment(start),
         )
     if now > end:
         raise RefusedError(
             Reason.STALE,
             f"the OCSP response for {certificate.common_name} is too old",
-            expected=f"a time at or before {end}",
-            actual=now,
+            expected=f"a time at or before {moment(end)}",
+            actual=moment(now),
             next_step="fetch new OCSP responses",
         )
     return start, end

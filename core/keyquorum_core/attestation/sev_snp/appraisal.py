@@ -32,6 +32,7 @@ from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp.reference import PLATFORM_INFO, SnpImage, SnpReferenceValues
 from keyquorum_core.attestation.sev_snp.verify import VerifiedReport
 from keyquorum_core.errors import Reason
+from keyquorum_core.times import moment
 
 __all__ = ["SEV_SNP", "AppraisedReport", "check_binding", "check_chip", "check_debug", "evaluate"]
 
@@ -224,8 +225,10 @@ def _compare(verified: VerifiedReport, image: SnpImage, now: int) -> list[Findin
             "measurement",
             Reason.MEASUREMENT,
             f"the grace period of the image {image.name!r} has ended",
-            expected=image.measurement.hex() + ("" if image.until is None else f", until {image.until}"),
-            actual=f"{report.measurement.hex()}, at {now}" if image.until is not None else report.measurement.hex(),
+            expected=image.measurement.hex() + ("" if image.until is None else f", until {moment(image.until)}"),
+            actual=f"{report.measurement.hex()}, at {moment(now)}"
+            if image.until is not None
+            else report.measurement.hex(),
         )
     ]
     for field, actual, allowed in (
@@ -274,7 +277,7 @@ def _revocation(verified: VerifiedReport, reference: SnpReferenceValues, now: in
             "revocation.age",
             Reason.STALE,
             "the revocation list is too old",
-            expected=f"issued at or after {now - reference.max_revocation_age}",
-            actual=lists.issued_at,
+            expected=f"issued at or after {moment(now - reference.max_revocation_age)}",
+            actual=moment(lists.issued_at),
             next_step="fetch the current list from AMD",
         )

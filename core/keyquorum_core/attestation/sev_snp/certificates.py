@@ -40,6 +40,7 @@ from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.attestation.sev_snp.products import Product
 from keyquorum_core.attestation.sev_snp.revocation import Issued
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import moment
 
 __all__ = [
     "AMD_ARC",
@@ -104,15 +105,15 @@ class Endorsement:
                 raise RefusedError(
                     Reason.NOT_YET_VALID,
                     f"the {window.certificate} certificate is not valid yet",
-                    expected=f"at or after {window.not_before}",
-                    actual=now,
+                    expected=f"at or after {moment(window.not_before)}",
+                    actual=moment(now),
                 )
             if now > window.not_after:
                 raise RefusedError(
                     Reason.EXPIRED,
                     f"the {window.certificate} certificate has expired",
-                    expected=f"at or before {window.not_after}",
-                    actual=now,
+                    expected=f"at or before {moment(window.not_after)}",
+                    actual=moment(now),
                     next_step="fetch new certificates from the vendor",
                 )
 

@@ -25,6 +25,7 @@ from cryptography.x509.oid import SignatureAlgorithmOID
 from keyquorum_core.attestation.formats.x509_files import PEM_CRL, is_pem, load_crl
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import between, moment
 
 __all__ = ["Issued", "SnpRevocation", "looks_like_crl", "verify_crls"]
 
@@ -166,8 +167,8 @@ def _check_time(crl: _Crl, name: str, now: int) -> None:
         raise RefusedError(
             Reason.NOT_YET_VALID if early else Reason.EXPIRED,
             f"the revocation list of the {name} {'is not valid yet' if early else 'is out of date'}",
-            expected=f"a time in {crl.issued_at} … {crl.not_after}",
-            actual=now,
+            expected=f"a time {between(crl.issued_at, crl.not_after)}",
+            actual=moment(now),
             next_step="" if early else "fetch the current list from AMD",
         )
 

@@ -37,6 +37,7 @@ from keyquorum_core.attestation.tdx.quote import RTMR_COUNT
 from keyquorum_core.attestation.tdx.reference import TdxImage, TdxReferenceValues
 from keyquorum_core.attestation.tdx.verify import PPID_BYTES, VerifiedQuote, check_attributes
 from keyquorum_core.errors import Reason
+from keyquorum_core.times import moment
 
 __all__ = ["TDX", "UP_TO_DATE", "AppraisedQuote", "about_attributes", "about_log", "check_binding", "evaluate"]
 
@@ -92,8 +93,8 @@ def evaluate(
             "collateral.age",
             Reason.STALE,
             "the collateral is too old",
-            expected=f"issued at or after {now - reference.max_collateral_age}",
-            actual=verified.collateral_issued_at,
+            expected=f"issued at or after {moment(now - reference.max_collateral_age)}",
+            actual=moment(verified.collateral_issued_at),
             next_step="fetch new collateral",
         ),
         finding(
@@ -180,7 +181,7 @@ def _tcb(verified: VerifiedQuote, reference: TdxReferenceValues, now: int, used:
             end is not None and now <= end,
             f"tcb.{which}",
             Reason.TCB,
-            f"the {which} is not accepted" + ("" if end is None else f"; its exception ended at {end}"),
+            f"the {which} is not accepted" + ("" if end is None else f"; its exception ended at {moment(end)}"),
             expected=f"{UP_TO_DATE} and no advisories, or an exception for {name}",
             actual=name,
         )
@@ -211,8 +212,8 @@ def _compare(verified: VerifiedQuote, image: TdxImage, now: int) -> Iterator[Fin
         "MRTD",
         Reason.MEASUREMENT,
         f"the grace period of the image {image.name!r} has ended",
-        expected=image.mrtd.hex() + ("" if image.until is None else f", until {image.until}"),
-        actual=quote.mrtd.hex() + ("" if image.until is None else f", at {now}"),
+        expected=image.mrtd.hex() + ("" if image.until is None else f", until {moment(image.until)}"),
+        actual=quote.mrtd.hex() + ("" if image.until is None else f", at {moment(now)}"),
     )
     registers = [(f"RTMR{index}", quote.rtmrs[index], image.rtmrs[index]) for index in range(RTMR_COUNT)]
     for name, actual, allowed in (*registers, ("MRCONFIGID", quote.mrconfigid, image.mrconfigid)):

@@ -43,6 +43,7 @@ from keyquorum_core.attestation.tdx.levels import find_levels
 from keyquorum_core.attestation.tdx.quote import TD_ATTRIBUTES, Quote, parse_quote
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.times import between, moment
 
 __all__ = ["PPID_BYTES", "Quote", "VerifiedQuote", "check_attributes", "claimed_ppid", "parse_quote", "verify"]
 
@@ -196,8 +197,8 @@ def verify(
         raise RefusedError(
             Reason.NOT_YET_VALID if early else Reason.EXPIRED,
             f"the collateral or a certificate {'is not valid yet' if early else 'has expired'}",
-            expected=f"a time in {verified.not_before} … {verified.not_after}",
-            actual=now,
+            expected=f"a time {between(verified.not_before, verified.not_after)}",
+            actual=moment(now),
             next_step="" if early else "fetch new collateral",
         )
     return verified

@@ -30,6 +30,7 @@ from keyquorum_core.attestation.tpm2.reference import Tpm2Image, Tpm2ReferenceVa
 from keyquorum_core.attestation.tpm2.verify import VerifiedQuote
 from keyquorum_core.attestation.tpm_counters import QuoteState, check_later
 from keyquorum_core.errors import Reason
+from keyquorum_core.times import moment
 
 __all__ = [
     "TPM2",
@@ -95,7 +96,9 @@ def evaluate(
                 Reason.MEASUREMENT,
                 f"PCR {index} does not have an accepted value",
                 expected=" or ".join(
-                    sorted(each.hex() + ("" if end is None else f" until {end}") for each, end in allowed.items())[:4]
+                    sorted(
+                        each.hex() + ("" if end is None else f" until {moment(end)}") for each, end in allowed.items()
+                    )[:4]
                 ),
                 actual=value.hex() or "not quoted",
             )
@@ -121,7 +124,9 @@ def evaluate(
             Reason.TCB,
             "the version of the TPM's firmware is not accepted",
             expected=" or ".join(
-                sorted(f"{each:016x}" + ("" if end is None else f" until {end}") for each, end in versions.items())[:4]
+                sorted(
+                    f"{each:016x}" + ("" if end is None else f" until {moment(end)}") for each, end in versions.items()
+                )[:4]
             ),
             actual=f"{version:016x}",
         ),

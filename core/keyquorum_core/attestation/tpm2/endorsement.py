@@ -38,6 +38,7 @@ from keyquorum_core.attestation.tpm2.certificate import (
     read_certificates,
 )
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import between, moment
 
 __all__ = ["EkCertificate", "root_fingerprint", "verify_chain", "verify_ek_certificates"]
 
@@ -130,8 +131,8 @@ def verify_chain(
             raise RefusedError(
                 Reason.NOT_YET_VALID if early else Reason.EXPIRED,
                 f"a certificate of the TPM {'is not valid yet' if early else 'has expired'}",
-                expected=f"a time in {each.not_before} … {each.not_after}",
-                actual=now,
+                expected=f"a time {between(each.not_before, each.not_after)}",
+                actual=moment(now),
             )
     return path
 

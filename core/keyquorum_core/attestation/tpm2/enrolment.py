@@ -31,6 +31,7 @@ from keyquorum_core.attestation.tpm2.endorsement import EkCertificate, verify_ek
 from keyquorum_core.attestation.tpm2.keys import check_ak, check_ek
 from keyquorum_core.attestation.tpm2.structures import parse_public
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.times import between, moment
 
 __all__ = ["ENROLMENT_SECONDS", "Candidate", "EnrolledKey", "PendingEnrolment", "challenge"]
 
@@ -79,8 +80,8 @@ class PendingEnrolment:
             raise RefusedError(
                 Reason.STALE,
                 "the answer to the credential came too late",
-                expected=f"a time in {self.asked_at} … {self.asked_at + ENROLMENT_SECONDS}",
-                actual=now,
+                expected=f"a time {between(self.asked_at, self.asked_at + ENROLMENT_SECONDS)}",
+                actual=moment(now),
                 next_step="enrol again",
             )
         if not hmac.compare_digest(self.secret, answer):

@@ -6,6 +6,7 @@ from decimal import Decimal
 from typing import Final
 
 from keyquorum_core.offline.policy.controls import CEREMONIES, Control, Controls
+from keyquorum_core.times import duration
 
 __all__ = ["table"]
 
@@ -97,7 +98,7 @@ def _span(seconds: int) -> str:
         if seconds % unit == 0:
             count = seconds // unit
             return f"{count} {word}{'s' if count > 1 else ''}"
-    return f"{seconds} seconds"
+    return duration(seconds)
 
 
 def _cell(text: str) -> str:

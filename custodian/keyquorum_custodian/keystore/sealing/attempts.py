@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.times import duration
 
 __all__ = ["FREE", "MOST_SECONDS", "Attempts"]
 
@@ -51,7 +52,7 @@ class Attempts:
             raise RefusedError(
                 Reason.ATTEMPTS,
                 f"too many failed attempts to unlock: {self.failed}",
-                expected=f"the next attempt in {at - now} seconds",
+                expected=f"the next attempt in {duration(at - now)}",
                 actual="an attempt now",
                 next_step="Wait, then try again. If you and your colleagues did not make these attempts, investigate.",
             )
