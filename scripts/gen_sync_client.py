@@ -17,13 +17,14 @@ PARTS = {
     "_jobs": ("jobs/methods.py", "JobMethods"),
     "_grants": ("jobs/grants/methods.py", "GrantMethods"),
     "_reviews": ("jobs/reviews/methods.py", "ReviewMethods"),
+    "_approvals": ("jobs/approvals/methods.py", "ApprovalMethods"),
     "_services": ("jobs/services/methods.py", "ServiceMethods"),
     "_data": ("data/methods.py", "DataMethods"),
     "_storage": ("data/storage_methods.py", "StorageMethods"),
     "_admin": ("admin/methods.py", "AdminMethods"),
 }
 """For each attribute of :class:`keyquorum.aio.AsyncClient`, the file and the name of its class."""
-INTERNAL = {"add_grant", "fingerprint_of", "for_grants", "result_now"}
+INTERNAL = {"add_grant", "fingerprint_of", "for_grants", "result_now", "waiting"}
 """Methods that only other parts of the client call."""
 
 ASYNC_HEAD = '''\

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from keyquorum.data.sealed.sealing import seal
     from keyquorum.data.store import DataSet
     from keyquorum.functions.decorator import JobFunction, job
+    from keyquorum.jobs.approvals.requests import ApprovalRecord
     from keyquorum.jobs.grants.named_data import GrantRecord
     from keyquorum.jobs.job import Job, JobEvent
     from keyquorum.jobs.outcomes.results import JobFailedError, Result, ResultFiles
@@ -91,6 +92,7 @@ if TYPE_CHECKING:
     from keyquorum_runtime.tls.expiry import Expiry
 
 __all__ = [
+    "ApprovalRecord",
     "AsyncClient",
     "CalendarEntry",
     "CeremonyRecord",
@@ -192,6 +194,7 @@ _HOMES = {
     "keyquorum.jobs.job": ("Job", "JobEvent"),
     "keyquorum.jobs.outcomes.results": ("JobFailedError", "Result", "ResultFiles"),
     "keyquorum.jobs.outcomes.telemetry": ("Telemetry", "TelemetryRecord"),
+    "keyquorum.jobs.approvals.requests": ("ApprovalRecord",),
     "keyquorum.jobs.reviews.items": ("Review", "ReviewItem", "ShownFile"),
     "keyquorum.jobs.services.record": ("ServiceRecord",),
     "keyquorum.jobs.submitted": ("SubmittedJob",),

@@ -25,6 +25,8 @@ from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
 from keyquorum.data.methods import DataMethods
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import DataSet
+from keyquorum.jobs.approvals.methods import ApprovalMethods
+from keyquorum.jobs.approvals.requests import ApprovalRecord
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.grants.named_data import GrantRecord
 from keyquorum.jobs.job import Job, JobEvent
@@ -54,6 +56,7 @@ class AsyncMethods:
     _jobs: JobMethods
     _grants: GrantMethods
     _reviews: ReviewMethods
+    _approvals: ApprovalMethods
     _services: ServiceMethods
     _data: DataMethods
     _storage: StorageMethods
@@ -347,6 +350,37 @@ class AsyncMethods:
         ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
         """
         return await self._reviews.grant_uses(data, log=log, ca=ca)
+
+    async def approval_ask(
+        self,
+        to: str | Iterable[str],
+        reason: str,
+        *,
+        key: str | None = None,
+        classification: str | None = None,
+        until: Time | None = None,
+        job: JobId | None = None,
+    ) -> ApprovalRecord:
+        """Ask the people ``to`` to approve your releases. This does not wait for them.
+
+        With ``key`` and ``classification``, it is for all such releases ``until`` a time, by default for an hour. With
+        ``job``, it is for one submitted job, by default until the job's end.
+        """
+        return await self._approvals.approval_ask(
+            to, reason, key=key, classification=classification, until=until, job=job
+        )
+
+    async def approvals(self) -> tuple[ApprovalRecord, ...]:
+        """Return the requests for approvals from you and to you that have not ended. The coordinator can hide some."""
+        return await self._approvals.approvals()
+
+    async def approve(self, digest: str, *, refuse: str | None = None) -> ApprovalRecord:
+        """Approve the request with this digest, which :meth:`approvals` shows.
+
+        With ``refuse``, the reason of a refusal, this refuses the request for good, and takes back your approval. Keys
+        that were released stay known. Raises ``NO_QUORUM`` unless the ledger has decided the change.
+        """
+        return await self._approvals.approve(digest, refuse=refuse)
 
     async def service_create(
         self, folder: str | os.PathLike[str], *, key: str, until: Time, replicas: int | None = None

@@ -29,6 +29,7 @@ from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.data.file import DataFile
 from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
 from keyquorum.data.store import DataSet
+from keyquorum.jobs.approvals.requests import ApprovalRecord
 from keyquorum.jobs.grants.named_data import GrantRecord
 from keyquorum.jobs.job import Job, JobEvent
 from keyquorum.jobs.outcomes.results import Result
@@ -350,6 +351,37 @@ class SyncMethods(ABC):
         ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
         """
         return self._run(self._async.grant_uses(data, log=log, ca=ca))
+
+    def approval_ask(
+        self,
+        to: str | Iterable[str],
+        reason: str,
+        *,
+        key: str | None = None,
+        classification: str | None = None,
+        until: Time | None = None,
+        job: JobId | None = None,
+    ) -> ApprovalRecord:
+        """Ask the people ``to`` to approve your releases. This does not wait for them.
+
+        With ``key`` and ``classification``, it is for all such releases ``until`` a time, by default for an hour. With
+        ``job``, it is for one submitted job, by default until the job's end.
+        """
+        return self._run(
+            self._async.approval_ask(to, reason, key=key, classification=classification, until=until, job=job)
+        )
+
+    def approvals(self) -> tuple[ApprovalRecord, ...]:
+        """Return the requests for approvals from you and to you that have not ended. The coordinator can hide some."""
+        return self._run(self._async.approvals())
+
+    def approve(self, digest: str, *, refuse: str | None = None) -> ApprovalRecord:
+        """Approve the request with this digest, which :meth:`approvals` shows.
+
+        With ``refuse``, the reason of a refusal, this refuses the request for good, and takes back your approval. Keys
+        that were released stay known. Raises ``NO_QUORUM`` unless the ledger has decided the change.
+        """
+        return self._run(self._async.approve(digest, refuse=refuse))
 
     def service_create(
         self, folder: str | os.PathLike[str], *, key: str, until: Time, replicas: int | None = None

@@ -27,6 +27,7 @@ from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import CONFIRM_GRACE, Session
 from keyquorum.data.methods import DataMethods
 from keyquorum.data.storage_methods import StorageMethods
+from keyquorum.jobs.approvals.methods import ApprovalMethods
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.methods import JobMethods
 from keyquorum.jobs.reviews.methods import ReviewMethods
@@ -53,12 +54,16 @@ class AsyncClient(AsyncMethods):
         passphrase: PassphraseSource = None,
         confirm_grace: float = CONFIRM_GRACE,
         clock: Callable[[], float] = time.time,
+        reason: str | None = None,
     ) -> None:
         self.profile = profile
         self._session = session = Session(profile, passphrase=passphrase, confirm_grace=confirm_grace, clock=clock)
+        session.reason = session.reason if reason is None else reason
         self._jobs = JobMethods(session)
         self._grants = GrantMethods(session)
         self._reviews = ReviewMethods(session)
+        self._approvals = ApprovalMethods(session, self._jobs, self._grants)
+        session.approvals = self._approvals.waiting
         self._services = ServiceMethods(session)
         self._data = DataMethods(session)
         self._storage = StorageMethods(session)
@@ -85,6 +90,7 @@ def connect(
     *,
     passphrase: PassphraseSource = None,
     confirm_grace: Duration = CONFIRM_GRACE,
+    reason: str | None = None,
 ) -> AsyncClient:
     """Create a client for the cluster that the profile names. Use it in an ``async with`` block.
 
@@ -98,8 +104,13 @@ def connect(
     ``confirm_grace``: when there are enough answers to use a new key but not to confirm it, the client waits this many
     seconds for more answers.
 
+    With a ``reason``, by default ``KEYQUORUM_REASON``, a call that lacks approvals asks for them, and waits.
+
     Raises the errors of :func:`keyquorum.load_profile`.
     """
     return AsyncClient(
-        present_profile(profile), passphrase=passphrase, confirm_grace=seconds(confirm_grace, "confirm_grace")
+        present_profile(profile),
+        passphrase=passphrase,
+        confirm_grace=seconds(confirm_grace, "confirm_grace"),
+        reason=reason,
     )

@@ -41,10 +41,15 @@ class Client(SyncMethods):
     """
 
     def __init__(
-        self, profile: Profile, *, passphrase: PassphraseSource = None, confirm_grace: float = CONFIRM_GRACE
+        self,
+        profile: Profile,
+        *,
+        passphrase: PassphraseSource = None,
+        confirm_grace: float = CONFIRM_GRACE,
+        reason: str | None = None,
     ) -> None:
         self.profile = profile
-        self._async = AsyncClient(profile, passphrase=passphrase, confirm_grace=confirm_grace)
+        self._async = AsyncClient(profile, passphrase=passphrase, confirm_grace=confirm_grace, reason=reason)
         self._process = 0  # the one that has the background thread
         self._lock = threading.Lock()
         self._closed = False
@@ -140,6 +145,7 @@ def connect(
     *,
     passphrase: PassphraseSource = None,
     confirm_grace: Duration = CONFIRM_GRACE,
+    reason: str | None = None,
 ) -> Client:
     """Create a client for the cluster that the profile names. Use it in a ``with`` block.
 
@@ -153,8 +159,13 @@ def connect(
     ``confirm_grace``: when there are enough answers to use a new key but not to confirm it, the client waits this many
     seconds for more answers.
 
+    With a ``reason``, by default ``KEYQUORUM_REASON``, a call that lacks approvals asks for them, and waits.
+
     Raises the errors of :func:`keyquorum.load_profile`.
     """
     return Client(
-        present_profile(profile), passphrase=passphrase, confirm_grace=seconds(confirm_grace, "confirm_grace")
+        present_profile(profile),
+        passphrase=passphrase,
+        confirm_grace=seconds(confirm_grace, "confirm_grace"),
+        reason=reason,
     )

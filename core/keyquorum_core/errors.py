@@ -76,7 +76,7 @@ class Reason(StrEnum):
     NO_QUORUM = "NO_QUORUM"  # too few custodians answered or agreed
     BLAME = "BLAME"  # the answers of custodians contradict each other or the key check
     CEREMONY = "CEREMONY"  # a step of a ceremony is wrong
-    APPROVAL = "APPROVAL"  # the approval of an operator is missing or was refused
+    APPROVAL = "APPROVAL"  # the approval of an admin, or of the people whom a policy names, is missing or was refused
     CANARY = "CANARY"  # canary keys are only for drills, and drills only use canary keys
     # sealing and artifacts
     UNSEAL = "UNSEAL"  # an encrypted message or file cannot be decrypted

@@ -70,6 +70,13 @@ _SERVICE = CommandGroup(
         "try": _LOCAL,
     },
 )
+_APPROVAL = CommandGroup(
+    "Ask the people whom a policy names to approve your releases.",
+    {
+        "ask": Command("keyquorum.cli.owners.approval:ask"),
+        "list": Command("keyquorum.cli.owners.approval:list_requests"),
+    },
+)
 _PREPARE = CommandGroup(
     "Remove or protect sensitive data before a job uses it.",
     {
@@ -291,6 +298,7 @@ PROGRAM = Program(
                 "sign": Command(
                     "keyquorum.cli.operators.inbox:sign", "Add your signature to a file, or to what waits for you."
                 ),
+                "approval": _APPROVAL,
                 "cluster": _CLUSTER,
                 "key": _KEY,
                 "roster": _ROSTER,

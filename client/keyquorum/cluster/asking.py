@@ -12,6 +12,8 @@ import grpc.aio
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.derivation import Combination
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.errors import Reason
 from keyquorum_core.release.answers import Answers
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
@@ -39,7 +41,7 @@ async def gather(
     an unconfirmed key, it is returned after ``grace`` more seconds, or when every custodian has answered. If there is
     no key in the end, this raises the error of :meth:`Answers.failure`.
     """
-    backoff = connection.backoff()
+    backoff, approvals = connection.backoff(), None
     while True:
         answers.ask()
         try:
@@ -50,9 +52,18 @@ async def gather(
                 await connection.pause(error, backoff)
                 continue
         found = answers.combination(confirmed=False)
-        if found is None:
-            raise answers.failure()
-        return found
+        if found is not None:
+            return found
+        # The names are the coordinator's word. They only choose who is asked.
+        wanted = (each.details.get("approvers", "") for each in answers.refused.values())
+        people = sorted({name for each in wanted for name in each.split(",") if PRINCIPAL.fullmatch(name)})
+        failure = answers.failure()
+        if failure.reason is not Reason.APPROVAL or not people or connection.approvals is None:
+            raise failure
+        approvals = approvals or connection.approvals(job, request, people)
+        if not await anext(approvals, False):
+            raise failure
+        backoff = connection.backoff()
 
 
 async def _ask(

@@ -99,6 +99,11 @@ class Changes:
         request = pb.StateRequest(question=question_message(question))
         return await self._reading(question, await self._connection.unary(self._stub.State, request, patient=patient))
 
+    async def approval_requests(self) -> list[bytes]:
+        """The requests for approvals that the coordinator shows to this owner, NOT VERIFIED."""
+        answer = await self._connection.unary(self._stub.State, pb.StateRequest(approval_requests=True))
+        return list(to_verify(answer).contents.values())
+
     async def read(self, topics: Iterable[Topic], *, contents: bool = False) -> Reading:
         """:meth:`ask` until a quorum agrees on the newest change of each topic. Raises ``NO_QUORUM``."""
         topics, pauses = tuple(topics), iter(_PAUSES)

@@ -14,7 +14,7 @@ import logging
 import math
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TypeVar
@@ -36,10 +36,12 @@ from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.connections import dns_name
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
-__all__ = ["Connection", "check_process"]
+__all__ = ["Connection", "WaitForApprovals", "check_process"]
 
 Request = TypeVar("Request")
 Response = TypeVar("Response")
+WaitForApprovals = Callable[[str, bytes, Sequence[str]], AsyncIterator[bool]]
+"""Gets a job's id, its key request if it is one, and the people to ask. Yields whenever one more has approved."""
 
 FIRST_CONTACT_SECONDS = 5.0  # short, so that a wrong address or certificate is reported soon
 PATIENCE_SECONDS = 60.0  # a coordinator that has answered before is probably being restarted
@@ -105,6 +107,7 @@ class Connection(CoordinatorConnection):
         self._patience = patience
         self.changing = asyncio.Lock()
         """Held while a change is made. Simultaneous ones would make each other void."""
+        self.approvals: WaitForApprovals | None = None
         self._reached = False
         self._away = False
         self._broke = self._looked = -math.inf

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -11,7 +12,7 @@ from typing import Self
 
 from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.connection import Connection, WaitForApprovals
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.keys import KeyRecord, MadeFor
 from keyquorum.cluster.profile import Profile
@@ -42,6 +43,9 @@ class Session:
         self.profile = profile
         self._passphrase = passphrase
         self.grace = confirm_grace
+        self.reason = os.environ.get("KEYQUORUM_REASON", "")
+        """With a reason, a call that lacks approvals asks for them, and waits."""
+        self.approvals: WaitForApprovals | None = None
         self.clock = clock
         self._connections: dict[str, Connection] = {}
         self._unlocked: dict[str, LoadedKeys] = {}
@@ -79,6 +83,7 @@ class Session:
         role = role or ("owner" if self.profile.owner is not None else "operator")
         if role not in self._connections:
             self._connections[role] = Connection(self.profile, self.profile.principal(role).tls, clock=self.clock)
+            self._connections[role].approvals = self.approvals
         return self._connections[role]
 
     def changes(self, role: str | None = None) -> Changes | None:

@@ -6,6 +6,7 @@ The client library does all verification. The browser gets finished HTML, and ne
 - ``guard``: keeps other users and other web pages out
 - ``views``: the pages about the cluster and its jobs
 - ``signing``: the pages of the inbox, and an operator's decisions
+- ``approvals``: the page of requests for approvals
 - ``reports``: audit and drill reports
 - ``followed_jobs``: collects a job's events and log in the background
 - ``caller``: the caller's keys and connections

@@ -14,6 +14,7 @@ from starlette.responses import FileResponse, Response
 from starlette.routing import Route, Router
 
 from keyquorum.cluster.files.keyfiles import PassphraseSource
+from keyquorum.console.approvals import ApprovalPages
 from keyquorum.console.caller import Caller
 from keyquorum.console.followed_jobs import Following
 from keyquorum.console.grants import GrantPages
@@ -48,6 +49,7 @@ async def serving(
         caller, following = Caller(profile, passphrase), Following()
         views, signing, reports = Views(caller, following), Signing(caller, say), Reports(caller, folder, log, ca)
         grants = GrantPages(caller, say, log, ca)
+        approvals = ApprovalPages(caller, say)
         for part in (caller, following, reports):
             stack.push_async_callback(part.close)
         await (await caller.client()).unlock()
@@ -64,6 +66,8 @@ async def serving(
             _view("inbox", signing.inbox),
             _view("inbox/{digest}", signing.document),
             _view("inbox/{digest}", signing.decide, "POST"),
+            _view("approvals", approvals.listing),
+            _view("approvals/{digest}", approvals.decide, "POST"),
             _view("keys", views.keys),
             _view("ceremonies", views.ceremonies),
             _view("drills", views.drills),

@@ -14,5 +14,6 @@
 - ``packed``: jobs that are packed without a network
 - ``grants``: lets jobs open data sets
 - ``reviews``: requests for grants, and the review of results
+- ``approvals``: asks named people to approve releases, and gives approvals
 - ``services``: long-running services with sealed secrets and data
 """

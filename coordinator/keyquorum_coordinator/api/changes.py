@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs import ended
+from keyquorum_coordinator.ledger.approval_requests import approval_requests
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
@@ -98,6 +99,10 @@ class ChangesService(rpc.ChangesServicer):
     async def State(self, request: pb.StateRequest, context: _Context) -> pb.StateResponse:
         if request.rosters_after:
             return pb.StateResponse(contents=await self._changes.contents.rosters(request.rosters_after))
+        if request.approval_requests:
+            peer = peer_of(context)
+            found = partial(approval_requests, peer.name, int(self._clock()))
+            return pb.StateResponse(contents=await self._database.read(found) if peer.role == "owner" else {})
         question = read_question(request.question)
         answer = await self._changes.ask(question)
         if not request.contents:

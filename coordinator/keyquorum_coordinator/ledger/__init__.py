@@ -8,6 +8,7 @@
 - ``changes``: enters changes, and collects statements about them
 - ``folder``: enters the changes in the folder of bulletins
 - ``contents``: the contents of changes
+- ``approval_requests``: finds the requests for approvals that concern an owner
 - ``announcements``: records that a custodian announced new operators
 - ``http``: serves the log to readers
 - ``stores``: where the log is kept

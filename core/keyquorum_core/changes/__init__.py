@@ -5,6 +5,7 @@
 - ``rules``: whether a change is valid or void
 - ``owner_value``: what all changes of owners have in common
 - ``owners``: the changes that owners sign
+- ``approvals``: how people ask for the approval of a release, and give it
 - ``epochs``: the changes about keys: certificates and erasures
 - ``cancellations``: how a ceremony is cancelled for good
 - ``handover``: how a custodian's renewed keys take the place of its old ones

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.state import Effect, State, require_in_time
@@ -213,7 +214,7 @@ class Notice(OwnerValue):
 
 
 KINDS: Final[dict[str, type[OwnerValue]]] = {
-    each.KIND: each for each in (DataSetValue, ServiceValue, Withdrawal, Notice)
+    each.KIND: each for each in (DataSetValue, ServiceValue, Withdrawal, Notice, ApprovalRequest, Approval)
 }
 
 

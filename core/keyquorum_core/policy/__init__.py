@@ -12,6 +12,7 @@ The coordinator and every custodian decide with their own policies. Each of them
 - ``engine``: evaluates policies for a request
 - ``kinds``: finds requests with the same decision, for the engine's cache
 - ``advice``: the control that denied a request
+- ``approvals``: gives policies the approvals of the people whom they name
 - ``foresight``: whether policies deny a job on every worker
 - ``explain``: shows why a decision was made
 - ``syntax``: reads the conditions of policies from Cedar's syntax tree

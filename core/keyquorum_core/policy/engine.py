@@ -93,6 +93,11 @@ class PolicyEngine:
         self._compared = tuple((path, frozenset(values[path])) for path in sorted(values))
         self._slices: dict[tuple[object, ...], cedarpy.PolicySet] = {}
         self._kept: dict[tuple[object, ...], _Outcome] = {}
+        self._approving = [(each, names) for each in policies.policies if (names := each.approvers)]
+
+    def approvers(self, request: Request) -> frozenset[str]:
+        """The people whom the policies for this request name as approvers."""
+        return frozenset(name for each, names in self._approving if self._may_matter(each, request) for name in names)
 
     def decide(self, request: Request) -> Decision:
         """Decide a request. This does not raise errors: a policy that fails denies the request."""

@@ -23,6 +23,8 @@ from keyquorum_core.release.key_request import KeyRequest
 __all__ = [
     "MISSING",
     "NEVER_INSPECTED",
+    "NO_APPROVALS",
+    "Approvals",
     "DataFacts",
     "Entity",
     "JobFacts",
@@ -272,6 +274,21 @@ class QuorumFacts:
 
 
 @dataclass(frozen=True, slots=True)
+class Approvals:
+    """The people who have approved a release, all for the same ``reason``."""
+
+    by: tuple[str, ...] = ()
+    reason: str = ""
+
+    def attrs(self) -> Mapping[str, object]:
+        names = _sorted(self.by)
+        return {"by": names, "count": len(names), "reason": self.reason}
+
+
+NO_APPROVALS: Final = Approvals().attrs()
+
+
+@dataclass(frozen=True, slots=True)
 class Request:
     """One request to decide. Raises :class:`MalformedError` if the principal or resource does not fit the action."""
 
@@ -313,7 +330,10 @@ class Request:
 
     def text(self) -> str:
         """The whole request as canonical JSON. The digest of a decision covers it."""
-        return f'["{self.action}",{self.principal.text},{self.resource.text},{encode(self.context)}]'
+        context = dict(self.context)
+        if context.get("approvals") == NO_APPROVALS:  # earlier decisions so keep their digests
+            del context["approvals"]
+        return f'["{self.action}",{self.principal.text},{self.resource.text},{encode(context)}]'
 
 
 @dataclass(frozen=True)

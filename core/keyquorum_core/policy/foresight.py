@@ -25,7 +25,7 @@ _ANY_WORKER = WorkerFacts("", "", "", ())
 def require_possible(policies: PolicySet, situation: Situation, job: JobFacts, data: Sequence[DataFacts]) -> None:
     """Raises :class:`RefusedError` (``POLICY``) if no worker could ever get the job's key and these data sets.
 
-    It asks the questions of the gate. A condition on the worker or on the time counts in the job's favour.
+    It asks the questions of the gate. A condition on the worker, the time or approvals counts in the job's favour.
     """
     requests = [situation.open(each, job, _ANY_WORKER) for each in data]
     for asked in (job, *(each.applied_to(job) for each in data)):
@@ -64,7 +64,7 @@ def _is_unknown(path: Path, request: Request) -> bool:
         return request.principal.type == "Worker"
     if path[0] != "context":
         return False
-    if len(path) == 1 or path[1] == "now":
+    if len(path) == 1 or path[1] in ("now", "approvals"):
         return True
     # Whether a list names the worker's region or provider.
     return path[1] in LIST_KINDS and path[2:] not in (("owner",), ("regions",), ("version",))

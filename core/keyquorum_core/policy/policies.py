@@ -16,6 +16,7 @@ from typing import Final, Literal
 import cedarpy
 from cedarpy import pst
 
+from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.policy.facts import Path
 from keyquorum_core.policy.lists import LIST_KINDS
@@ -65,6 +66,17 @@ class Policy:
         if action == "egress" and self.effect == "permit" and ("context", "destination") not in self.paths:
             return False  # a permit for every action must not open the network
         return action in self.actions and principal_type in principals_of(self.tree, action)
+
+    def paths_at(self, condition: int) -> frozenset[Path]:
+        """The places that the condition at this position reads."""
+        return frozenset(paths_of(self.conditions[condition].expr))
+
+    @property
+    def approvers(self) -> frozenset[str]:
+        """The names in the conditions that read who has approved."""
+        reading = [each.expr for each in self.conditions if ("context", "approvals", "by") in paths_of(each.expr)]
+        texts = (each.value for expr in reading for each in walk(expr) if isinstance(each, pst.StringLit))
+        return frozenset(each for each in texts if PRINCIPAL.fullmatch(each))
 
     def __str__(self) -> str:
         return f"{self.effect} {self.id!r}"

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from keyquorum_core.policy.facts import (
+    NO_APPROVALS,
     DataFacts,
     Entity,
     JobFacts,
@@ -42,7 +43,8 @@ class Situation:
         ``logged`` is true if the ledger shows this release.
         """
         principal = owner_entity(job.owner) if worker is None else worker.entity
-        return Request("release", principal, job.entity, {**self._about(job, worker), "logged": logged})
+        context = {**self._about(job, worker), "logged": logged, "approvals": NO_APPROVALS}
+        return Request("release", principal, job.entity, context)
 
     def open(self, data: DataFacts, job: JobFacts, worker: WorkerFacts) -> Request:
         """Ask whether this worker may open the data set for this job."""

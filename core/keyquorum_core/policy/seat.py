@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.policy.approvals import FindApprovals, lacking, with_approvals
 from keyquorum_core.policy.engine import Decision, PolicyEngine
 from keyquorum_core.policy.explain import refusal
 from keyquorum_core.policy.facts import (
@@ -100,14 +101,16 @@ class PolicySeat:
         methods."""
         return self.decide(lambda situation: situation.submit(job))
 
-    def check_release(self, job: JobFacts, worker: WorkerFacts | None, *, logged: bool) -> Decision:
+    def check_release(
+        self, job: JobFacts, worker: WorkerFacts | None, *, logged: bool, approvals: FindApprovals | None = None
+    ) -> Decision:
         """Decide whether the job's key may be released to this worker, or to its owner if ``worker`` is None.
 
-        ``logged`` is true if the ledger shows this release.
+        ``logged`` is true if the ledger shows this release. Without ``approvals``, no one has approved it.
         """
         for destination in job.egress:
             self.decide(partial(Situation.egress, job=job, destination=destination))
-        return self.decide(lambda situation: situation.release(job, worker, logged=logged))
+        return self.decide(lambda situation: situation.release(job, worker, logged=logged), approvals)
 
     def check_ceremony(
         self,
@@ -134,7 +137,7 @@ class PolicySeat:
         names = tuple(operators)
         return self.decide(lambda situation: situation.enrol(enrolled, cluster_entity(cluster), names))
 
-    def decide(self, ask: Callable[[Situation], Request]) -> Decision:
+    def decide(self, ask: Callable[[Situation], Request], approvals: FindApprovals | None = None) -> Decision:
         """Decide the request that ``ask`` builds. Returns only if the request is permitted.
 
         Raises :class:`RefusedError` with one of these reasons:
@@ -142,16 +145,24 @@ class PolicySeat:
         - ``POLICY``: the request is denied, or a policy or list is missing. For a denied request, the error names the
           policy, the condition and the values. Its ``details`` identify the bundle (``policy_sha256``,
           ``policy_version``) and the decision (``decision_sha256``).
+        - ``APPROVAL``: the request only lacks approvals. ``details["approvers"]`` names who could give them.
         - ``EXPIRED`` or ``NOT_YET_VALID``: the policies or a list are not valid at this time
 
         Raises :class:`StateError` if the clock was set back.
         """
         engine, situation = self.in_force()
         request = ask(situation)
-        decision = engine.decide(request)
-        if not decision.permitted:
-            raise refusal(self.seat, engine.policies, request, decision)
-        return decision
+        people = engine.approvers(request)
+        # The one who asks could be among the approvers, and approve its own request.
+        people -= {request.resource.attrs.get("owner"), request.resource.attrs.get("delegate")}  # check
+        groups = sorted(approvals(people), key=lambda each: len(each.by)) if approvals and people else []
+        tried = [with_approvals(request, each) for each in groups] or [request]
+        for request in tried:
+            decision = engine.decide(request)
+            if decision.permitted:
+                return decision
+        wanted = lacking(str(self.seat), engine, request, people) if engine.approvers(request) else None
+        raise wanted or refusal(self.seat, engine.policies, request, decision)
 
     def in_force(self) -> tuple[PolicyEngine, Situation]:
         """The policies and circumstances of a decision now. Raises as :meth:`decide` if there can be no decision."""

@@ -306,16 +306,17 @@ class Answers:
                 next_step=first.next_step,
                 details=details,
             )
-        denied = {name: each for name, each in self.refused.items() if each.reason is Reason.POLICY}
+        denied = {name: each for name, each in self.refused.items() if each.reason in (Reason.POLICY, Reason.APPROVAL)}
         step = "Try again when these custodians are available; 'keyquorum quorum explain' shows which suffice."
         if denied and not self._quorum.is_qualified(set(self._quorum.ids) - set(denied)):
             # The missing custodians could not complete a quorum, so it is useless to wait for them.
             error = denied[min(denied)]
             step = error.next_step or "Ask the policy's signers to change the policy."
-            if not self.answered:
+            # Custodians have their own policies, so some may ask for no approvals.
+            if not self.answered or error.reason is Reason.APPROVAL:
                 message = f"refused by {', '.join(sorted(denied))}, so no quorum is left: {error.message}"
                 return RefusedError(
-                    Reason.POLICY,
+                    error.reason,
                     message,
                     expected=error.expected,
                     actual=error.actual,

@@ -45,6 +45,7 @@ __all__ = [
     "key_subject",
     "open_key_request",
     "open_request",
+    "parse_request",
     "peek_request",
     "sign_key_request",
 ]
@@ -175,6 +176,14 @@ def peek_request(envelope: bytes) -> SignedRequest:
         return SignedRequest(request, request.payload())
     payload = peek_payload(envelope, manifests.MANIFEST_TYPE, "manifest")
     return SignedRequest(manifests.parse(payload), payload)
+
+
+def parse_request(payload: bytes) -> Manifest | KeyRequest:
+    """The document with this payload. No payload is both. Raises :class:`MalformedError`."""
+    try:
+        return KeyRequest.parse(payload)
+    except MalformedError:
+        return manifests.parse(payload)
 
 
 def open_request(envelope: bytes, owner: PublicIdentity) -> SignedRequest:

@@ -9,6 +9,7 @@
 - ``appraisals``: a cache of accepted evidence
 - ``appraisal_codec``: the encoding of appraisals in the keystore
 - ``policy``: this custodian's own Cedar policies
+- ``approvals``: counts the people who have approved a release
 - ``leases``: which workers hold a key, and until when
 - ``lease_count``: how many leases are in force
 - ``job_starts``: whether a job began before its epoch was retired

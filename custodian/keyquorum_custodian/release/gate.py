@@ -24,6 +24,7 @@ from typing import Final
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.roles import AGENT, WORKER
 from keyquorum_core.cache import Cache
+from keyquorum_core.changes.approvals import Asker
 from keyquorum_core.crypto.hpke import seal, suite_of
 from keyquorum_core.crypto.signing import MAX_ENVELOPE, PublicIdentity
 from keyquorum_core.datasets.parts import DataInput
@@ -56,6 +57,7 @@ from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.ledger.witness import NOWHERE, CheckpointUpdate, Inclusion, Witness
 from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.release.appraisals import Appraisals
+from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.release.data_sets import Data, DataSets
 from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, FirstLeaf, JobStarts
 from keyquorum_custodian.release.leaf import LEAF_SKEW, check_names_recipient, check_names_request, check_size
@@ -449,9 +451,22 @@ class Gate:
     def _check_policy(self, case: _Case) -> None:
         """This custodian's own policies permit this release now. ``logged=True``: an earlier check found it in the
         ledger."""
-        case.decision = self._policy.check_recipient(case.verified.facts, case.appraisal, logged=True)
+        facts, approvers = case.verified.facts, self._approvers(case)
+        case.decision = self._policy.check_recipient(facts, case.appraisal, logged=True, approvers=approvers)
         # A coordinator could withhold the successor of a policy that permits too much.
         case.revocations.require_standing("policy", case.decision.bundle_digest)
+
+    def _approvers(self, case: _Case) -> Approvers:
+        signed = case.verified.manifest
+        return Approvers(
+            changes=self._reader.changes,
+            identity_of=self._owners.identity,
+            revocations=case.revocations,
+            asker=Asker(signed.owner, "", signed.owner_identity),
+            owner_identity=signed.owner_identity,
+            payload_sha256=case.verified.subject_hex,
+            now=case.now,
+        )
 
     def _check_data(self, case: _Case) -> None:
         """The recipient may open each data set: it is the data's owner, or a worker that header, grant and this
@@ -465,7 +480,7 @@ class Gate:
         for header, _ in case.data.sets:
             if worker is not None and header.description.layout != "job":
                 # A job could call itself public, and open data that has stricter rules.
-                self._policy.check_data(DataFacts.of(header.description), verified.facts, worker)
+                self._policy.check_data(DataFacts.of(header.description), verified.facts, worker, self._approvers(case))
 
     def _check_image(self, case: _Case) -> None:
         """The worker runs an image that the manifest and each grant allow."""

@@ -8,11 +8,13 @@ that this custodian's clock has ever shown. It is saved in the keystore.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, TypeVar
 
 from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.cache import Cache
 from keyquorum_core.operators.bulletin import BulletinKind
+from keyquorum_core.policy.approvals import FindApprovals
 from keyquorum_core.policy.bundle import EXPORT, SANCTIONS, policy_kind
 from keyquorum_core.policy.engine import Decision, PolicyEngine
 from keyquorum_core.policy.facts import NEVER_INSPECTED, DataFacts, JobFacts, QuorumFacts, Request, Seat, WorkerFacts
@@ -20,6 +22,7 @@ from keyquorum_core.policy.lists import ControlledList
 from keyquorum_core.policy.requests import Situation
 from keyquorum_core.policy.seat import PolicySeat, SteadyTime
 from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.trust.bulletins import Accepted, Bulletins
 
 __all__ = ["POLICY_KINDS", "CustodianPolicy", "KeptTime", "policy_kinds", "worker_facts"]
@@ -121,25 +124,31 @@ class CustodianPolicy(PolicySeat):
         self._kept_time = time
         self._workers: Cache[tuple[str, str, str, int], WorkerFacts] = Cache(_KEPT_WORKERS)
 
-    def decide(self, ask: Callable[[Situation], Request]) -> Decision:
+    def decide(self, ask: Callable[[Situation], Request], approvals: FindApprovals | None = None) -> Decision:
         """Like :meth:`PolicySeat.decide`. While a change waits, the request must be permitted with and without it."""
-        decision = PolicySeat.decide(self, ask)
+        decision = PolicySeat.decide(self, ask, approvals)
         if self._upcoming.differs():
             # A stricter policy must not wait for a review, or for a decision that the coordinator delays.
-            self._next_seat.decide(ask)  # check
+            self._next_seat.decide(ask, approvals)  # check
         return decision
 
-    def check_recipient(self, job: JobFacts, appraisal: Appraisal | None, *, logged: bool) -> Decision:
+    def check_recipient(
+        self, job: JobFacts, appraisal: Appraisal | None, *, logged: bool, approvers: Approvers | None = None
+    ) -> Decision:
         """Decide whether the job's key may go to the worker of this appraisal, or to its owner if there is none. Raises
         the errors of :meth:`PolicySeat.decide`."""
-        return self.check_release(job, None if appraisal is None else self._facts(appraisal), logged=logged)
+        worker = None if appraisal is None else self._facts(appraisal)
+        approvals = None if approvers is None else partial(approvers.find, job)
+        return self.check_release(job, worker, logged=logged, approvals=approvals)
 
-    def check_data(self, data: DataFacts, job: JobFacts, appraisal: Appraisal) -> None:
+    def check_data(
+        self, data: DataFacts, job: JobFacts, appraisal: Appraisal, approvers: Approvers | None = None
+    ) -> None:
         """Decide whether this worker may open a data set for a release that is in the ledger. All rules for jobs with
         the data's classification apply, too."""
         self.decide(lambda situation: situation.open(data, job, self._facts(appraisal)))  # check
         # A job could call itself public, and so escape the rules for jobs with this classification.
-        self.check_recipient(data.applied_to(job), appraisal, logged=True)
+        self.check_recipient(data.applied_to(job), appraisal, logged=True, approvers=approvers)
 
     def _facts(self, appraisal: Appraisal) -> WorkerFacts:
         now = self._kept_time.now()

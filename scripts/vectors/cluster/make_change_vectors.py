@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from keyquorum_core.changes import owners
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest, approved
 from keyquorum_core.changes.rules import NO_HISTORY, leaf_of, name_of, next_history
 from keyquorum_core.changes.statement import Statement, TopicState
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
@@ -44,6 +45,31 @@ def listed(name: str, since: int, signer: str = "") -> bytes:
     return change(revocation_lists.KIND, write_members(found), signer or name)
 
 
+def approvals() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
+    bob, period = identity("bob").public, {"key_id": "hr", "classification": "payroll"}
+    asked = ApprovalRequest(
+        owner="alice",
+        identity=ALICE,
+        to=("bob",),
+        reason="audit",
+        not_after=NOW + 60,
+        key_id="hr",
+        classification="payroll",
+    )
+    request, scope = owned(asked), asked.asker.for_period(**period)
+    refusal = Approval(owner="bob", identity=bob, request=name_of(request).digest, refusal="no")
+    given = replace(refusal, scope=scope, reason="audit", not_after=NOW + 60, refusal="")
+    return [
+        ("a request for approvals", request, "ok", {asked.topic: ""}),
+        ("an approval without a reason", owned(replace(given, reason=""), "bob"), "MALFORMED", {}),
+        ("an approval that the asker signed", owned(given), "SIGNATURE", {}),
+        ("an approval too late", owned(given, "bob", last_moment=NOW - 1), "EXPIRED", {}),
+        ("an approval", owned(given, "bob"), "ok", {given.topic: "approved", approved(bob, scope): ""}),
+        ("a refusal", owned(refusal, "bob"), "ok", {given.topic: "refused: no"}),
+        ("an approval after the refusal", owned(given, "bob", last_moment=NOW + 1), "REVOKED", {}),
+    ]
+
+
 def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     grant = owners.ListedGrant(GRANT, "bob", NOW, NOW + 60, "", ("eu",))
     data = owners.DataSetValue(owner="alice", identity=ALICE, name="cohort", digest=DATA, grants=(grant,))
@@ -73,6 +99,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ),
         ("a service", owned(service), "ok", {service.topic: ""}),
         ("a withdrawal", owned(withdrawal), "ok", withdrawn),
+        *approvals(),
         ("another custodian's list", listed(a, 5, b), "SIGNATURE", {}),
         ("one custodian's list", listed(a, 5), "ok", {Topic(revocation_lists.KIND, a): "5", **old}),
         (

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import keyquorum
 from keyquorum.admin.operators.orders import peek_order
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest, decision
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.owners import DataSetValue, ListedService, ServiceValue, ended, withdrawn
 from keyquorum_core.changes.topics import Topic
@@ -607,6 +608,46 @@ REVOCATIONS = [
 ]
 
 
+# -- approvals ---------------------------------------------------------------------------------------------------------
+
+
+def _is_asked(me: Person) -> None:
+    with Person(me.stage, me.other, me.name, me.folder).connected() as other:
+        me.facts.id = other.client.approval_ask(me.owner, me.name, key=KEY, **RESEARCH).digest
+
+
+def _has_approved(me: Person) -> None:
+    _is_asked(me)
+    me.client.approve(me.facts.id)
+
+
+def _decision(me: Person) -> Approval | None:
+    content = me.stage.newest(decision(me.facts.id, me.identity.fingerprint))
+    return Approval.of(content) if content else None
+
+
+def _has_asked(me: Person) -> bool:
+    content = me.stage.newest(Topic(ApprovalRequest.KIND, "", me.identity))
+    return bool(content) and ApprovalRequest.of(content).reason == me.name
+
+
+APPROVALS = [
+    Changing(
+        done=_has_asked,
+        ways={
+            "approval_ask": lambda me: me.client.approval_ask(me.other, me.name, key=KEY, **RESEARCH),
+            "approval ask": lambda me: me.run(
+                f"approval ask --to {me.other} --reason {{name}} --key {KEY} --classification research"
+            ),
+        },
+    ),
+    Changing(
+        prepare=_has_approved,
+        done=lambda me: _decision(me).refusal == "no",
+        ways={"approve": lambda me: me.client.approve(me.facts.id, refuse="no")},
+    ),
+]
+
 # -- results -----------------------------------------------------------------------------------------------------------
 
 
@@ -636,7 +677,7 @@ JOBS = [
 
 SCENES = {
     name: scene
-    for scene in (*KEYS, *FILES, *DATA_SETS, *SERVICES, *REVOCATIONS, *JOBS)
+    for scene in (*KEYS, *FILES, *DATA_SETS, *SERVICES, *REVOCATIONS, *APPROVALS, *JOBS)
     for name in scene.ways
 }  # fmt: skip
 
@@ -656,7 +697,8 @@ NO_SCENE = {
         "certificate_offers, fetch_packed, grant_review, order_destruction, telemetry, job fetch, job telemetry"
     ),
     "It uses the same calls as a scene.": (
-        "confirm, drill_documents, grant_digest, cluster calendar, console,"
+        "approvals, approval list,"
+        " confirm, drill_documents, grant_digest, cluster calendar, console,"
         " data confirm, drill prepare, grant digest, job logs,"
         " prepare detokenize, prepare run, revoke hardware, revoke job, revoke measurement, revoke owner,"
         " revoke policy, revoke roster"

@@ -62,6 +62,7 @@ NAMES = [
     "ResultFiles",
     "ResultStatement",
     "Review",
+    "ApprovalRecord",
     "ReviewItem",
     "Revocations",
     "Roster",

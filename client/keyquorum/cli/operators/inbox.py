@@ -124,7 +124,7 @@ def sign(
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Add your signature to a roster, bulletin, policy bundle or order.
+    """Add your signature to a roster, bulletin, policy bundle or order. As an owner: approve a release.
 
     In a terminal, the command shows each document and asks. Digests are signed without a question.
 
@@ -156,6 +156,15 @@ def sign(
 
         sign_file(file, operator_key, out, passphrase_file, ask=ask, as_json=as_json)
         return
+    if file is None and add is None and _is_only_owner(_place(profile)):
+        from keyquorum.cli.owners.approval import decide
+
+        if postpone is not None or words:
+            raise typer.BadParameter("--postpone and --words are for operators")
+        decide(
+            _place(profile), passphrase_file, digests or (), refuse, everything=everything, asks=ask, as_json=as_json
+        )
+        return
     with inbox_of(profile, passphrase_file) as inbox:
         if add is not None:
             items, ask = [_add(inbox, add)], False
@@ -182,6 +191,17 @@ def sign(
             output.line("The coordinator reports no documents that wait for you.")
         if not digests and add is None:
             output.line(f"\nRead these words to a new member. They change with each roster:\n\n  {inbox.words}")
+
+
+def _is_only_owner(profile: Path) -> bool:
+    """Whether the profile has an owner, and no operator's inbox. An owner's inbox has requests for approvals."""
+    from keyquorum.cluster.profile import load_profile
+
+    try:
+        found = load_profile(profile)
+    except KeyquorumError:  # a first operator has no profile yet, and the inbox explains all other cases
+        return False
+    return found.owner is not None and (found.operator is None or not output.has_joined(profile))
 
 
 def _named_file(arguments: list[str]) -> Path | None:

@@ -10,6 +10,7 @@
 - ``grant_review``: requests for grants, and reviews
 - ``grant_limits``: reads a grant's limits
 - ``service``: creates and revokes services
+- ``approval``: asks for the approval of releases, and gives it
 - ``prepare``: runs pipelines that prepare data
 - ``identity``: creates key files
 - ``console``: serves the web console

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal, InvalidOperation
 from typing import Final
 
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
@@ -21,7 +22,7 @@ from keyquorum_core.job.options import DESTINATION
 from keyquorum_core.job.service import ANYWHERE
 from keyquorum_core.policy.lists import LIST_KINDS
 
-__all__ = ["AMD", "CEREMONIES", "GENERATIONS", "Control", "Controls", "Inspected", "Preparation", "read_controls"]
+__all__ = ["AMD", "CEREMONIES", "GENERATIONS", "Approving", "Control", "Controls", "Inspected", "Preparation", "read_controls"]
 
 _CLASSIFICATION: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
 _NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,46}[a-z0-9])?", re.ASCII)
@@ -56,6 +57,18 @@ class Inspected:
 
 
 @dataclass(frozen=True, slots=True)
+class Approving:
+    """``count`` of the people in ``of`` must approve each release, also of other classifications under ``keys``.
+
+    ``reason`` is a pattern for their reason, in which ``*`` stands for any text."""
+
+    of: tuple[str, ...]
+    count: int
+    keys: tuple[str, ...] = ()
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Control:
     """The controls of one classification. Empty sets, 0 and None mean that the control is not checked."""
 
@@ -83,6 +96,7 @@ class Control:
     images: tuple[str, ...] = ()
     excluded_processors: tuple[str, ...] = ()
     inspection: Inspected | None = None
+    approvals: Approving | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +173,8 @@ def _row(name: str, given: Fields) -> Control:
             raise _bad(f"{what}.excluded_processors", ", ".join(GENERATIONS), ", ".join(sorted(unknown)))
     if "inspection" in given:
         out["inspection"] = _inspection(given.object("inspection"), f"{what}.inspection")
+    if "approvals" in given:
+        out["approvals"] = _approving(given.object("approvals"), f"{what}.approvals")
     if "quorum" in given:
         quorum = given.object("quorum")
         for each in ("custodians", "jurisdictions"):
@@ -180,6 +196,17 @@ def _row(name: str, given: Fields) -> Control:
             raise _bad(f"{what}.lists", " or ".join(LIST_KINDS), out["lists"])
     given.done()
     return Control(name, **out)  # type: ignore[arg-type]
+
+
+def _approving(given: Fields, what: str) -> Approving:
+    people = tuple(_matching(each, PRINCIPAL, f"{what}.of") for each in _set(given, "of", 16, what))
+    count = given.integer("count", 1, len(people))
+    keys = _set(given, "keys", 64, what) if "keys" in given else ()
+    reason = given.text("reason", max_length=200) if "reason" in given else ""
+    if not reason.isprintable():
+        raise _bad(f"{what}.reason", "a printable pattern", ascii(reason[:60]))
+    given.done()
+    return Approving(people, count, tuple(_matching(each, KEY_ID, f"{what}.keys") for each in keys), reason)
 
 
 def _inspection(given: Fields, what: str) -> Inspected:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from keyquorum_core.job.service import ANYWHERE
-from keyquorum_core.offline.policy.controls import AMD, GENERATIONS, Control, Controls, Inspected, Preparation
+from keyquorum_core.offline.policy.controls import AMD, GENERATIONS, Approving, Control, Controls, Inspected, Preparation
 
 __all__ = ["compile_controls"]
 
@@ -131,12 +131,30 @@ def _policies(row: Control) -> Iterator[str]:
             f'@id("{name}.logging")\nforbid (principal, action == Action::"release", resource)\nwhen {{ {this} }}\n'
             "unless { context.logged };\n"
         )
+    if row.approvals is not None:
+        yield from _approvals(name, this, row.approvals)
     if row.maximum_lifetime is not None:
         yield of_the_job("lifetime", f"resource.lifetime_seconds <= {row.maximum_lifetime}")
     yield from _prepared(row.preparation, of_the_job)
     for each in row.lists:
         yield of_the_job(f"{each}-list", f"!context.{each}.owner && context.{each}.regions.isEmpty()")
         yield of_the_worker(f"{each}-list-worker", f"!context.{each}.region && !context.{each}.provider")
+
+
+def _approvals(name: str, this: str, wanted: Approving) -> Iterator[str]:
+    # ``count`` would include the people whom another policy names.
+    votes = " + ".join(f"(if context.approvals.by.contains({_quoted(each)}) then 1 else 0)" for each in wanted.of)
+    enough = f"{votes} >= {wanted.count}"
+    if wanted.reason:
+        enough += f" && context.approvals.reason like {_quoted(wanted.reason)}"
+    scopes = {"approvals": this}
+    if wanted.keys:
+        scopes["approvals.keys"] = f"{_list(wanted.keys)}.contains(resource.key)"
+    for policy, when in scopes.items():
+        yield (
+            f'@id("{name}.{policy}")\nforbid (principal, action == Action::"release", resource)\nwhen {{ {when} }}\n'
+            f"unless {{ {enough} }};\n"
+        )
 
 
 def _other_processor(excluded: tuple[str, ...]) -> str:

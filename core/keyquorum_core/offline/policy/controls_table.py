@@ -44,6 +44,11 @@ def _cells(row: Control) -> list[str]:
         further.append(f"may connect to: {_names(row.egress)}")
     if row.services:
         further.append("services allowed")
+    if row.approvals is not None:
+        wanted = row.approvals
+        reason = f", with a reason like {wanted.reason}" if wanted.reason else ""
+        keys = f", also for all other uses of {_names(wanted.keys)}" if wanted.keys else ""
+        further.append(f"approved by {wanted.count} of {_names(wanted.of)}{reason}{keys}")
     if row.images:
         further.append(f"images: {_names(row.images)}")
     if row.excluded_processors:

@@ -24,6 +24,8 @@ from typing import Any, Final
 
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.policy.approvals import with_approvals
+from keyquorum_core.policy.facts import Approvals
 from keyquorum_core.policy.engine import Decision, PolicyEngine
 from keyquorum_core.policy.facts import (
     NEVER_INSPECTED,
@@ -114,6 +116,12 @@ def read_scenarios(document: object) -> tuple[Scenario, ...]:
     return scenarios
 
 
+def _approvals(given: Fields) -> Approvals:
+    found = Approvals(tuple(given.texts("by", max_items=64)), given.text("reason", max_length=200))
+    given.done()
+    return found
+
+
 def _lists(given: Fields) -> dict[str, ControlledList]:
     out = {}
     for name in ("export", "sanctions"):
@@ -175,6 +183,7 @@ def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) ->
     destination = top.text("destination", max_length=259) if "destination" in top else None
     key = _key(top.object("key")) if "key" in top else None
     cluster = top.text("cluster", max_length=64) if "cluster" in top else "demo"
+    approvals = _approvals(top.object("approvals")) if "approvals" in top else Approvals()
     top.done()
     situation = Situation(
         seat=Seat("custodian", *custodian) if seat == "custodian" else Seat("coordinator"),
@@ -186,9 +195,10 @@ def read_request(top: Fields, lists: Mapping[str, ControlledList], what: str) ->
         return situation.submit(_given(job, "job", what))
     if action == "release":
         to_worker = recipient == "worker"
-        return situation.release(
+        request = situation.release(
             _given(job, "job", what), _given(worker, "worker", what) if to_worker else None, logged=logged
         )
+        return with_approvals(request, approvals)
     if action == "open":
         return situation.open(_given(data, "data", what), _given(job, "job", what), _given(worker, "worker", what))
     if action == "egress":

@@ -1,0 +1,102 @@
+"""``keyquorum approval``, and an owner's part of ``keyquorum sign``: ask for the approval of releases, and give it."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from keyquorum.cli.ui import output
+
+if TYPE_CHECKING:
+    from keyquorum.jobs.approvals.requests import ApprovalRecord
+
+__all__ = ["ask", "decide", "list_requests"]
+
+
+def ask(
+    to: Annotated[str, typer.Option(help="The people to ask, with commas between them.")],
+    reason: Annotated[str, typer.Option(help="Why you need it. Approvers and policies read this.")],
+    key: Annotated[str | None, typer.Option(help="Ask for all releases of this key, with --classification.")] = None,
+    classification: Annotated[str | None, typer.Option(help="The classification of these releases.")] = None,
+    job: Annotated[str | None, typer.Option(help="Ask only for this submitted job.")] = None,
+    until: Annotated[
+        str | None, typer.Option(help="The end: ISO 8601, or a time span. Default: 1h, or the job's end.")
+    ] = None,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Ask people to approve your releases for a period, or one job.
+
+    To ask for just the release that another command needs, and wait for it, set KEYQUORUM_REASON for that command.
+    """
+    with output.client_of(profile, passphrase_file) as client:
+        made = client.approval_ask(to, reason, key=key, classification=classification, until=until, job=job)
+    if as_json:
+        output.emit(made.as_dict())
+        return
+    output.line(made.digest)
+    output.note(f"Now {', '.join(made.to)} can approve it with `keyquorum sign`, or in the console.")
+
+
+def list_requests(
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """List the requests from you and to you, and who has approved them."""
+    with output.client_of(profile, passphrase_file) as client:
+        found = client.approvals()
+    if as_json:
+        output.emit({"items": [each.as_dict() for each in found]})
+        return
+    for each in found:
+        _show(each)
+    if not found:
+        output.line("The coordinator reports no requests.")
+
+
+def decide(
+    profile: Path,
+    passphrase_file: Path | None,
+    digests: Sequence[str],
+    refuse: str | None,
+    *,
+    everything: bool,
+    asks: bool,
+    as_json: bool,
+) -> None:
+    """Decide the requests with these digests. Without any, show those that wait, and ask if ``asks``."""
+    with output.client_of(profile, passphrase_file) as client:
+        found = [client.approve(each, refuse=refuse) for each in digests]
+        found = found or [each for each in client.approvals() if everything or each.state == "waiting"]
+        if as_json:
+            output.emit({"items": [each.as_dict() for each in found]})
+            return
+        for each in found:
+            _show(each)
+            answer = "" if asks and not digests and not everything else "skip"
+            while answer not in ("sign", "refuse", "skip"):
+                answer = typer.prompt("sign, refuse or skip?", "skip", err=True)
+            if answer != "skip":
+                reason = typer.prompt("Reason", err=True) if answer == "refuse" else None
+                _show_state(client.approve(each.digest, refuse=reason))
+        if not found:
+            output.line("The coordinator reports no requests that wait for you.")
+
+
+def _show(record: ApprovalRecord) -> None:
+    output.line("")
+    output.line(f"{record.title}  {record.digest}")
+    for each in record.changes:
+        output.line(each)
+    _show_state(record)
+
+
+def _show_state(record: ApprovalRecord) -> None:
+    output.line(f"Asked: {', '.join(record.to)}. Approved by: {', '.join(record.approved_by) or 'no one yet'}.")
+    for name, why in record.refusals.items():
+        output.line(f"  REFUSED by {name}: {why!r}")

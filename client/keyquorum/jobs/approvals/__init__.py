@@ -1,0 +1,5 @@
+"""Approvals of releases (docs/approvals.md).
+
+- ``methods``: the client's methods to ask, to list and to decide
+- ``requests``: verifies a request, and describes it for the people who decide
+"""

@@ -1,0 +1,235 @@
+"""The client's methods for approvals (docs/approvals.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from dataclasses import replace
+from itertools import count
+from typing import Final
+
+from keyquorum.cluster.arguments import JobId, Time, job_id_of, unix_time, words, wrong
+from keyquorum.cluster.changes import Changes, in_words
+from keyquorum.cluster.session import Session
+from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, open_request
+from keyquorum.jobs.grants.methods import GrantMethods
+from keyquorum.jobs.methods import JobMethods
+from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.approvals import APPROVED, MAX_APPROVERS, MAX_DOCUMENT, Approval, ApprovalRequest, decision
+from keyquorum_core.changes.owner_value import PATIENCE
+from keyquorum_core.changes.statement import MAX_ASKED
+from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.manifest import payload
+from keyquorum_core.release.key_request import parse_request, peek_request
+
+__all__ = ["ApprovalMethods"]
+
+_LOG = logging.getLogger("keyquorum")
+_LONGEST_PAUSE: Final = 5.0
+_AT_ONCE: Final = MAX_ASKED // MAX_APPROVERS
+
+
+class ApprovalMethods:
+    """Asks for approvals, and gives them."""
+
+    def __init__(self, session: Session, jobs: JobMethods, grants: GrantMethods) -> None:
+        self._session, self._jobs, self._grants = session, jobs, grants
+
+    async def approval_ask(
+        self,
+        to: str | Iterable[str],
+        reason: str,
+        *,
+        key: str | None = None,
+        classification: str | None = None,
+        until: Time | None = None,
+        job: JobId | None = None,
+    ) -> ApprovalRecord:
+        """Ask the people ``to`` to approve your releases. This does not wait for them.
+
+        With ``key`` and ``classification``, it is for all such releases ``until`` a time, by default for an hour. With
+        ``job``, it is for one submitted job, by default until the job's end.
+        """
+        people = words(to, "to") or ()
+        if (job is None) == (key is None) or (key is None) != (classification is None):
+            raise wrong("the request", "a job, or else a key and a classification", (job, key, classification))
+        now, document, end = int(self._session.clock()), b"", 0
+        if job is not None:
+            manifest = (await self._jobs.job(job_id_of(job))).manifest
+            document, end = payload(manifest), manifest.not_after
+        end = (end or now + 3600) if until is None else unix_time(until, "until", now)
+        if end <= now:
+            raise wrong("until", "a time in the future", until)
+        opened = await self._ask(people, reason, end, document, key or "", classification or "")
+        return opened.record("", {})
+
+    async def approvals(self) -> tuple[ApprovalRecord, ...]:
+        """Return the requests for approvals from you and to you that have not ended. The coordinator can hide some."""
+        requests, me = await self._requests(), self._session.profile.principal("owner").name
+        fingerprints = await self._fingerprints({name for each in requests for name in each.request.to})
+        records = []
+        for first in range(0, len(requests), _AT_ONCE):
+            some = requests[first : first + _AT_ONCE]
+            decisions = await self._decisions(some, fingerprints)
+            records += [each.record(me, decisions[each.digest]) for each in some]
+        return tuple(records)
+
+    async def approve(self, digest: str, *, refuse: str | None = None) -> ApprovalRecord:
+        """Approve the request with this digest, which :meth:`approvals` shows.
+
+        With ``refuse``, the reason of a refusal, this refuses the request for good, and takes back your approval. Keys
+        that were released stay known. Raises ``NO_QUORUM`` unless the ledger has decided the change.
+        """
+        check(SHA256_HEX, digest, "digest of the request")
+        if refuse is not None and not 0 < len(refuse.strip()) <= len(refuse) <= 200:
+            raise wrong("refuse", "a reason of 1 to 200 characters", refuse)
+        opened = next((each for each in await self._requests() if each.digest == digest), None)
+        me, changes = await self._session.unlocked("owner"), self._changes()
+        name = self._session.profile.principal("owner").name
+        value = Approval(owner=name, identity=me.identity.public, request=digest, refusal=refuse or "")
+        if refuse is None:
+            if opened is None:
+                step = "`keyquorum approval list` shows the requests and their digests."
+                raise StateError(Reason.NOT_FOUND, "there is no such request, or it has ended", next_step=step)
+            request = opened.request
+            if name in (request.owner, request.delegate):
+                step = f"Ask {', '.join(request.to)}."
+                raise RefusedError(Reason.APPROVAL, "you cannot approve your own request", next_step=step)
+            value = replace(value, scope=opened.scope, reason=request.reason, not_after=request.not_after)
+        statements, now = (await changes.read([value.topic])).statements, int(self._session.clock())
+        if refuse is None and statements.newest(value.topic).means not in ("", APPROVED):
+            raise StateError(Reason.STATE, "you have refused this request", next_step="Its asker must ask again.")
+        last = 0 if refuse else max(now, statements.reached(lambda each: each.ledger_time)) + PATIENCE
+        content = await asyncio.to_thread(value.signed, me.identity, self._session.profile.roster, now, "", last)
+        found, what = await changes.enter(content, restricts=bool(refuse)), "refusal" if refuse else "approval"
+        if found.outcome in (Outcome.FAILED, Outcome.UNKNOWN):
+            message = f"your {what} {in_words(found)}"
+            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command.", details=found.missing)
+        if found.outcome is not Outcome.IN_FORCE:
+            _LOG.warning("warning: your %s %s", what, in_words(found))
+        if opened is None:  # a refusal needs only the digest, because the coordinator could hide the request
+            return ApprovalRecord(
+                digest, "a request that is not shown", (), "refused", "", 0, (), (), {name: value.refusal}
+            )
+        people = await self._fingerprints(opened.request.to)
+        return opened.record(name, (await self._decisions([opened], people))[digest])
+
+    async def waiting(self, job_id: str, key_request: bytes, people: Sequence[str]) -> AsyncGenerator[bool, None]:
+        """Ask for approvals of a refused job or key request, if the session has a reason. Yields after each new one.
+
+        Ends when everyone has approved. Raises ``APPROVAL`` if time runs out, or the others have refused."""
+        if not self._session.reason:
+            return
+        document = (
+            peek_request(key_request).payload if key_request else payload((await self._jobs.job(job_id)).manifest)
+        )
+        end = parse_request(document).not_after
+        opened = await self._ask(people, self._session.reason, end, document)
+        fingerprints, seen = await self._fingerprints(people), opened.record("", {})
+        _LOG.warning("waiting for %s to run: keyquorum sign %s", ", ".join(seen.to), opened.digest)
+        for attempt in count(1):
+            await asyncio.sleep(min(0.2 * attempt, _LONGEST_PAUSE))
+            before = seen
+            with contextlib.suppress(UnavailableError):  # people take minutes, and a custodian may restart meanwhile
+                seen = opened.record("", (await self._decisions([opened], fingerprints))[opened.digest])
+            for name in seen.refusals.keys() - before.refusals.keys():
+                _LOG.warning("%s has refused: %r", name, seen.refusals[name])
+            if set(seen.approved_by) - set(before.approved_by):
+                yield True
+            if len(seen.approved_by) == len(fingerprints):
+                return
+            if len(seen.approved_by) + len(seen.refusals) >= len(fingerprints) or self._session.clock() >= end:
+                raise _not_approved(seen)
+
+    async def _ask(
+        self, people: Iterable[str], reason: str, end: int, document: bytes, key: str = "", classification: str = ""
+    ) -> Opened:
+        changes, me, roster = self._changes(), await self._session.unlocked("owner"), self._session.profile.roster
+        to = tuple(sorted(set(people)))
+        for each in to:
+            check(PRINCIPAL, each, "name of an approver")
+        if not 0 < len(reason.strip()) <= len(reason) <= 200:
+            raise wrong("the reason", "1 to 200 characters", reason)
+        if len(document) > MAX_DOCUMENT:
+            step = "Ask for a period, with `keyquorum approval ask --key KEY --classification NAME`."
+            raise MalformedError(Reason.TOO_LARGE, "the job has too many files to show to approvers", next_step=step)
+        if unknown := set(to) - (await self._fingerprints(to)).keys():
+            if not document or unknown == set(to):
+                raise RefusedError(Reason.UNKNOWN_OWNER, f"the cluster has no owner {', '.join(sorted(unknown))}")
+            to = tuple(each for each in to if each not in unknown)  # a policy can still name someone who has left
+        value = ApprovalRequest(
+            owner=me.name,
+            identity=me.identity.public,
+            to=to,
+            reason=reason,
+            not_after=end,
+            document=document,
+            key_id=key,
+            classification=classification,
+        )
+        content = await asyncio.to_thread(value.signed, me.identity, roster, int(self._session.clock()))
+        found = await changes.enter(content, restricts=True)  # it gives no rights, so it need not be decided
+        if not found.applied:
+            message = f"your request {in_words(found)}"
+            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command.", details=found.missing)
+        return await asyncio.to_thread(open_request, content, roster.cluster_id)
+
+    def _changes(self) -> Changes:
+        changes = self._session.changes("owner")
+        if changes is None:
+            step = "The operators must set `oldest_release` in the roster; see docs/upgrading.md."
+            raise RefusedError(Reason.ROSTER, "this cluster's roster is too old for approvals", next_step=step)
+        return changes
+
+    async def _requests(self) -> list[Opened]:
+        found, cluster_id = {}, self._session.profile.roster.cluster_id
+        for content in await self._changes().approval_requests():
+            with contextlib.suppress(KeyquorumError):  # one bad request must not hide the others
+                opened = await asyncio.to_thread(open_request, content, cluster_id)
+                if self._session.clock() < opened.request.not_after:
+                    found[opened.digest] = opened
+        return sorted(found.values(), key=lambda each: (each.request.not_after, each.digest))
+
+    async def _fingerprints(self, names: Iterable[str]) -> dict[str, str]:
+        """The identities of those who are owners, as a quorum states them."""
+        found = {}
+        for name in sorted(names):
+            try:
+                found[name] = await self._grants.fingerprint_of(name)
+            except RefusedError as error:
+                if error.reason is not Reason.UNKNOWN_OWNER:
+                    raise
+        return found
+
+    async def _decisions(self, requests: Sequence[Opened], people: Mapping[str, str]) -> dict[str, dict[str, str]]:
+        """For each request, what the decision of each person means. An approval counts once it is decided."""
+        topics = {
+            (each.digest, name): decision(each.digest, people[name])
+            for each in requests
+            for name in each.request.to
+            if name in people
+        }
+        statements = (await self._changes().read(topics.values())).statements
+        found: dict[str, dict[str, str]] = {each.digest: {} for each in requests}
+        for (digest, name), topic in topics.items():
+            means = statements.newest(topic).means
+            if means == APPROVED:
+                means = statements.decided(topic).means
+            if means:
+                found[digest][name] = means
+        return found
+
+
+def _not_approved(seen: ApprovalRecord) -> RefusedError:
+    silent = [name for name in seen.to if name not in seen.approved_by and name not in seen.refusals]
+    said = [f"{name} refused: {why!r}" for name, why in seen.refusals.items()]
+    said += [f"{name} did not decide in time" for name in silent]
+    return RefusedError(
+        Reason.APPROVAL,
+        "too few people have approved",
+        actual="; ".join(said),
+        next_step="Talk to them, and repeat the command. If they need more time, use `keyquorum approval ask`.",
+    )

@@ -1,0 +1,39 @@
+"""Finds the requests for approvals that concern one owner. That owner verifies them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_core.changes.approvals import ApprovalRequest
+
+__all__ = ["approval_requests"]
+
+_PER_ASKER: Final = 64
+"""Only an asker's newest requests are read, so that one owner cannot hide those of others."""
+_MAX_BYTES: Final = 24 << 20
+
+
+def approval_requests(name: str, now: int, session: Session) -> dict[str, bytes]:
+    """The requests from and to this owner that have not ended, by digest. The smallest, if not all fit one answer."""
+    recent = select(ChangeRow.content_sha256, ChangeRow.owner, ChangeRow.size).filter_by(kind=ApprovalRequest.KIND)
+    seen: Counter[str] = Counter()
+    newest = []
+    for sha256, owner, size in session.execute(recent.order_by(ChangeRow.stored_at.desc())).all():
+        seen[owner] += 1
+        if seen[owner] <= _PER_ASKER:
+            newest.append((size, sha256))
+    found, room = {}, _MAX_BYTES
+    for size, sha256 in sorted(newest):
+        if size > room:
+            break
+        row = session.get_one(ChangeRow, sha256)
+        request = ApprovalRequest.of(row.content)
+        if now < request.not_after and name in (request.owner, *request.to):
+            found[row.digest] = row.content
+            room -= size
+    return found

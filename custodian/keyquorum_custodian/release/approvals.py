@@ -1,0 +1,72 @@
+"""Counts the people who have approved a release, by their changes in the ledger (docs/spec/approval.md)."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection
+from dataclasses import dataclass
+
+from keyquorum_core.changes.approvals import APPROVED, Approval, Asker, approved
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.policy.facts import Approvals, JobFacts
+from keyquorum_core.revocations import Revocations
+from keyquorum_custodian.ledger.changes import Changes
+
+__all__ = ["Approvers"]
+
+
+@dataclass(frozen=True, slots=True)
+class Approvers:
+    """The approvals for one request. ``identity_of`` returns an owner's own identity, or raises an error."""
+
+    changes: Changes
+    identity_of: Callable[[str], PublicIdentity]
+    revocations: Revocations
+    asker: Asker
+    owner_identity: PublicIdentity
+    payload_sha256: str
+    now: int
+
+    def find(self, job: JobFacts, people: Collection[str]) -> list[Approvals]:
+        """The approvals of these people, in one group for each reason."""
+        scopes = self.asker.for_document(self.payload_sha256), self.asker.for_period(job.key, job.classification)
+        by_reason: dict[str, dict[str, str]] = defaultdict(dict)
+        for name in sorted(people):
+            if (identity := self._approver(name)) is None:
+                continue
+            for scope in scopes:
+                if (approval := self._in_force(name, identity, scope)) is not None:
+                    # One person could be a member under two names.
+                    by_reason[approval.reason].setdefault(identity.fingerprint, name)
+        return [Approvals(tuple(names.values()), reason) for reason, names in sorted(by_reason.items())]
+
+    def _approver(self, name: str) -> PublicIdentity | None:
+        try:
+            identity = self.identity_of(name)
+            # A thief could approve with the key of a person who was revoked.
+            self.revocations.require_standing("owner", identity.fingerprint)  # check
+        except KeyquorumError:
+            return None
+        # The asker could approve its own request under a second name.
+        if identity in (self.asker.identity, self.owner_identity):  # check
+            return None
+        return identity
+
+    def _in_force(self, name: str, identity: PublicIdentity, scope: str) -> Approval | None:
+        # An approval in a fork could open a key, and then vanish from the ledger.
+        mark = self.changes.decided(approved(identity, scope))
+        if mark is None:
+            return None
+        approval = Approval.of(mark.content)
+        # An approval under one name must not count for another name with the same keys.
+        if approval.owner != name:  # check
+            return None
+        # The coordinator could keep using an approval whose period has ended.
+        if self.now >= approval.not_after:  # check
+            return None
+        newest = self.changes.newest(approval.topic)
+        # The approver may have taken it back.
+        if newest is None or newest.means != APPROVED:  # check
+            return None
+        return approval

@@ -1,0 +1,124 @@
+"""People ask for approvals and give them, with the library, the commands and the console."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import keyquorum
+from keyquorum.cli import run
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_local.cluster import Cluster
+from tests.support import forked
+from tests.support.cluster import KEY, Running, deciding, eventually, lay_out, operator_of
+from tests.support.custodian import PASSPHRASE, THREE
+from tests.support.processes.console import browsing, check_looks, console_of, expect, needs_chromium
+from tests.support.processes.two_owners import add_hospital
+
+RULE = """@id("four-eyes") forbid (principal, action == Action::"release", resource)
+unless { context.approvals.by.containsAny(["alice", "hospital"]) };
+"""
+
+
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory):
+    """alice's releases need the hospital's approval."""
+    layout = lay_out(tmp_path_factory.mktemp("approvals") / "cluster", custodians=THREE, quorum={"at_least": 2})
+    approver = add_hospital(layout)
+    with Cluster(layout, spawn=forked.Popen) as cluster:
+        running = Running(layout, cluster)
+        with running.connect() as alice:
+            alice.key_create(KEY)
+        with deciding(running, operator_of(running), RULE, *(name for name, _ in THREE)):
+            yield running, approver
+
+
+@pytest.fixture
+def people(guarded):
+    running, approver = guarded
+    passphrase = running.layout.owner_passphrase.read_text()
+    with (
+        running.connect() as alice,
+        keyquorum.connect(running.layout.profile, passphrase=passphrase, reason="ticket 7") as asking,
+        keyquorum.connect(approver, passphrase=PASSPHRASE) as hospital,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        yield alice, asking, hospital, pool
+
+
+def derive(client, classification="research"):
+    return client.derive_key("tokenize", "patients", key=KEY, classification=classification)
+
+
+def refused(call, *arguments, **options):
+    with pytest.raises(KeyquorumError) as caught:
+        call(*arguments, **options)
+    assert caught.value.reason is Reason.APPROVAL, caught.value
+    return caught.value
+
+
+def waiting(hospital):
+    found = []
+    eventually(lambda: found.extend(each for each in hospital.approvals() if each.state == "waiting") or found, "asked")
+    (request,) = found
+    return request
+
+
+def test_a_job_waits_for_its_approval_and_runs(people, guarded, job):
+    alice, asking, hospital, pool = people
+    assert "--to hospital" in refused(alice.submit, job, key=KEY, regions=["ch"]).next_step
+    submitted = pool.submit(asking.submit, job, key=KEY, regions=[guarded[0].region])
+    request = waiting(hospital)
+    assert request.changes[0].startswith("+ one job, ")
+    assert "  reason: 'ticket 7'" in request.changes
+    refused(alice.approve, request.digest)
+    assert hospital.approve(request.digest).approved_by == ("hospital",)
+    with alice.result(submitted.result(60).id) as result:
+        assert result.exit_code == 0
+    refused(derive, alice)
+
+
+def test_a_refusal_ends_the_wait_with_its_reason(people):
+    _, asking, hospital, pool = people
+    error = pool.submit(refused, derive, asking)
+    hospital.approve(waiting(hospital).digest, refuse="no such ticket")
+    assert error.result(60).actual == "hospital refused: 'no such ticket'"
+
+
+def test_a_period_with_the_commands(people, guarded, capsys, monkeypatch):
+    (running, approver), alice = guarded, people[0]
+
+    def command(profile, passphrase, line):
+        monkeypatch.setenv("KEYQUORUM_PASSPHRASE", passphrase)
+        assert run([*line.split(), "--profile", str(profile)]) == 0
+        return capsys.readouterr().out
+
+    own = running.layout.profile, running.layout.owner_passphrase.read_text()
+    digest = command(*own, f"approval ask --to hospital --key {KEY} --classification research --reason audit").strip()
+    assert f"+ EVERY release of key {KEY}, classification research" in command(approver, PASSPHRASE, "sign")
+    refused(derive, alice)
+    assert "Approved by: hospital." in command(approver, PASSPHRASE, f"sign {digest}")
+    derive(alice)
+    listed = {each["digest"]: each for each in json.loads(command(*own, "approval list --json"))["items"]}
+    assert (listed[digest]["state"], listed[digest]["approved_by"]) == ("asked", ["hospital"])
+    assert "REFUSED by hospital: 'done'" in command(approver, PASSPHRASE, f"sign {digest} --refuse done")
+    refused(derive, alice)
+
+
+@needs_chromium
+async def test_the_console_approves_and_takes_back(people, guarded):
+    alice = people[0]
+    alice.approval_ask("hospital", "<b>audit</b>", key=KEY, classification="research")
+    async with console_of(guarded[1], PASSPHRASE) as console, browsing(console.link) as page:
+        await page.get_by_role("link", name="Approvals").click()
+        card = page.locator("section", has_text="<b>audit</b>")
+        await expect(card).to_be_visible()
+        await check_looks(page, "approvals")
+        await card.get_by_role("checkbox").check()
+        await card.get_by_role("button", name="Approve").click()
+        await expect(card.locator(".pill")).to_have_text("approved")
+        derive(alice)
+        await card.get_by_role("textbox").fill("done")
+        await card.get_by_role("button", name="Take my approval back").click()
+        await expect(card.locator(".pill")).to_have_text("refused")
+    refused(derive, alice)

@@ -1,0 +1,235 @@
+"""Each custodian counts the approvals of the people whom its policy names."""
+
+import hashlib
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_core.changes.approvals import Approval, Asker
+from keyquorum_core.changes.owners import DataSetValue, ListedGrant
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.job import manifest
+from keyquorum_core.offline.policy.controls import read_controls
+from keyquorum_core.offline.policy.controls_cedar import compile_controls
+from keyquorum_core.policy.foresight import require_possible
+from keyquorum_core.revocations import Revocations
+from keyquorum_custodian.trust.owners import add_owner
+from tests.support import policies
+from tests.support.custodian import THREE, save_keys
+from tests.support.data_sets import Scene as DataScene
+from tests.support.scenes import gate
+from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
+
+OPEN = {"description": "x", "data_sets": True, "development_hardware": True}
+
+
+def compiled(**approvals):
+    guarded = OPEN | {"approvals": {"of": ["alice", "bob", "carol", "dave"], "count": 2} | approvals}
+    rows = {"research": OPEN, "personal": guarded}
+    return "\n".join(compile_controls(read_controls({"name": "n", "title": "t", "classifications": rows})).values())
+
+
+class Scene(DataScene):
+    def __init__(self, folder):
+        super().__init__(folder, THREE, 2)
+        self.folder, self.people = folder, {"alice": self.committee.owner.identity}
+        for name in ("bob", "carol", "dave", "eve"):
+            self.people[name] = save_keys(folder, name, "owner").identity
+            self.add(name, name)
+        let_ledger_decide(self.committee)
+        self.node = self.committee.nodes["ch-1"]
+        self.asker = Asker("alice", "", self.people["alice"].public)
+
+    def add(self, name, keys_of):
+        public = (self.folder / f"{keys_of}.pub.json").read_text().replace(f'"{keys_of}"', f'"{name}"')
+        add_owner(self.committee.directory("ch-1") / "owners", public.encode())
+
+    def use(self, text):
+        engine = policies.engine(text)
+        self.node.gate._policy._documents.engine = lambda: engine
+
+    def decision(self, name, scope, signer=None, **members):
+        signer = self.people[signer or name]
+        members = {"request": scope, "reason": "audit", "not_after": gate.START + 50} | members
+        return owners_change(
+            self.committee, signer, Approval(owner=name, identity=signer.public, scope=scope, **members)
+        )
+
+    def approve(self, names, scope, **members):
+        enter(self.committee, *(self.decision(each, scope, **members) for each in names.split()))
+
+    def new_job(self, **changes):
+        """A signed job, and the scope of approvals for it."""
+        job = self.committee.manifest(**{"classification": "personal"} | changes)
+        scope = self.asker.for_document(hashlib.sha256(manifest.payload(job)).hexdigest())
+        return manifest.sign_manifest(job, self.people["alice"]), scope
+
+    def releases(self, envelope):
+        assert self.node.gate.release(self.committee.owner_request(envelope)).custodian == "ch-1"
+
+    def lacks(self, envelope):
+        return self.refuses(self.committee.owner_request(envelope), "APPROVAL", "policy")
+
+
+@pytest.fixture(scope="module")
+def shared(tmp_path_factory):
+    made = Scene(tmp_path_factory.mktemp("approvals"))
+    yield made
+    made.committee.close()
+
+
+@pytest.fixture
+def scene(shared):
+    shared.use(compiled())
+    yield shared
+    shared.committee.clock.now = gate.START
+
+
+def test_two_of_the_named_people_open_one_job_and_no_other(scene):
+    (job, scope), (other, _) = scene.new_job(), scene.new_job()
+    error = scene.lacks(job)
+    assert error.details["approvers"] == "bob,carol,dave"
+    assert error.expected == "approvals by people among bob, carol, dave; for example bob and carol"
+    scene.approve("bob", scope)
+    assert scene.lacks(job).actual == "approvals of bob"
+    scene.approve("dave", scope)
+    scene.releases(job)
+    scene.lacks(other)
+    scene.releases(scene.new_job(classification="research")[0])
+
+
+@pytest.mark.parametrize("second", ["alice", "eve", "bob"])
+def test_the_asker_a_stranger_and_a_second_signature_do_not_count(scene, second):
+    job, scope = scene.new_job()
+    scene.approve("bob", scope)
+    scene.approve(second, scope, request="11" * 32)
+    scene.lacks(job)
+
+
+def test_other_keys_cannot_approve_in_a_persons_name(scene):
+    job, scope = scene.new_job()
+    scene.approve("bob", scope)
+    scene.approve("carol", scope, signer="eve")
+    scene.lacks(job)
+
+
+@pytest.mark.parametrize("twin", ["alice", "bob"])
+def test_a_second_name_with_the_same_keys_does_not_count(scene, twin):
+    scene.add(f"{twin}-2", twin)
+    scene.use(compiled(of=["bob", f"{twin}-2"]))
+    job, scope = scene.new_job()
+    scene.approve("bob", scope)
+    scene.lacks(job)
+    scene.approve(f"{twin}-2", scope, signer=twin)
+    scene.lacks(job)
+    scene.use(compiled(of=["bob", f"{twin}-2"], count=1))
+    job, scope = scene.new_job()
+    scene.approve("eve", scope, signer="bob")
+    scene.lacks(job)
+
+
+def test_an_approval_counts_once_it_is_decided_and_ends_with_an_undecided_refusal(scene):
+    job, scope = scene.new_job()
+    scene.approve("bob", scope)
+    approval, kept_back = scene.decision("carol", scope), scene.decision("carol", scope, not_after=2**40)
+    committee, request = scene.committee, scene.committee.owner_request(job)
+    committee.ledger.enter(approval)
+    show(committee, ["ch-1"], ["ch-1"])
+    scene.refuses(request, "APPROVAL", "policy")
+    show(committee)
+    scene.releases(job)
+    request = committee.owner_request(job)
+    committee.ledger.enter(scene.decision("carol", scope, refusal="a mistake"))
+    show(committee, ["ch-1"], ["ch-1"])
+    scene.refuses(request, "APPROVAL", "policy")
+    enter(committee, kept_back)
+    scene.lacks(job)
+
+
+def test_approvals_for_different_reasons_are_not_added(scene):
+    job, scope = scene.new_job()
+    scene.approve("bob", scope)
+    scene.approve("carol", scope, reason="curiosity")
+    scene.lacks(job)
+
+
+def test_a_policy_can_require_a_form_of_reason(scene):
+    scene.use(compiled(reason="INC-*"))
+    job, scope = scene.new_job()
+    scene.approve("bob carol", scope)
+    scene.lacks(job)
+    scene.approve("bob carol", scope, reason="INC-7")
+    scene.releases(job)
+
+
+def test_a_revoked_approver_no_longer_counts(scene, monkeypatch):
+    job, scope = scene.new_job()
+    scene.approve("bob carol", scope)
+    scene.releases(job)
+    subject, before = scene.people["carol"].public.fingerprint, Revocations.require_standing
+
+    def require_standing(self, target, name):
+        if (target, name) == ("owner", subject):
+            raise KeyquorumError(Reason.REVOKED, "revoked")
+        before(self, target, name)
+
+    monkeypatch.setattr(Revocations, "require_standing", require_standing)
+    scene.lacks(job)
+
+
+def test_named_keys_need_approvals_under_every_classification(scene):
+    scene.use(compiled(keys=["key-1"]))
+    scene.lacks(scene.new_job(classification="research")[0])
+
+
+def test_no_one_is_asked_if_something_else_denies_the_release_too(scene):
+    scene.use(compiled() + '@id("no") forbid (principal, action == Action::"release", resource);')
+    scene.refuses(scene.committee.owner_request(scene.new_job()[0]), "POLICY", "policy")
+
+
+def test_a_job_needs_the_approvals_of_its_data(scene):
+    scene.evidence = scene.committee.evidence(scene.worker, scene.people["eve"])
+    job = scene.job(classification="research")
+    grant = scene.grant()
+    enter(scene.committee, listing(scene, grant))
+    scene.refuses(scene.request(job=job, grant=grant), "APPROVAL")
+    scene.approve("bob carol", scene.asker.for_document(hashlib.sha256(manifest.payload(job)).hexdigest()))
+    assert scene.node.gate.release(scene.request(job=job, grant=grant)).custodian == "ch-1"
+
+
+def listing(scene, grant):
+    who, listed = scene.hospital.identity, (ListedGrant.of(Grant.peek(grant)),)
+    value = DataSetValue(
+        owner="hospital", identity=who.public, name="cohort", digest=scene.header.digest, grants=listed
+    )
+    return owners_change(scene.committee, who, value)
+
+
+def test_a_period_covers_one_asker_key_and_classification_until_its_end(scene):
+    job, _ = scene.new_job()
+    for wrong in (
+        scene.asker.for_period("key-2", "personal"),
+        scene.asker.for_period("key-1", "research"),
+        replace(scene.asker, identity=scene.people["eve"].public).for_period("key-1", "personal"),
+    ):
+        scene.approve("bob carol", wrong)
+    scene.lacks(job)
+    scene.approve("bob carol", scene.asker.for_period("key-1", "personal"), not_after=gate.START + 5)
+    scene.releases(job)
+    scene.releases(scene.new_job()[0])
+    scene.committee.clock.now = gate.START + 5
+    scene.lacks(job)
+
+
+def test_a_job_that_needs_approvals_is_not_refused_early():
+    engine, job = policies.engine(compiled()), policies.job(classification="personal")
+    require_possible(engine.policies, policies.situation(), job, [])
+    assert not engine.decide(policies.release(classification="personal")).permitted
+
+
+@pytest.mark.parametrize("wrong", [{"count": 5}, {"count": 0}, {"of": []}, {"of": ["Bob"]}, {"keys": ['"']}])
+def test_controls_that_could_never_be_met_or_name_no_one_are_refused(wrong):
+    with pytest.raises(KeyquorumError) as caught:
+        compiled(**wrong)
+    assert caught.value.reason is Reason.MALFORMED
