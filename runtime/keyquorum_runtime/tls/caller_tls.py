@@ -125,6 +125,10 @@ class CallerTls:
             if not same_names(old, new) or dates_of(new)[1] <= dates_of(old)[1]:
                 self._report(f"{self._peer} returned a certificate that does not replace {self._files.path.name}")
                 return
+            # The caller could not connect with it, and would have lost the one that works.
+            if not dates_of(new)[0] <= self._clock() < dates_of(new)[1]:
+                self._report(f"{self._peer} returned a certificate that is not valid now")
+                return
             self._files.replace(new)
             replace_file(self._files.path.resolve(), new)
         except KeyquorumError as error:

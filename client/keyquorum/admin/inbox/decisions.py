@@ -151,7 +151,9 @@ class Inbox:
 
         Raises ``STATE`` if another proposal waits. The change would either drop it, or sign it unseen.
         """
-        view = self.view()
+        return self._latest(self.view(), slot)
+
+    def _latest(self, view: OperatorView, slot: str) -> Document | None:
         pending = view.pending(slot)
         if pending and pending not in view.signed(slot):
             raise StateError(
@@ -237,7 +239,10 @@ class Inbox:
                 f"this request of {request} has other words",
                 next_step="Compare the words again. If they are right, someone else made this request: refuse it.",
             )
-        base, now = self.latest(MEMBERS), int(time.time())
+        base, now = self._latest(view, MEMBERS), int(time.time())
+        # The coordinator could keep this operator's proposal waiting. Its body would undo what was decided since.
+        if base and base in view.signed(MEMBERS) and base.replaces != view.replaced_by_next(MEMBERS, base.cluster_id):
+            base = view.base(MEMBERS)
         body = {**(base.body if base else {}), str(request): digest}
         made = Bulletin(request.cluster, MEMBERS, view.next_version(MEMBERS), now, now + 365 * _DAY, body)
         return self._propose(view, Document.peek(sign_bulletin(view.as_change(made), ())))

@@ -117,9 +117,21 @@ class OperatorView:
             return {}
         before, after = read_members(base.body) if base else {}, read_members(document.body)
         # The list that it replaces can have owners whom this operator has never seen.
-        unseen = document.replaces and (base is None or base.digest not in (document.replaces, document.digest))
+        unseen = not self._has_seen_predecessor(document, base)
+        if unseen and document.replaces:
+            before = {}  # that list may have replaced the keys that this operator knows
         changed = (name for name, digest in after.items() if before.get(name, "" if unseen else digest) != digest)
         return {name: words_of(after[name]) for name in changed if name.startswith("owner ")}
+
+    def _has_seen_predecessor(self, document: Document, base: Document | None) -> bool:
+        if base is not None and base.digest in (document.replaces, document.digest):
+            return True
+        if document.replaces:
+            return False
+        if document.cluster_id:  # the ledger's first list. Only an upgraded cluster had an earlier one
+            return all(each.roster.cluster_id for each in self.register.chain)
+        # A custodian takes only a higher version, so a hidden list leaves a gap.
+        return document.version <= 1 + (base.version if base else 0)
 
     def is_stale(self, change: Document) -> bool:
         """Whether the custodians have stated that the ledger would refuse this change."""
