@@ -285,6 +285,13 @@ PROGRAM = Program(
             },
         ),
         HelpSection(
+            "Secrets",
+            {
+                "approval": _APPROVAL,
+            },
+            folded=True,
+        ),
+        HelpSection(
             "Try it",
             {
                 "demo": _LOCAL._replace(summary="Start a cluster on this machine, run a job on it, and stop it."),
@@ -298,7 +305,6 @@ PROGRAM = Program(
                 "sign": Command(
                     "keyquorum.cli.operators.inbox:sign", "Add your signature to a file, or to what waits for you."
                 ),
-                "approval": _APPROVAL,
                 "cluster": _CLUSTER,
                 "key": _KEY,
                 "roster": _ROSTER,

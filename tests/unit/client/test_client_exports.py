@@ -16,6 +16,7 @@ from keyquorum.aio import AsyncClient
 from keyquorum.sync import Client
 
 NAMES = [
+    "ApprovalRecord",
     "AsyncClient",
     "CalendarEntry",
     "CeremonyRecord",
@@ -62,7 +63,6 @@ NAMES = [
     "ResultFiles",
     "ResultStatement",
     "Review",
-    "ApprovalRecord",
     "ReviewItem",
     "Revocations",
     "Roster",
@@ -85,6 +85,7 @@ NAMES = [
     "seal",
 ]
 METHODS = [
+    *("approval_ask", "approvals", "approve"),
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",
     "delete",
     "derive_key", "drill_cancel", "drill_report", "drill_run", "drills", "encrypt", "job", "jobs", "key", "key_create",
