@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final, Self, cast
@@ -74,7 +75,7 @@ class OwnerValue:
     @classmethod
     def of(cls, content: bytes) -> Self:
         """The value of a change that is known to be valid."""
-        return cast(Self, _value_of(cls, content))
+        return cast(Self, _value_of(cls.KIND, cls.read, content))
 
     def effect(self, change: Bulletin, state: State) -> Effect:
         """Raises :class:`RefusedError` if the change is void."""
@@ -92,8 +93,8 @@ class OwnerValue:
 
 
 @lru_cache(maxsize=64)
-def _value_of(kind: type[OwnerValue], content: bytes) -> OwnerValue:
+def _value_of(kind: str, read: Callable[[Bulletin], OwnerValue], content: bytes) -> OwnerValue:
     change = peek_bulletin(content)
-    if change.kind != kind.KIND:
-        raise MalformedError(Reason.BULLETIN, "the change has another kind", expected=kind.KIND, actual=change.kind)
-    return kind.read(change)
+    if change.kind != kind:
+        raise MalformedError(Reason.BULLETIN, "the change has another kind", expected=kind, actual=change.kind)
+    return read(change)
