@@ -22,7 +22,17 @@ from keyquorum_core.job.options import DESTINATION
 from keyquorum_core.job.service import ANYWHERE
 from keyquorum_core.policy.lists import LIST_KINDS
 
-__all__ = ["AMD", "CEREMONIES", "GENERATIONS", "Approving", "Control", "Controls", "Inspected", "Preparation", "read_controls"]
+__all__ = [
+    "AMD",
+    "CEREMONIES",
+    "GENERATIONS",
+    "Approving",
+    "Control",
+    "Controls",
+    "Inspected",
+    "Preparation",
+    "read_controls",
+]
 
 _CLASSIFICATION: Final = re.compile(r"[a-z0-9-]{1,32}", re.ASCII)
 _NAME: Final = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,46}[a-z0-9])?", re.ASCII)

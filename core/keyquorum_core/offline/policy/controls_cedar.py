@@ -11,7 +11,15 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from keyquorum_core.job.service import ANYWHERE
-from keyquorum_core.offline.policy.controls import AMD, GENERATIONS, Approving, Control, Controls, Inspected, Preparation
+from keyquorum_core.offline.policy.controls import (
+    AMD,
+    GENERATIONS,
+    Approving,
+    Control,
+    Controls,
+    Inspected,
+    Preparation,
+)
 
 __all__ = ["compile_controls"]
 

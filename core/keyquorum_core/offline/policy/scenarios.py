@@ -25,10 +25,10 @@ from typing import Any, Final
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.policy.approvals import with_approvals
-from keyquorum_core.policy.facts import Approvals
 from keyquorum_core.policy.engine import Decision, PolicyEngine
 from keyquorum_core.policy.facts import (
     NEVER_INSPECTED,
+    Approvals,
     DataFacts,
     Entity,
     JobFacts,
