@@ -59,6 +59,9 @@ if TYPE_CHECKING:
     from keyquorum.data.file import DataFile
     from keyquorum.data.keys import DataKey
     from keyquorum.data.sealed.sealing import seal
+    from keyquorum.data.small.blocking import Cipher
+    from keyquorum.data.small.cipher import AsyncCipher, WrappedKey
+    from keyquorum.data.small.epochs import CipherEpoch, CipherState
     from keyquorum.data.store import DataSet
     from keyquorum.functions.decorator import JobFunction, job
     from keyquorum.jobs.approvals.requests import ApprovalRecord
@@ -93,10 +96,14 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ApprovalRecord",
+    "AsyncCipher",
     "AsyncClient",
     "CalendarEntry",
     "CeremonyRecord",
     "CertificateOffers",
+    "Cipher",
+    "CipherEpoch",
+    "CipherState",
     "Client",
     "ClusterStatus",
     "CustodianHealth",
@@ -153,6 +160,7 @@ __all__ = [
     "TelemetryRecord",
     "UnavailableError",
     "WorkerInfo",
+    "WrappedKey",
     "__version__",
     "aio",
     "connect",
@@ -188,6 +196,9 @@ _HOMES = {
     "keyquorum.data.file": ("DataFile",),
     "keyquorum.data.keys": ("DataKey",),
     "keyquorum.data.sealed.sealing": ("seal",),
+    "keyquorum.data.small.blocking": ("Cipher",),
+    "keyquorum.data.small.cipher": ("AsyncCipher", "WrappedKey"),
+    "keyquorum.data.small.epochs": ("CipherEpoch", "CipherState"),
     "keyquorum.data.store": ("DataSet",),
     "keyquorum.functions.decorator": ("JobFunction", "job"),
     "keyquorum.jobs.grants.named_data": ("GrantRecord",),

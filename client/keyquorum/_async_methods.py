@@ -442,8 +442,7 @@ class AsyncMethods:
         """Derive a key for the owner's own data. ``purpose`` is ``tokenize`` or ``data``.
 
         The result is always the same for the same owner, purpose, name, key and epoch. ``epoch`` defaults to the newest
-        epoch of ``key``. Store its number (:attr:`KeyRecord.epoch`) with the data: you need it to derive the same key
-        again.
+        epoch of ``key``. Store the result's ``epoch`` with the data: you need it to derive the same key again.
 
         ``key_check`` is the key check of an earlier call for the same key. The new result must match it. Without it,
         enough custodians must answer to confirm the key; otherwise this raises :class:`UnavailableError`

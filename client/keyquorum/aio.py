@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from types import TracebackType
 from typing import Self
+from weakref import WeakSet
 
 from keyquorum._async_methods import AsyncMethods
 from keyquorum.admin.inbox.joining import present_profile
@@ -26,6 +27,7 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import CONFIRM_GRACE, Session
 from keyquorum.data.methods import DataMethods
+from keyquorum.data.small.cipher import DEFAULT_NAME, DEFAULT_STOCK, AsyncCipher
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.jobs.approvals.methods import ApprovalMethods
 from keyquorum.jobs.grants.methods import GrantMethods
@@ -68,6 +70,7 @@ class AsyncClient(AsyncMethods):
         self._data = DataMethods(session)
         self._storage = StorageMethods(session)
         self._admin = AdminMethods(session)
+        self._ciphers = WeakSet[AsyncCipher]()
 
     def __repr__(self) -> str:
         return f"AsyncClient({self.profile.cluster} at {self.profile.coordinator}, {self.profile.callers()})"
@@ -80,8 +83,30 @@ class AsyncClient(AsyncMethods):
     ) -> None:
         await self.close()
 
+    def cipher(
+        self,
+        key: str,
+        *,
+        name: str = DEFAULT_NAME,
+        classification: str,
+        export_control: str = "",
+        reuse: Duration = 0,
+        stock: int = DEFAULT_STOCK,
+    ) -> AsyncCipher:
+        """Return a cipher for small secrets, such as passwords, fields and data keys. This asks no one yet.
+
+        A ciphertext opens only with the same ``key``, ``name``, ``classification`` and ``export_control``. ``reuse`` is
+        how long this process may keep a slot's key, at most a day. With 0, a quorum decides on every call. ``stock`` is
+        the number of confirmed slots to keep for times when a custodian is away.
+        """
+        made = AsyncCipher(self._session, key, name, (classification, export_control), reuse, stock)
+        self._ciphers.add(made)
+        return made
+
     async def close(self) -> None:
         """Close the connections and forget the keys. Calling it again is harmless."""
+        for each in list(self._ciphers):
+            each.close()
         await self._session.close()
 
 

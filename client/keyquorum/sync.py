@@ -22,6 +22,8 @@ from keyquorum.cluster.connection import check_process
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import CONFIRM_GRACE
+from keyquorum.data.small.blocking import Cipher
+from keyquorum.data.small.cipher import DEFAULT_NAME, DEFAULT_STOCK
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 
 __all__ = ["Client", "connect"]
@@ -64,6 +66,27 @@ class Client(SyncMethods):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+    def cipher(
+        self,
+        key: str,
+        *,
+        name: str = DEFAULT_NAME,
+        classification: str,
+        export_control: str = "",
+        reuse: Duration = 0,
+        stock: int = DEFAULT_STOCK,
+    ) -> Cipher:
+        """Return a cipher for small secrets, such as passwords, fields and data keys. This asks no one yet.
+
+        A ciphertext opens only with the same ``key``, ``name``, ``classification`` and ``export_control``. ``reuse`` is
+        how long this process may keep a slot's key, at most a day. With 0, a quorum decides on every call. ``stock`` is
+        the number of confirmed slots to keep for times when a custodian is away.
+        """
+        made = self._async.cipher(
+            key, name=name, classification=classification, export_control=export_control, reuse=reuse, stock=stock
+        )
+        return Cipher(made, self._run)
 
     def _running_loop(self) -> asyncio.AbstractEventLoop:
         """Start the background thread at the first call, so that a client can be made before a fork."""

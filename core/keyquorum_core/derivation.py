@@ -210,6 +210,8 @@ class DerivedKey:
     """SECRET, 32 bytes."""
     key_check: bytes
     """Public, 16 bytes: see :func:`key_check`."""
+    epoch: int = field(default=0, compare=False)
+    """The epoch of a key from the client's ``derive_key``. It is 0 elsewhere."""
 
     def purpose_key(self, name: str) -> bytes:
         """The 32-byte key for one of :data:`PURPOSES`. Raises :class:`MalformedError` for any other name."""

@@ -5,6 +5,7 @@
 - ``formats``: one module for each format
 - ``file``: describes a data set in a file
 - ``keys``: a data key, which encrypts and decrypts without the custodians
+- ``small``: encrypts small secrets
 - ``sealed``: seals and opens the bytes of a data set
 - ``storage_methods``: the client's methods that keep data available
 - ``store``: data sets in the coordinator's store

@@ -15,6 +15,7 @@ from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.owners import (
     MAX_LISTED,
+    CipherValue,
     DataSetValue,
     ListedGrant,
     ListedService,
@@ -36,7 +37,7 @@ __all__ = ["Listing", "require_meant"]
 _ATTEMPTS: Final = 12
 _WHEN_DECIDED: Final = "Its grants end everywhere once the missing custodians are back. Then repeat the command."
 _LOG = logging.getLogger("keyquorum")
-_Value = TypeVar("_Value", DataSetValue, ServiceValue)
+_Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue)
 _Listed = TypeVar("_Listed", ListedGrant, ListedService)
 
 
@@ -171,6 +172,15 @@ class Listing:
         if (latest := max((each.issued_at for each in listed), default=0)) > now:
             await self._withdraw(value, latest, what)
         return bool(listed)
+
+    # -- small secrets -------------------------------------------------------------------------------------------------
+
+    async def oldest(self, key_id: str, name: str, epoch: int) -> None:
+        """Set the oldest epoch that may decrypt. Raises ``NO_QUORUM`` unless that is decided."""
+        empty = CipherValue(owner=self._owner.name, identity=self._owner.identity.public, key_id=key_id, name=name)
+        what = f"the oldest epoch of {name}"
+        if not await self._update(empty, lambda value, _: replace(value, oldest=epoch), what):
+            raise _unconfirmed(what, Confirmation(Outcome.UNKNOWN, {}, applied=True), "Repeat the command.")
 
     # -- inside --------------------------------------------------------------------------------------------------------
 

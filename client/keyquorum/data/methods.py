@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
@@ -48,8 +49,7 @@ class DataMethods:
         """Derive a key for the owner's own data. ``purpose`` is ``tokenize`` or ``data``.
 
         The result is always the same for the same owner, purpose, name, key and epoch. ``epoch`` defaults to the newest
-        epoch of ``key``. Store its number (:attr:`KeyRecord.epoch`) with the data: you need it to derive the same key
-        again.
+        epoch of ``key``. Store the result's ``epoch`` with the data: you need it to derive the same key again.
 
         ``key_check`` is the key check of an earlier call for the same key. The new result must match it. Without it,
         enough custodians must answer to confirm the key; otherwise this raises :class:`UnavailableError`
@@ -74,7 +74,7 @@ class DataMethods:
         record, opened = await key_requests.with_epoch(self._session, key, epoch, look_up, ask)
         if key_check is None:
             key_requests.require_confirmed(opened, purpose, record.quorum.ids)
-        return opened.key
+        return replace(opened.key, epoch=record.epoch)
 
     @opens
     async def data_key(

@@ -21,6 +21,7 @@ from keyquorum_core.encoding.members import (
     KeyId,
     Time,
     check_members,
+    integer,
     nested,
     records,
     text,
@@ -28,13 +29,14 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.data_notice import DataNotice
+from keyquorum_core.job.data_notice import SLOTS_PREFIX, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 
 __all__ = [
     "KINDS",
     "MAX_CHANGE",
     "MAX_LISTED",
+    "CipherValue",
     "DataSetValue",
     "ListedGrant",
     "ListedService",
@@ -42,9 +44,11 @@ __all__ = [
     "OwnerValue",
     "ServiceValue",
     "Withdrawal",
+    "cipher_topic",
     "ended",
     "granted",
     "judge_owners",
+    "kept",
     "open_owners",
     "replaced",
     "withdrawn",
@@ -66,6 +70,16 @@ def withdrawn(owner: PublicIdentity, service: str) -> Topic:
 def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic:
     """The mark that means the time of the latest listed grant. It ends earlier grants that were never listed."""
     return Topic("granted", f"{data_sha256}/{to}", owner)
+
+
+def kept(owner: PublicIdentity, key_id: str, epoch: int, file_id: str) -> Topic:
+    """The mark that means ``NUMBER/CHANGE`` of the notice that counts for an owner's small ciphertexts."""
+    return Topic("kept", f"{key_id}/{epoch}/{file_id}", owner)
+
+
+def cipher_topic(owner: PublicIdentity, key_id: str, name: str) -> Topic:
+    """The topic that means the oldest epoch that may decrypt the small ciphertexts with this name."""
+    return Topic(CipherValue.KIND, f"{key_id}/{name}", owner)
 
 
 def replaced(owner: PublicIdentity, name: str) -> Topic:
@@ -167,6 +181,24 @@ class ServiceValue(OwnerValue):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class CipherValue(OwnerValue):
+    """The oldest epoch that may decrypt the small ciphertexts with this name."""
+
+    KIND: ClassVar[str] = "cipher"
+
+    key_id: KeyId
+    name: KeyId
+    oldest: Annotated[int, integer(1)] = 1
+
+    @property
+    def topic(self) -> Topic:
+        return cipher_topic(self.identity, self.key_id, self.name)
+
+    def effect(self, change: Bulletin, state: State) -> Effect:
+        return Effect(self.topic, OwnerValue.effect(self, change, state).digest, str(self.oldest))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Withdrawal(OwnerValue):
     """Ends the grants or services in ``ends``. With ``service``, it also ends all services of that name that were
     issued until its own ``issued_at``, whenever they enter the ledger."""
@@ -210,11 +242,22 @@ class Notice(OwnerValue):
         if before is not None and before.means == ERASED:
             raise too_late(self.notice)
         require_in_time(change, state)
-        return Effect(self.topic, change.digest)
+        return Effect(self.topic, change.digest, marks=self._marks(state))
+
+    def _marks(self, state: State) -> dict[Topic, str]:
+        notice, marks = self.notice, {}
+        for file_id in (each for each in notice.files if each.startswith(SLOTS_PREFIX)):
+            mark = kept(self.identity, notice.key_id, notice.epoch, file_id)
+            before = state.newest(mark)
+            number, _, word = ("0" if before is None else before.means).partition("/")
+            # Notices can enter in any order. The mark must mean the one that custodians count.
+            if (notice.number, notice.change) > (int(number), word):
+                marks[mark] = f"{notice.number}/{notice.change}"
+        return marks
 
 
 KINDS: Final[dict[str, type[OwnerValue]]] = {
-    each.KIND: each for each in (DataSetValue, ServiceValue, Withdrawal, Notice, ApprovalRequest, Approval)
+    each.KIND: each for each in (DataSetValue, ServiceValue, CipherValue, Withdrawal, Notice, ApprovalRequest, Approval)
 }
 
 

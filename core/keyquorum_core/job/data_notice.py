@@ -21,6 +21,7 @@ from keyquorum_core.encoding.members import (
     texts,
 )
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX
+from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.times import moment
 
@@ -30,7 +31,9 @@ __all__ = [
     "MAX_FILES",
     "POSTPONE",
     "REGISTER",
+    "SLOTS_PREFIX",
     "DataNotice",
+    "slots_file",
 ]
 
 REGISTER: Final = "register"
@@ -39,7 +42,14 @@ POSTPONE: Final = "postpone"
 MAX_FILES: Final = 1000
 LONGEST_POSTPONEMENT: Final = 366 * 86400
 """The most seconds from a notice to the date that it asks for. The owner can ask again; operators can always decide."""
+SLOTS_PREFIX: Final = b"kq-slots".hex()
+"""The beginning of each :func:`slots_file`."""
 _SKEW: Final = 300
+
+
+def slots_file(owner: str, name: str) -> str:
+    """The file id that stands for all small ciphertexts of an owner with this name."""
+    return (SLOTS_PREFIX + H("keyquorum/v1/slots-file", owner.encode(), name.encode()).hex())[:64]
 
 
 @dataclass(frozen=True, slots=True)

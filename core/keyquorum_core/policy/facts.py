@@ -61,6 +61,7 @@ NEVER_INSPECTED: Final = 2**53 - 1
 _LEFT_OUT: Final[Mapping[str, object]] = {
     "images": (),
     "processors": (),
+    "slots": 0,
     "inspected_by": "",
     "inspection_age_days": NEVER_INSPECTED,
 }
@@ -181,6 +182,7 @@ class JobFacts:
     pipelines: tuple[str, ...] = ()
     columns: tuple[str, ...] = ()
     epsilon_micro: int = 0
+    slots: int = 0
     egress: tuple[str, ...] = ()
     """Not an attribute: each destination is a request of its own."""
 
@@ -211,6 +213,7 @@ class JobFacts:
                 key=manifest.key_id,
                 epoch=manifest.epoch,
                 lifetime_seconds=manifest.not_after - manifest.not_before,
+                slots=manifest.slot_count,
             )
         prepared = {entry.subject for entry in manifest.provenance}
         return JobFacts(

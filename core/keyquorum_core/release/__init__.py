@@ -5,5 +5,8 @@
 - ``answers``: combines the custodians' answers, and finds wrong ones
 - ``clocks``: says whose clock is wrong
 - ``key_request``: asks for a key for the owner's own data
+- ``slots``: keys for small ciphertexts, many in one request
+- ``ciphertext``: bytes under the key of one slot
+- ``slot_answers``: combines the answers for slots
 - ``presentation``: the worker's signature on its evidence
 """

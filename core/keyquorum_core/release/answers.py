@@ -37,11 +37,11 @@ from keyquorum_core.release.protocol import (
     window_in_words,
 )
 
-__all__ = ["Answers", "by_custodian", "check_leaf", "check_shown", "in_words"]
+__all__ = ["MAY_PASS", "Answers", "by_custodian", "check_leaf", "check_shown", "in_words"]
 
 _MAX_VALUE = 300
 _NOT_ASKED = frozenset({Reason.UNAVAILABLE, Reason.TIMEOUT})
-_MAY_PASS = _NOT_ASKED | {Reason.STALE, Reason.LEDGER_CONFLICT, Reason.LEDGER_UNWITNESSED}
+MAY_PASS = _NOT_ASKED | {Reason.STALE, Reason.LEDGER_CONFLICT, Reason.LEDGER_UNWITNESSED}
 """Refusals that may disappear with a new request, or after some time."""
 
 
@@ -97,6 +97,8 @@ class Answers:
 
     With ``parts``, the answers are enough only when they also open these data sets.
     """
+
+    WHAT = "the job's key"
 
     def __init__(
         self,
@@ -186,24 +188,29 @@ class Answers:
         except KeyquorumError as error:
             self.rejected[answer.custodian] = error
             return
+        if self._count(answer, self._leaf[1]):
+            self.answered.append(answer.custodian)
+            self.rejected.pop(answer.custodian, None)
+            self.refused.pop(answer.custodian, None)
+
+    def _count(self, answer: Answer, leaf_hash: bytes) -> bool:
+        """Opens a verified answer. Returns False if its custodian may answer again."""
         try:
-            share = open_share(answer, self._recipient, self._leaf[1], self._quorum, with_parts=self.parts is not None)
+            share = open_share(answer, self._recipient, leaf_hash, self._quorum, with_parts=self.parts is not None)
         except KeyquorumError as error:
             # The custodian signed exactly this ciphertext, so the error is its own.
             self._combiner.reject(answer.custodian, f"{error.reason}: {error.message}")
-        else:
-            try:
-                if self.parts is not None and (wrong := self.parts.add(share.parts)):
-                    self._combiner.reject(answer.custodian, wrong)
-            except KeyquorumError as error:
-                self.rejected[answer.custodian] = error
-                return
-            self._combiner.add(answer.custodian, share.contributions)
-            self._stated[answer.custodian] = share.lease
-            self._compare_terms(share.lease)
-        self.answered.append(answer.custodian)
-        self.rejected.pop(answer.custodian, None)
-        self.refused.pop(answer.custodian, None)
+            return True
+        try:
+            if self.parts is not None and (wrong := self.parts.add(share.parts)):
+                self._combiner.reject(answer.custodian, wrong)
+        except KeyquorumError as error:
+            self.rejected[answer.custodian] = error
+            return False
+        self._combiner.add(answer.custodian, share.contributions)
+        self._stated[answer.custodian] = share.lease
+        self._compare_terms(share.lease)
+        return True
 
     def _compare_terms(self, latest: LeaseTerms) -> None:
         """Blames custodians whose shares have wrong terms. Without a certificate, the terms of a quorum are right."""
@@ -280,7 +287,7 @@ class Answers:
         """Whether another request may bring answers that are still missing."""
         errors = [*self.refused.values(), *self.rejected.values()]
         silent = set(self._quorum.ids) - set(self.answered) - set(self.refused) - set(self.rejected)
-        return bool(silent) or any(error.reason in _MAY_PASS for error in errors)
+        return bool(silent) or any(error.reason in MAY_PASS for error in errors)
 
     def failure(self) -> KeyquorumError:
         """The error that says why there is no key, with the reason of each custodian that did not contribute.
@@ -333,7 +340,7 @@ class Answers:
         kind = RefusedError if contradicted else UnavailableError
         return kind(
             Reason.BLAME if contradicted else Reason.NO_QUORUM,
-            "no quorum of custodians gave the job's key: " + (by_custodian(details) or missing_words),
+            f"no quorum of custodians gave {self.WHAT}: " + (by_custodian(details) or missing_words),
             expected=self._quorum.words(),
             actual=f"answers of {', '.join(sorted(self.answered)) or 'no custodian'}: {missing_words}",
             next_step=step,

@@ -31,14 +31,16 @@ from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
-from keyquorum_core.job.manifest import KEY_PURPOSES, Manifest
+from keyquorum_core.job.manifest import DATA_PURPOSE, KEY_PURPOSES, Manifest
 from keyquorum_core.release.job_binding import JobBinding
+from keyquorum_core.release.slots import MAX_SLOTS, SLOT_BYTES, Scope, new_slots, split
 from keyquorum_core.times import between, duration, moment
 
 __all__ = [
     "KEY_PURPOSES",
     "KEY_REQUEST_TYPE",
     "KEY_REQUEST_TYPE_2",
+    "KEY_REQUEST_TYPE_3",
     "MAX_REQUEST_LIFETIME",
     "KeyRequest",
     "SignedRequest",
@@ -53,6 +55,8 @@ __all__ = [
 KEY_REQUEST_TYPE: Final = "application/vnd.keyquorum.key-request.v1+json"
 KEY_REQUEST_TYPE_2: Final = "application/vnd.keyquorum.key-request.v2+json"
 """The type of a request for new data."""
+KEY_REQUEST_TYPE_3: Final = "application/vnd.keyquorum.key-request.v3+json"
+"""The type of a request with any later member."""
 MAX_REQUEST_LIFETIME: Final = 24 * 3600
 """The longest time from ``not_before`` to ``not_after``, in seconds."""
 
@@ -76,6 +80,7 @@ class KeyRequest(JsonRecord, SignedRecord):
     PAYLOAD_TYPES: ClassVar[tuple[str, ...]] = (
         KEY_REQUEST_TYPE,
         KEY_REQUEST_TYPE_2,
+        KEY_REQUEST_TYPE_3,
     )
     MAX_BYTES: ClassVar[int] = 448 << 10
 
@@ -95,11 +100,19 @@ class KeyRequest(JsonRecord, SignedRecord):
     """16 random bytes in hex. They make each request a separate release in the ledger."""
     new_data: Annotated[bool, optional(Kind("true", lambda value: value is True), False)] = False
     """Whether the owner will protect new data with this epoch. A retired epoch refuses that."""
+    slots: Annotated[bytes, optional(binary(MAX_SLOTS * SLOT_BYTES, SLOT_BYTES), b"")] = b""
+    """If given, the request is for the keys of these slots instead of one key. For new data, these are tickets."""
 
     def __post_init__(self) -> None:
         JsonRecord.__post_init__(self)
         if "+" not in suite_of(self.owner_hpke):  # a nested key is checked when it is used: a reader may lack liboqs
             check_public(self.owner_hpke)
+        if self.slots and (self.purpose != DATA_PURPOSE or len(set(split(self.slots))) * SLOT_BYTES != len(self.slots)):
+            raise MalformedError(
+                Reason.MALFORMED,
+                "bad slots in a key request",
+                expected=f"the purpose {DATA_PURPOSE}, and different slots of {SLOT_BYTES} bytes",
+            )
         latest = self.not_before + MAX_REQUEST_LIFETIME
         if not self.not_before < self.not_after <= latest or self.issued_at >= self.not_after:
             raise MalformedError(
@@ -116,7 +129,26 @@ class KeyRequest(JsonRecord, SignedRecord):
 
     @property
     def payload_type(self) -> str:
+        if self.slots:
+            return KEY_REQUEST_TYPE_3
         return KEY_REQUEST_TYPE_2 if self.new_data else KEY_REQUEST_TYPE
+
+    @property
+    def asker(self) -> PublicIdentity:
+        """The identity that signs the request."""
+        return self.owner_identity
+
+    @property
+    def scope(self) -> Scope:
+        return Scope(self.key_id, self.owner, self.name, self.classification, self.export_control)
+
+    @property
+    def slot_count(self) -> int:
+        return len(self.slots) // SLOT_BYTES
+
+    def slot_ids(self) -> list[bytes]:
+        """The slots whose keys are released, in order."""
+        return new_slots(self.asker, split(self.slots)) if self.new_data else split(self.slots)
 
     def context(self) -> bytes:
         """The derivation context of the key, 32 bytes."""
@@ -162,7 +194,8 @@ class SignedRequest:
         document, digest = self.document, manifests.subject(self.payload)
         job = manifests.job_id(self.payload)
         if isinstance(document, KeyRequest):
-            about = key_subject(document.owner, document.name)
+            # No key is derived in the context of a request for slots. It only names their contributions.
+            about = digest if document.slots else key_subject(document.owner, document.name)
             return JobBinding(job, digest, document.key_id, document.epoch, document.purpose, about)
         return JobBinding(job, digest, document.key_id, document.epoch)
 

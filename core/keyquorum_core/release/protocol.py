@@ -33,6 +33,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.options import EGRESS, MAX_DATA_SETS
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import AHEAD, compared
+from keyquorum_core.release.slots import MAX_SLOTS
 from keyquorum_core.times import between, duration, moment
 
 __all__ = [
@@ -101,6 +102,8 @@ class Leaf:
     """The digests of the data sets that go to the worker, sorted. The member is left out if there are none."""
     egress: tuple[str, ...] = ()
     """The destinations in the job's manifest. The member is left out if there are none."""
+    slots: int = 0
+    """The number of slots in a key request. The member is left out if there are none."""
 
     NO_EVIDENCE = hashlib.sha256(b"").hexdigest()
 
@@ -115,6 +118,7 @@ class Leaf:
         check(KEY_ID, self.key_id, "key id")
         within(self.epoch, "epoch")
         within(self.time, "time")
+        within(self.slots, "number of slots", 0, MAX_SLOTS)
         if self.type != LEAF_TYPE or self.recipient not in ("owner", "worker"):
             raise MalformedError(
                 Reason.LEAF,
@@ -134,11 +138,13 @@ class Leaf:
         """RFC 8785 JSON. Written by hand because this is on the release path. No value needs escaping."""
         data = '"data":["' + '","'.join(self.data) + '"],' if self.data else ""
         egress = '"egress":["' + '","'.join(self.egress) + '"],' if self.egress else ""
+        slots = f'"slots":{self.slots},' if self.slots else ""
         return (
             f'{{{data}"development":{"true" if self.development else "false"},{egress}"epoch":{self.epoch},'
             f'"evidence_sha256":"{self.evidence_sha256}","job_id":"{self.job_id}",'
             f'"key_id":"{self.key_id}","manifest_sha256":"{self.manifest_sha256}","recipient":"{self.recipient}",'
-            f'"recipient_sha256":"{self.recipient_sha256}","time":{self.time},"type":"{self.type}"}}'  # for programs
+            f'"recipient_sha256":"{self.recipient_sha256}",{slots}'
+            f'"time":{self.time},"type":"{self.type}"}}'  # for programs
         ).encode()
 
     def hash(self) -> bytes:
@@ -170,6 +176,7 @@ class Leaf:
             type=fields.text("type"),
             egress=EGRESS.read(fields, "egress") if "egress" in fields else (),
             data=fields.texts("data", max_items=MAX_DATA_SETS) if "data" in fields else (),
+            slots=fields.integer("slots") if "slots" in fields else 0,
         )
         fields.done()
         if leaf.to_bytes() != data:

@@ -31,7 +31,7 @@ from keyquorum_core.ceremony.parts import (
     parts_header,
     seal_parts,
 )
-from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.states import Kind, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import peek_payload
@@ -44,6 +44,7 @@ from keyquorum_custodian.ceremonies.context import CeremonySeat, check_move, che
 from keyquorum_custodian.ceremonies.make_checks import stale
 from keyquorum_custodian.keys.epochs import hold
 from keyquorum_custodian.keystore.records import ACTIVE, RETIRED, CeremonyRow, EpochRow
+from keyquorum_custodian.trust.data_notices import require_no_slots
 
 __all__ = ["Making", "Shared"]
 
@@ -106,6 +107,10 @@ class Making:
             return _decode_shared(stored)
         plan = seat.plan(row, State.SHARED)
         parts, answer = await seat.work(self._draw, plan, keys)
+        absent = sorted(set(plan.quorum.ids) - set(_header(answer.header).keys))
+        if absent and plan.ordered_by is OrderedBy.POLICY:
+            # A rotation retires the stock of confirmed slots. Without these custodians, there would be no new one.
+            require_no_slots(seat.keystore, plan, absent)
         with seat.keystore.transaction():
             seat.keystore.insert_parts(row, parts)
             seat.keystore.move_ceremony(row.ceremony_id, State.SHARED, seat.now())

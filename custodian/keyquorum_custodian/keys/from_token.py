@@ -7,21 +7,24 @@ module compute, and repeats the request with the result.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from keyquorum_custodian.keys.epochs import CONTRIBUTION_LABEL, HeldEpoch
 
-__all__ = ["Computed", "TokenNeeded", "contributions"]
+__all__ = ["Computed", "TokenNeeded", "columns", "contributions"]
 
 Computed = Mapping[bytes, Mapping[int, bytes]]
 """The module's results: for each context, the contributions by seed index."""
 
 
 class TokenNeeded(Exception):  # noqa: N818 - not an error
-    """The hardware module must compute the contributions for this epoch and context."""
+    """The hardware module must compute the contributions for this epoch and context.
 
-    def __init__(self, epoch: HeldEpoch, context: bytes) -> None:
+    With ``slots``, it computes for each of these contexts instead, and ``context`` names the joined results."""
+
+    def __init__(self, epoch: HeldEpoch, context: bytes, slots: Sequence[bytes] = ()) -> None:
         super().__init__()
+        self._contexts = slots or (context,)
         self.context = context
         self._epoch = epoch
 
@@ -31,8 +34,9 @@ class TokenNeeded(Exception):  # noqa: N818 - not an error
         with self._epoch.lease():
             seeds = dict(self._epoch._kept)
             token = next(iter(seeds.values())).token
-            work = token.macs([seed.key_id for seed in seeds.values()], CONTRIBUTION_LABEL + self.context)
-            return dict(zip(seeds, await token.session.ask(work), strict=True))
+            ids = [seed.key_id for seed in seeds.values()]
+            rows = [await token.session.ask(token.macs(ids, CONTRIBUTION_LABEL + each)) for each in self._contexts]
+            return {index: b"".join(row[at] for row in rows) for at, index in enumerate(seeds)}
 
 
 def contributions(epoch: HeldEpoch, context: bytes, computed: Computed | None) -> Mapping[int, bytes]:
@@ -42,4 +46,14 @@ def contributions(epoch: HeldEpoch, context: bytes, computed: Computed | None) -
         return epoch.contributions(context)
     if context not in computed:
         raise TokenNeeded(epoch, context)
+    return computed[context]
+
+
+def columns(epoch: HeldEpoch, context: bytes, slots: Sequence[bytes], computed: Computed | None) -> Mapping[int, bytes]:
+    """As :func:`contributions`, for the contexts in ``slots``. Each seed's contributions are joined."""
+    if computed is None or not epoch._kept:
+        rows = [epoch.contributions(each) for each in slots]
+        return {index: b"".join([row[index] for row in rows]) for index in rows[0]}
+    if context not in computed:
+        raise TokenNeeded(epoch, context, slots)
     return computed[context]

@@ -23,6 +23,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.ledger.cosignatures import Cosigner
+from keyquorum_core.release.protocol import Leaf
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.keystore import schema
 from keyquorum_custodian.keystore.database import RECORD, blob, connect, number, storage
@@ -315,14 +316,15 @@ class Keystore(SeedRecords):
         )
         return bool(rows) and number(rows[0][0]) <= by
 
-    def releases_since(self, since: int) -> list[tuple[str, int]]:
-        """``(owner, unix time)`` of the releases at or after ``since``, oldest first."""
-        out: list[tuple[str, int]] = []
+    def releases_since(self, since: int) -> list[tuple[str, int, int]]:
+        """``(owner, unix time, number of keys)`` of the releases at or after ``since``, oldest first."""
+        out: list[tuple[str, int, int]] = []
+        query = "SELECT owner, released_at, leaf FROM releases ORDER BY number DESC"
         with storage(self.path):
-            for owner, time in self._db.execute("SELECT owner, released_at FROM releases ORDER BY number DESC"):
+            for owner, time, leaf in self._db.execute(query):
                 if time < since:
                     break
-                out.append((str(owner), number(time)))
+                out.append((str(owner), number(time), Leaf.parse(leaf).slots if b'"slots":' in leaf else 1))
         return out[::-1]
 
     def save_appraisals(

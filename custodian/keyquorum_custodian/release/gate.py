@@ -44,11 +44,12 @@ from keyquorum_core.release.protocol import (
     share_info,
     sign_answer,
 )
+from keyquorum_core.release.slots import encode_columns
 from keyquorum_core.revocations import Revocations
 from keyquorum_core.times import moment
 from keyquorum_custodian.canary import Canary, Falsify
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
-from keyquorum_custodian.keys.from_token import Computed
+from keyquorum_custodian.keys.from_token import Computed, columns
 from keyquorum_custodian.keys.from_token import contributions as contributions_of
 from keyquorum_custodian.keystore.database import Group
 from keyquorum_custodian.keystore.restore_state import RestoreState
@@ -67,6 +68,7 @@ from keyquorum_custodian.release.quota import Quota
 from keyquorum_custodian.release.revocations import Withdrawn
 from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.release.services import check_service
+from keyquorum_custodian.release.slots import check_slots
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.trust.owners import Owners
 
@@ -224,7 +226,7 @@ class Gate:
         request. Without ``computed``, this method asks the module itself, and waits.
         """
         outcomes: list[Answer | Exception] = []
-        recorded: list[tuple[int, Group, str, int]] = []
+        recorded: list[tuple[int, Group, _Case, bool]] = []
         for request in requests:
             case = _Case(request, int(self._clock()))
             try:
@@ -235,15 +237,15 @@ class Gate:
                 outcomes.append(error)
                 continue
             if new:
-                self._quota.count(case.verified.manifest.owner, case.now)
-            recorded.append((len(outcomes), group, case.verified.manifest.owner if new else "", case.now))
+                self._quota.count(case.verified.manifest.owner, case.now, case.leaf.slots or 1)
+            recorded.append((len(outcomes), group, case, new))
             outcomes.append(answer)
         self._keystore.settle()
-        for position, group, owner, now in recorded:
+        for position, group, case, new in recorded:
             if group.error is not None:
                 outcomes[position] = group.error
-                if owner:
-                    self._quota.discount(owner, now)
+                if new:
+                    self._quota.discount(case.verified.manifest.owner, case.now, case.leaf.slots or 1)
         return outcomes
 
     def _judge(self, case: _Case) -> None:
@@ -388,6 +390,13 @@ class Gate:
             # The coordinator could call an epoch the newest whose seeds were stolen.
             case.epoch.require_active()
 
+    def _check_slots(self, case: _Case) -> None:
+        """The answer has room for the request's slots, and their owner still allows the epoch."""
+        signed = case.verified.manifest
+        if isinstance(signed, KeyRequest) and signed.slots:
+            # Anyone who may ask for slots could ask under any epoch that was ever used.
+            check_slots(signed, len(case.epoch.indices), self._reader.changes, with_data=bool(case.request.data))
+
     def _check_recipient(self, case: _Case) -> None:
         """The recipient may get the share.
 
@@ -498,7 +507,7 @@ class Gate:
         """The owner has not reached the hourly limit. A leaf that was already answered is not counted again."""
         try:
             # A thief of an owner's key could fetch the keys of all its jobs at once.
-            self._quota.check(case.verified.manifest.owner, case.now)
+            self._quota.check(case.verified.manifest.owner, case.now, case.leaf.slots or 1)
         except RefusedError:
             if not self._keystore.has_release(case.leaf_hash):
                 raise
@@ -522,13 +531,8 @@ class Gate:
         verified, epoch = case.verified, case.epoch
         leaf_hash = case.leaf_hash
         window = self._windows.current()
-        policy = epoch.policy
-        terms = NO_LEASE if case.appraisal is None else LeaseTerms(policy.lease_seconds, policy.reattest_seconds)
         with epoch.lease():
-            contributions = contributions_of(epoch, verified.context, computed)
-            if case.falsify is not None:
-                contributions = case.falsify(contributions)
-            share = encode_share(contributions, terms) + self._data_sets.open(case.data, computed)
+            share = self._share(case, computed)
         sealed = seal(case.recipient, share, share_info(leaf_hash, self.custodian_id, case.recipient))
         return sign_answer(
             window.answer_key,
@@ -540,6 +544,18 @@ class Gate:
             window.number,
             sealed,
         )
+
+    def _share(self, case: _Case, computed: Computed | None) -> bytes:
+        signed, context, epoch = case.verified.manifest, case.verified.context, case.epoch
+        if isinstance(signed, KeyRequest) and signed.slots:
+            slots = signed.scope.contexts(epoch.epoch, signed.slot_ids())
+            return encode_columns(columns(epoch, context, slots, computed))
+        policy = epoch.policy
+        terms = NO_LEASE if case.appraisal is None else LeaseTerms(policy.lease_seconds, policy.reattest_seconds)
+        contributions = contributions_of(epoch, context, computed)
+        if case.falsify is not None:
+            contributions = case.falsify(contributions)
+        return encode_share(contributions, terms) + self._data_sets.open(case.data, computed)
 
     def _record(self, case: _Case, answer: Answer) -> tuple[Group, bool]:
         """Add the release, and a worker's lease, to the keystore's next commit. The second value is False if this leaf
@@ -599,6 +615,7 @@ CHECKS: Final[tuple[tuple[str, Callable[[Gate, _Case], None]], ...]] = (
     ("key", Gate._check_key),
     ("ledger", Gate._check_ledger),
     ("start", Gate._check_start),
+    ("slots", Gate._check_slots),
     ("recipient", Gate._check_recipient),
     ("service", Gate._check_service),
     ("policy", Gate._check_policy),

@@ -49,6 +49,9 @@ def check_names_request(
     _require_same(Reason.LEAF, "epoch", expected=signed.epoch, actual=leaf.epoch)
     # It could hide where the job may send data.
     _require_same(Reason.LEAF, "egress", expected=egress, actual=leaf.egress)
+    slots = signed.slot_count if isinstance(signed, KeyRequest) else 0
+    # It could show one release where there were a thousand.
+    _require_same(Reason.LEAF, "number of slots", expected=slots, actual=leaf.slots)
     # It could use an old leaf again, or put the release at another time for auditors.
     if not now - LEAF_SKEW <= leaf.time <= now + LEAF_SKEW:
         raise RefusedError(

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Iterable
 
 from keyquorum_core.errors import Reason, RefusedError
@@ -15,36 +14,38 @@ _HOUR = 3600
 
 
 class Quota:
-    """At most ``limit`` releases per owner in any 3600 seconds. ``past`` contains the releases before a restart as
-    (owner, Unix seconds), oldest first."""
+    """At most ``limit`` releases per owner in any 3600 seconds. Each slot counts as one release. ``past`` contains the
+    releases before a restart as (owner, Unix seconds, number), oldest first."""
 
-    def __init__(self, limit: int, past: Iterable[tuple[str, int]] = ()) -> None:
+    def __init__(self, limit: int, past: Iterable[tuple[str, int, int]] = ()) -> None:
         self._limit = limit
-        self._times: dict[str, deque[int]] = {}
-        for owner, time in past:
-            self.count(owner, time)
+        self._times: dict[str, deque[tuple[int, int]]] = {}
+        self._sums: Counter[str] = Counter()
+        for owner, time, number in past:
+            self.count(owner, time, number)
 
-    def check(self, owner: str, now: int) -> None:
-        """Raises :class:`RefusedError` (``QUOTA``) if the owner has reached the limit."""
-        times = self._times.get(owner)
-        if times is None:
-            return
-        while times and times[0] <= now - _HOUR:
-            times.popleft()
-        if len(times) >= self._limit:
+    def check(self, owner: str, now: int, number: int = 1) -> None:
+        """Raises :class:`RefusedError` (``QUOTA``) if ``number`` more releases are above the owner's limit."""
+        times = self._times.get(owner, deque())
+        while times and times[0][0] <= now - _HOUR:
+            self._sums[owner] -= times.popleft()[1]
+        if self._sums[owner] + number > self._limit:
+            wait = f"Try again in {duration(times[0][0] + _HOUR - now)}" if number == 1 else "Ask for fewer slots"
             raise RefusedError(
                 Reason.QUOTA,
                 f"owner {owner} has reached this custodian's limit of releases per hour",
                 expected=f"fewer than {self._limit} in the last hour",
-                actual=len(times),
-                next_step=f"Try again in {duration(times[0] + _HOUR - now)},"
-                " or ask the custodian's admin to raise the limit.",
+                actual=self._sums[owner] if number == 1 else f"{self._sums[owner]}, and now {number} slots",
+                next_step=f"{wait}, or ask the custodian's admin to raise releases_per_owner_per_hour.",
             )
 
-    def count(self, owner: str, now: int) -> None:
-        self._times.setdefault(owner, deque()).append(now)
+    def count(self, owner: str, now: int, number: int = 1) -> None:
+        self._times.setdefault(owner, deque()).append((now, number))
+        self._sums[owner] += number
 
-    def discount(self, owner: str, now: int) -> None:
+    def discount(self, owner: str, now: int, number: int = 1) -> None:
         """Undo :meth:`count` for a release that could not be recorded."""
-        with contextlib.suppress(KeyError, ValueError):  # the release is more than an hour old by now
-            self._times[owner].remove(now)
+        times = self._times[owner]
+        if (now, number) in times:  # otherwise the release is more than an hour old by now
+            times.remove((now, number))
+            self._sums[owner] -= number

@@ -16,7 +16,7 @@ from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, Kind, State
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.job.data_notice import LONGEST_POSTPONEMENT, POSTPONE, REGISTER, DataNotice
+from keyquorum_core.job.data_notice import LONGEST_POSTPONEMENT, POSTPONE, REGISTER, SLOTS_PREFIX, DataNotice
 from keyquorum_core.legacy.signed_notices import read_notice, sign_receipt
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.keystore.database import number
@@ -25,7 +25,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.owners import Owners
 from keyquorum_runtime.timestamps import utc
 
-__all__ = ["DataNotices", "RegisteredOwner", "dependents", "require_unneeded"]
+__all__ = ["DataNotices", "RegisteredOwner", "dependents", "require_no_slots", "require_unneeded"]
 
 _MAX_FILES: Final = 100_000
 """Files of one owner under one key. They include files that are no longer registered, until the epoch is destroyed."""
@@ -166,12 +166,16 @@ class DataNotices:
             self._set(notice, ["all"], 0)
             self._keystore.change(
                 "DELETE FROM data_notices WHERE key_id = ? AND owner = ? AND epoch = ? AND length(subject) = 64"
-                " AND number < ?",
+                " AND number < ? AND subject NOT LIKE ?",
                 *where,
                 notice.number,
+                f"{SLOTS_PREFIX}%",
             )
-        elif notice.number >= self._cleared(notice):
-            self._set(notice, notice.files, int(notice.change == REGISTER))
+        else:
+            # No one has a list of small ciphertexts, so "all files" does not mean them.
+            slots = [each for each in notice.files if each.startswith(SLOTS_PREFIX)]
+            counts = notice.number >= self._cleared(notice)
+            self._set(notice, notice.files if counts else slots, int(notice.change == REGISTER))
 
     def _set(self, notice: DataNotice, subjects: Sequence[str], value: int) -> None:
         self._keystore.change(
@@ -234,4 +238,18 @@ def require_unneeded(keystore: Keystore, key_id: str, epoch: int, now: int) -> N
             actual="; ".join(map(str, needed))[:400],
             next_step="Ask the owners to rewrap their files. If the epoch must go anyway, operators order it with"
             " `keyquorum key destroy`.",
+        )
+
+
+def require_no_slots(keystore: Keystore, plan: CeremonyPlan, absent: Sequence[str]) -> None:
+    """Raise :class:`StateError` (``STATE``) if owners encrypt small secrets under the key's active epoch."""
+    query = (
+        "SELECT 1 FROM data_notices JOIN epochs USING (key_id, epoch)"
+        " WHERE key_id = ? AND state = 'active' AND value = 1 AND subject LIKE ? LIMIT 1"
+    )
+    if keystore.select(query, plan.key_id, f"{SLOTS_PREFIX}%"):
+        raise StateError(
+            Reason.STATE,
+            f"applications encrypt with key {plan.key_id}, so its scheduled rotation waits for {', '.join(absent)}",
+            next_step="Bring them back. `keyquorum key rotate` does not wait, and stops these applications.",
         )

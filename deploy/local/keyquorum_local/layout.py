@@ -208,6 +208,9 @@ def _init_custodian(layout: Layout, name: str, jurisdiction: str, ports: Sequenc
         passphrase,
     )  # fmt: skip
     _write(layout.passphrase(name), passphrase.encode())
+    # Each slot of a batch counts as a release.
+    config = where / "custodian.toml"
+    config.write_text(config.read_text().replace("_per_hour = 1000\n", "_per_hour = 1000000\n"))
 
 
 def _init_coordinator(layout: Layout, ports: Sequence[int], spawn: Spawn) -> None:

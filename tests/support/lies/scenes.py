@@ -22,6 +22,7 @@ from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.owners import DataSetValue, ListedService, ServiceValue, ended, withdrawn
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.operator.client import decide, fetch_approvals
 from tests.support.agents import describe
 from tests.support.cluster import KEY
@@ -243,6 +244,7 @@ KEYS = [
             "order_rotation": lambda me: peek_order(me.client.order_rotation(me.name)).epoch - 1,
             "order_repair": lambda me: peek_order(me.client.order_repair(me.name, "ch-1")).epoch,
             "data_key": _data_key,
+            "cipher": lambda me: epoch_of(me.client.cipher(me.name, **RESEARCH).encrypt(b"secret")),
             "encrypt": lambda me: me.client.encrypt(me.name, me.facts.plain, me.path(), **RESEARCH).header.epoch,
             "rewrap": lambda me: me.client.rewrap(_copy(me)).header.epoch,
             "submit": lambda me: me.client.submit(me.facts.job, key=me.name, regions=[IDLE]).job.epoch,

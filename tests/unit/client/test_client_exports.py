@@ -17,10 +17,14 @@ from keyquorum.sync import Client
 
 NAMES = [
     "ApprovalRecord",
+    "AsyncCipher",
     "AsyncClient",
     "CalendarEntry",
     "CeremonyRecord",
     "CertificateOffers",
+    "Cipher",
+    "CipherEpoch",
+    "CipherState",
     "Client",
     "ClusterStatus",
     "CustodianHealth",
@@ -77,6 +81,7 @@ NAMES = [
     "TelemetryRecord",
     "UnavailableError",
     "WorkerInfo",
+    "WrappedKey",
     "__version__",
     "aio",
     "connect",
@@ -87,6 +92,7 @@ NAMES = [
 METHODS = [
     *("approval_ask", "approvals", "approve"),
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",
+    "cipher",
     "delete",
     "derive_key", "drill_cancel", "drill_report", "drill_run", "drills", "encrypt", "job", "jobs", "key", "key_create",
     "key_destroy", "key_epochs", "key_repair", "key_rotate", "keys", "result", "revocations", "revoke", "rewrap",

@@ -245,7 +245,7 @@ def test_operators_have_a_threshold_that_can_be_met(tmp_path: Path, threshold: i
 
 
 def test_a_quota_slides_with_the_hour_and_is_each_owner_s_own() -> None:
-    quota = Quota(2, [("alice", NOW - 3599), ("alice", NOW)])
+    quota = Quota(2, [("alice", NOW - 3599, 1), ("alice", NOW, 1)])
     with pytest.raises(RefusedError) as caught:
         quota.check("alice", NOW)
     assert caught.value.reason is Reason.QUOTA

@@ -268,6 +268,7 @@ class Releases:
             recipient=recipient,
             data=data,
             development=development,
+            slots=job.request.slot_count if isinstance(job, AdmittedRequest) else 0,
         ).to_bytes()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

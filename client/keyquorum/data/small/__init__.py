@@ -1,0 +1,8 @@
+"""Encrypts small secrets: bytes in, bytes out (docs/secrets.md).
+
+- ``cipher``: encrypts and decrypts, and keeps keys as long as ``reuse`` allows
+- ``blocking``: the same for code without an event loop
+- ``source``: gets the keys of slots from the custodians
+- ``stock``: confirmed slots, for times when a custodian is away
+- ``epochs``: keeps and releases epochs, and sets the oldest one that may decrypt
+"""

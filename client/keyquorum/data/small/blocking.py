@@ -1,0 +1,92 @@
+"""The cipher of the synchronous client."""
+
+from __future__ import annotations
+
+from collections.abc import Coroutine, Iterable
+from types import TracebackType
+from typing import Any, Protocol, Self, TypeVar
+
+from keyquorum.data.small.cipher import AsyncCipher, Item, WrappedKey, new_key
+from keyquorum.data.small.epochs import CipherState
+from keyquorum_core.errors import KeyquorumError
+
+__all__ = ["Cipher"]
+
+_T = TypeVar("_T")
+
+
+class _Run(Protocol):
+    def __call__(self, work: Coroutine[Any, Any, _T]) -> _T: ...
+
+
+class Cipher:
+    """Encrypts and decrypts small secrets. Get it from :meth:`Client.cipher`. Threads can share it.
+
+    It has the methods and errors of :class:`AsyncCipher`. With a key that is reused, a call stays in its thread.
+    """
+
+    def __init__(self, cipher: AsyncCipher, run: _Run) -> None:
+        self._async = cipher
+        self._run = run
+
+    def __repr__(self) -> str:
+        return repr(self._async).removeprefix("Async")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Forget all keys. Calling it again is harmless."""
+        self._async.close()
+
+    def encrypt(self, plaintext: bytes, associated_data: bytes = b"") -> bytes:
+        """Encrypt up to 1 MiB under the newest epoch. Decrypting needs the same ``associated_data``."""
+        found = self._async._encrypt_at_once(plaintext, associated_data)
+        return self._run(self._async.encrypt(plaintext, associated_data)) if found is None else found
+
+    def decrypt(self, ciphertext: bytes, associated_data: bytes = b"") -> bytes:
+        """Decrypt a ciphertext of any epoch that the owner allows."""
+        found = self._async._decrypt_at_once(ciphertext, associated_data)
+        return self._run(self._async.decrypt(ciphertext, associated_data)) if found is None else found
+
+    def rewrap(self, ciphertext: bytes, associated_data: bytes = b"") -> bytes:
+        """Encrypt a ciphertext's content again, under the newest epoch."""
+        return self.encrypt(self.decrypt(ciphertext, associated_data), associated_data)
+
+    def data_key(self, bits: int = 256, associated_data: bytes = b"") -> WrappedKey:
+        """Make a random key of 128, 256 or 512 bits, with a ciphertext of it."""
+        key = new_key(bits)
+        return WrappedKey(key, self.encrypt(key, associated_data))
+
+    def encrypt_many(self, items: Iterable[Item]) -> list[bytes | KeyquorumError]:
+        """:meth:`encrypt` for each item, with one request for up to 1,000. An error is returned in its item's place."""
+        return self._run(self._async.encrypt_many(list(items)))
+
+    def decrypt_many(self, items: Iterable[Item]) -> list[bytes | KeyquorumError]:
+        """:meth:`decrypt` for each item, as :meth:`encrypt_many`."""
+        return self._run(self._async.decrypt_many(list(items)))
+
+    def rewrap_many(self, items: Iterable[Item]) -> list[bytes | KeyquorumError]:
+        """:meth:`rewrap` for each item, as :meth:`encrypt_many`."""
+        return self._run(self._async.rewrap_many(list(items)))
+
+    def prepare(self) -> int:
+        """Move to the newest epoch, fill its stock of confirmed slots, and return its number."""
+        return self._run(self._async.prepare())
+
+    def state(self) -> CipherState:
+        """The epochs, which of them ciphertexts may depend on, and the oldest one that may decrypt."""
+        return self._run(self._async.state())
+
+    def set_oldest(self, epoch: int) -> None:
+        """Make the custodians refuse ciphertexts of earlier epochs. A lower number allows them again."""
+        self._run(self._async.set_oldest(epoch))
+
+    def release_epochs(self) -> tuple[int, ...]:
+        """Give up the epochs before the oldest one, and return them. Their erasure ends their ciphertexts."""
+        return self._run(self._async.release_epochs())

@@ -1,0 +1,364 @@
+"""Encrypts and decrypts small secrets under slots (docs/secrets.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import sys
+import time
+from collections.abc import Callable, Coroutine, Iterable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from types import TracebackType
+from typing import Any, Final, Self, TypeVar
+
+from keyquorum.cluster.arguments import Duration, seconds, wrong
+from keyquorum.cluster.session import Session
+from keyquorum.data.small.epochs import CipherState
+from keyquorum.data.small.source import Source
+from keyquorum_core.cache import Cache
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_core.release.ciphertext import HEADER_BYTES, NONCE_BYTES, OVERHEAD, Header, SlotKey, check_sizes
+from keyquorum_core.release.slots import MAX_SLOTS, Scope
+
+__all__ = ["DEFAULT_NAME", "DEFAULT_STOCK", "AsyncCipher", "Item", "WrappedKey", "new_key"]
+
+DEFAULT_NAME: Final = "secrets"
+DEFAULT_STOCK: Final = 32
+_LONGEST_REUSE: Final = 86400
+_KEPT_KEYS: Final = 10_000
+_BITS: Final = (128, 256, 512)
+
+Item = bytes | tuple[bytes, bytes]
+"""A plaintext or a ciphertext, alone or with its associated data."""
+_Keys = dict[bytes, SlotKey | KeyquorumError]
+_T = TypeVar("_T")
+# A key's time must also pass while the machine is suspended.
+_now: Callable[[], float] = (
+    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic
+)
+
+
+@dataclass(frozen=True, slots=True)
+class WrappedKey:
+    """A new data key. Use ``plaintext``, which is SECRET, and store ``ciphertext`` with the data."""
+
+    plaintext: bytes = field(repr=False)
+    ciphertext: bytes
+
+
+def new_key(bits: int) -> bytes:
+    """Raises :class:`MalformedError` for a size that data keys do not have."""
+    if not isinstance(bits, int) or bits not in _BITS:
+        raise wrong("bits", "128, 256 or 512", bits)
+    return os.urandom(bits // 8)
+
+
+def _bytes(value: object, what: str) -> bytes:
+    if type(value) is bytes:
+        return value
+    if isinstance(value, bytes | bytearray | memoryview):
+        return bytes(value)
+    raise wrong(what, "bytes", type(value), "Call encode() on a text.")  # the value may be a secret
+
+
+def _pair(item: object, what: str) -> tuple[bytes, bytes]:
+    data, associated = item if isinstance(item, tuple) and len(item) == 2 else (item, b"")
+    return _bytes(data, what), _bytes(associated, "the associated data")
+
+
+def _one(outcomes: Sequence[bytes | KeyquorumError]) -> bytes:
+    if isinstance(outcomes[0], KeyquorumError):
+        raise outcomes[0]
+    return outcomes[0]
+
+
+class AsyncCipher:
+    """Encrypts and decrypts small secrets. Get it from :meth:`AsyncClient.cipher`, and use it on one event loop.
+
+    The methods for many items raise no :class:`KeyquorumError`: they return it in the item's place.
+    """
+
+    def __init__(
+        self, session: Session, key: str, name: str, labels: tuple[str, str], reuse: Duration, stock: int
+    ) -> None:
+        self._scope = Scope(key, session.profile.principal("owner").name, name, *labels)
+        self._reuse = seconds(reuse, "reuse")
+        if self._reuse > _LONGEST_REUSE:
+            raise wrong("reuse", "at most one day", reuse)
+        if not isinstance(stock, int) or not 0 <= stock <= MAX_SLOTS:
+            raise wrong("stock", f"0…{MAX_SLOTS}", stock)
+        self._session = session
+        self._stock = stock
+        self._opened: Source | None = None
+        self._closed = False
+        self._epoch = 0  # the newest that `prepare` has reported
+        # Keys are kept with the time at which they end. The two tasks are requests that simultaneous calls share.
+        self._writing: tuple[SlotKey, float] | None = None
+        self._reading: Cache[bytes, tuple[SlotKey, float]] = Cache(_KEPT_KEYS)
+        self._renewing: asyncio.Task[SlotKey] | None = None
+        self._fetching: dict[bytes, asyncio.Task[_Keys]] = {}
+        self._sweep: asyncio.TimerHandle | None = None
+
+    def __repr__(self) -> str:
+        return f"AsyncCipher({self._scope.key_id}, {self._scope.name}, {self._scope.classification})"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Forget all keys. Calling it again is harmless."""
+        self._closed, self._opened = True, None
+        self._forget()
+
+    # -- one item ------------------------------------------------------------------------------------------------------
+
+    async def encrypt(self, plaintext: bytes, associated_data: bytes = b"") -> bytes:
+        """Encrypt up to 1 MiB under the newest epoch. The result is 77 bytes longer.
+
+        ``associated_data`` is not stored, and decrypting needs it again. Raises :class:`UnavailableError`
+        (``NO_QUORUM``) if too few custodians answer, and :class:`RefusedError` if they refuse.
+        """
+        found = self._encrypt_at_once(plaintext, associated_data)
+        return _one(await self.encrypt_many([(plaintext, associated_data)])) if found is None else found
+
+    async def decrypt(self, ciphertext: bytes, associated_data: bytes = b"") -> bytes:
+        """Decrypt a ciphertext of any epoch that the owner allows.
+
+        Raises the errors of :meth:`encrypt`, :class:`MalformedError` if this is no ciphertext, ``UNKNOWN_KEY`` if it is
+        from another cipher, ``UNSEAL`` if it or the associated data was changed, and ``EPOCH`` if it is too old.
+        """
+        found = self._decrypt_at_once(ciphertext, associated_data)
+        return _one(await self.decrypt_many([(ciphertext, associated_data)])) if found is None else found
+
+    async def rewrap(self, ciphertext: bytes, associated_data: bytes = b"") -> bytes:
+        """Encrypt a ciphertext's content again, under the newest epoch. The old ciphertext stays valid."""
+        return _one(await self.rewrap_many([(ciphertext, associated_data)]))
+
+    async def data_key(self, bits: int = 256, associated_data: bytes = b"") -> WrappedKey:
+        """Make a random key of 128, 256 or 512 bits, with a ciphertext of it."""
+        key = new_key(bits)
+        return WrappedKey(key, await self.encrypt(key, associated_data))
+
+    # -- many items ----------------------------------------------------------------------------------------------------
+
+    async def encrypt_many(self, items: Iterable[Item]) -> list[bytes | KeyquorumError]:
+        """:meth:`encrypt` for each item. Without ``reuse``, one request gets the slots for up to 1,000 of them."""
+        outcomes: list[bytes | KeyquorumError] = []
+        left: list[tuple[int, bytes, bytes]] = []
+        for at, item in enumerate(items):
+            try:
+                plaintext, associated = _pair(item, "the plaintext")
+                check_sizes(plaintext, associated)
+            except KeyquorumError as error:
+                outcomes.append(error)
+            else:
+                outcomes.append(b"")
+                left.append((at, plaintext, associated))
+        while left:
+            try:
+                keys = await self._new_keys(len(left))
+            except KeyquorumError as error:
+                for at, _, _ in left:
+                    outcomes[at] = error
+                break
+            for key, (at, plaintext, associated) in zip(keys, left, strict=False):
+                outcomes[at] = key.encrypt(os.urandom(NONCE_BYTES), plaintext, associated)
+            del left[: len(keys)]
+        return outcomes
+
+    async def decrypt_many(self, items: Iterable[Item]) -> list[bytes | KeyquorumError]:
+        """:meth:`decrypt` for each item. One request gets the keys of up to 1,000 slots of one epoch."""
+        outcomes: list[bytes | KeyquorumError] = []
+        left: list[tuple[int, bytes, bytes]] = []
+        headers, digest = dict[bytes, Header](), self._scope.digest
+        for at, item in enumerate(items):
+            try:
+                ciphertext, associated = _pair(item, "the ciphertext")
+                header = Header.parse(ciphertext)
+                header.require_scope(self._scope, digest)
+                check_sizes(b"", associated)
+            except KeyquorumError as error:
+                outcomes.append(error)
+            else:
+                outcomes.append(b"")
+                left.append((at, ciphertext, associated))
+                headers[ciphertext[:HEADER_BYTES]] = header
+        keys = await self._named_keys(headers)
+        for at, ciphertext, associated in left:
+            key = keys[ciphertext[:HEADER_BYTES]]
+            try:
+                outcomes[at] = key if isinstance(key, KeyquorumError) else key.decrypt(ciphertext, associated)
+            except KeyquorumError as error:
+                outcomes[at] = error
+        return outcomes
+
+    async def rewrap_many(self, items: Iterable[Item]) -> list[bytes | KeyquorumError]:
+        """:meth:`rewrap` for each item."""
+        given = list(items)
+        outcomes = await self.decrypt_many(given)
+        opened = {at: (each, _pair(given[at], "")[1]) for at, each in enumerate(outcomes) if isinstance(each, bytes)}
+        for at, each in zip(opened, await self.encrypt_many(opened.values()), strict=True):
+            outcomes[at] = each
+        return outcomes
+
+    # -- epochs --------------------------------------------------------------------------------------------------------
+
+    async def prepare(self) -> int:
+        """Move to the newest epoch, fill its stock of confirmed slots, and return its number.
+
+        :meth:`encrypt` does this itself. A program that seldom encrypts should call this about once a minute, so that
+        it has a stock soon after each rotation. It raises an error only if encrypting would fail.
+        """
+        self._epoch = max(await (await self._source()).prepare(), self._epoch)
+        if self._writing is not None and self._writing[0].epoch < self._epoch:
+            self._writing = None
+        return self._epoch
+
+    async def state(self) -> CipherState:
+        """The epochs, which of them ciphertexts may depend on, and the oldest one that may decrypt."""
+        return await (await self._source()).epochs.state()
+
+    async def set_oldest(self, epoch: int) -> None:
+        """Make the custodians refuse ciphertexts of earlier epochs. A lower number allows them again.
+
+        It holds for all ciphers with this key and name. Other processes keep their keys until their ``reuse`` ends.
+        """
+        if not isinstance(epoch, int):
+            raise wrong("the epoch", "a number", epoch)
+        try:
+            await (await self._source()).epochs.set_oldest(epoch)
+        finally:
+            self._forget()
+
+    async def release_epochs(self) -> tuple[int, ...]:
+        """Give up the epochs before the oldest one, and return them. Their erasure ends their ciphertexts."""
+        return await (await self._source()).epochs.release()
+
+    # -- keys that are reused ------------------------------------------------------------------------------------------
+
+    def _encrypt_at_once(self, plaintext: bytes, associated_data: bytes) -> bytes | None:
+        """None unless a kept key does it. Any thread may call this."""
+        kept = self._writing
+        if kept is None or _now() >= kept[1] or type(plaintext) is not bytes or type(associated_data) is not bytes:
+            return None
+        check_sizes(plaintext, associated_data)
+        return kept[0].encrypt(os.urandom(NONCE_BYTES), plaintext, associated_data)
+
+    def _decrypt_at_once(self, ciphertext: bytes, associated_data: bytes) -> bytes | None:
+        """As :meth:`_encrypt_at_once`."""
+        if type(ciphertext) is not bytes or type(associated_data) is not bytes or len(ciphertext) < OVERHEAD:
+            return None
+        kept = self._reading.get(ciphertext[:HEADER_BYTES])
+        if kept is None or _now() >= kept[1]:
+            return None
+        Header.require_size(ciphertext)
+        check_sizes(b"", associated_data)
+        return kept[0].decrypt(ciphertext, associated_data)
+
+    async def _source(self) -> Source:
+        if self._opened is None and not self._closed:
+            keys = await self._session.unlocked("owner")
+            self._opened = self._opened or Source(self._session, keys, self._scope, self._stock)
+        if self._opened is None or self._closed:
+            raise StateError(Reason.STATE, "this cipher is closed", next_step="Get another one from the client.")
+        return self._opened
+
+    async def _new_keys(self, count: int) -> list[SlotKey]:
+        """A key for each of the first items."""
+        if not self._reuse:
+            return await (await self._source()).for_new_data(count)
+        if self._writing is not None and _now() < self._writing[1]:
+            return [self._writing[0]] * count
+        least = self._epoch
+        while True:
+            if self._renewing is None:
+                self._renewing = _shared(self._renew())
+            key = await asyncio.shield(self._renewing)
+            if key.epoch >= least:  # otherwise the request began before `prepare` found a rotation
+                return [key] * count
+
+    async def _renew(self) -> SlotKey:
+        try:
+            # The time counts from before the request, so a coordinator that delays the answers cannot extend it.
+            reading, until = self._reading, _now() + self._reuse
+            (key,) = await (await self._source()).for_new_data(1)
+            if self._keep([key], until, reading) and key.epoch >= self._epoch:
+                self._writing = key, until
+            return key
+        finally:
+            self._renewing = None
+
+    async def _named_keys(self, headers: dict[bytes, Header]) -> _Keys:
+        if not self._reuse:
+            return await self._ask(headers)
+        now, keys = _now(), _Keys()
+        for each in headers:
+            if (kept := self._reading.get(each)) is not None and now < kept[1]:
+                keys[each] = kept[0]
+        if new := {each: headers[each] for each in headers.keys() - keys.keys() if each not in self._fetching}:
+            self._fetching |= dict.fromkeys(new, _shared(self._fetch(new)))
+        for task in {self._fetching[each] for each in headers.keys() - keys.keys()}:
+            keys |= await asyncio.shield(task)
+        return keys
+
+    async def _ask(self, headers: dict[bytes, Header]) -> _Keys:
+        try:
+            return await (await self._source()).named_by(headers.values()) if headers else {}
+        except KeyquorumError as error:
+            return dict.fromkeys(headers, error)
+
+    async def _fetch(self, headers: dict[bytes, Header]) -> _Keys:
+        try:
+            reading, until = self._reading, _now() + self._reuse
+            keys = await self._ask(headers)
+            self._keep([each for each in keys.values() if isinstance(each, SlotKey)], until, reading)
+            return keys
+        finally:
+            for each in headers:
+                del self._fetching[each]
+
+    def _keep(self, keys: Iterable[SlotKey], until: float, reading: object) -> bool:
+        """Returns False if all keys were forgotten since ``reading`` was the cache."""
+        if reading is not self._reading:
+            return False
+        for key in keys:
+            self._reading[key.header] = key, until
+        if self._sweep is None:
+            self._drop_ended()
+        return True
+
+    def _drop_ended(self) -> None:
+        """An idle process must not keep keys in its memory either."""
+        now, reading, writing = _now(), self._reading, self._writing  # another thread may close the cipher
+        for header in [header for header, (_, until) in reading.items() if until <= now]:
+            del reading[header]
+        if writing is not None and writing[1] <= now:
+            self._writing = None
+        self._sweep = None
+        if reading:
+            pause = min(until for _, until in reading.values()) - now
+            self._sweep = asyncio.get_running_loop().call_later(max(pause, 1.0), self._drop_ended)
+
+    def _forget(self) -> None:
+        self._writing, self._reading = None, Cache(_KEPT_KEYS)
+
+
+def _shared(work: Coroutine[Any, Any, _T]) -> asyncio.Task[_T]:
+    """A task whose error needs no reader, because all callers may have been cancelled."""
+    task = asyncio.get_running_loop().create_task(work)
+    task.add_done_callback(lambda done: done.cancelled() or done.exception())
+    return task

@@ -1,0 +1,255 @@
+"""Gets the keys of slots from the custodians: confirmed ones for new data, and those that ciphertexts name."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import time
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+from typing import Final
+
+from keyquorum.cluster.asking import gather
+from keyquorum.cluster.keys import KeyRecord
+from keyquorum.cluster.progress import silent
+from keyquorum.cluster.session import Session
+from keyquorum.data.key_requests import make_request
+from keyquorum.data.small.epochs import Epochs
+from keyquorum.data.small.stock import Stock
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.derivation import Combination
+from keyquorum_core.encoding.transcript import H
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.manifest import DATA_PURPOSE
+from keyquorum_core.release.ciphertext import Header, SlotKey
+from keyquorum_core.release.key_request import KeyRequest, sign_key_request
+from keyquorum_core.release.slot_answers import SlotAnswers
+from keyquorum_core.release.slots import SLOT_BYTES, Scope, most_slots, new_slots
+
+__all__ = ["Source"]
+
+_PAUSE: Final = 30.0
+"""Seconds without new slots after some could not be confirmed. Each attempt counts in the owner's quota."""
+_SHORT_GRACE: Final = 1.0
+"""Seconds to wait for the last custodians if the stock can replace them."""
+_LOG = logging.getLogger("keyquorum")
+
+
+class Source:
+    """The slots of one scope. It keeps no keys. ``stock`` is the number of confirmed slots to keep ready."""
+
+    def __init__(self, session: Session, keys: LoadedKeys, scope: Scope, stock: int) -> None:
+        self._session = session
+        self._keys = keys
+        self.scope = scope
+        self.digest = scope.digest
+        self.epochs = Epochs(session, scope, keys.identity.public)
+        self._stock_size = stock
+        self._present: tuple[KeyRecord, Stock] | None = None
+        self._changing = asyncio.Lock()
+        self._filling = False
+        self._new_from = 0.0
+        self._fill_from = 0.0
+
+    # -- new data ------------------------------------------------------------------------------------------------------
+
+    async def prepare(self) -> int:
+        """Move to the newest epoch, fill its stock if that is needed, and return its number."""
+        record, stock = await self._newest()
+        try:
+            await self._fill(record, stock)
+        except KeyquorumError:
+            if not stock.entries:
+                raise
+        return record.epoch
+
+    async def _newest(self, *, unless_known: bool = False) -> tuple[KeyRecord, Stock]:
+        async with self._changing:
+            if unless_known and self._present is not None:
+                return self._present
+            record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
+            await self._session.check_usable(record)
+            if self._present is None or self._present[0].epoch != record.epoch:
+                await self.epochs.keep(record.epoch)
+                parts = self.digest, record.certificate_sha256.encode(), self._keys.identity.public.to_bytes()
+                path = self._session.profile.state_dir / "slots" / self.digest.hex()[:32]
+                self._present = record, await asyncio.to_thread(Stock, path, H("keyquorum/v1/stock", *parts))
+                self._new_from = self._fill_from = 0.0
+            return self._present
+
+    async def for_new_data(self, count: int) -> list[SlotKey]:
+        """Confirmed keys of the newest epoch: at least one, and at most ``count`` or what one request has room for.
+
+        A quorum that answers a request for new data has not retired the epoch. So a known epoch needs no look-up.
+        """
+        record, stock = self._present or await self._newest(unless_known=True)
+        while True:
+            try:
+                await self._session.check_usable(record)
+                return await self._under(record, stock, min(count, most_slots(record.quorum)))
+            except KeyquorumError as error:
+                if not _may_be_rotated(error):
+                    raise
+                tried, (record, stock) = record.epoch, await self._newest()
+                if record.epoch <= tried:
+                    raise
+
+    async def _under(self, record: KeyRecord, stock: Stock, count: int) -> list[SlotKey]:
+        if not stock.entries or time.monotonic() >= self._new_from:
+            grace = min(self._session.grace, _SHORT_GRACE) if stock.entries else self._session.grace
+            answers, found = await self._ask(record, _tickets(count), new_data=True, grace=grace)
+            if (keys := answers.new_keys(found)) is not None:
+                await self._top_up(record, stock)
+                return keys
+            if not stock.entries:
+                raise _not_confirmed(record, found)
+            self._new_from = time.monotonic() + _PAUSE
+            _LOG.warning("key %s: no new slot can be confirmed (%s). The stock is used.", record.key_id, found.doubt)
+        return await self._from_stock(record, stock, count)
+
+    async def _from_stock(self, record: KeyRecord, stock: Stock, count: int) -> list[SlotKey]:
+        tickets, checks = zip(*stock.take(count), strict=True)
+        slots = new_slots(self._keys.identity.public, tickets)
+        wanted = [Header.of(self.digest, record.epoch, *each).to_bytes() for each in zip(slots, checks, strict=True)]
+        await asyncio.to_thread(stock.save)
+        answers, found = await self._ask(record, tickets, new_data=True, wanted=wanted)
+        keys = list(answers.wanted_keys(found).values()) or answers.new_keys(found)
+        if keys is None:
+            raise _not_confirmed(record, found)
+        return [keys[each % len(keys)] for each in range(count)]
+
+    async def _top_up(self, record: KeyRecord, stock: Stock) -> None:
+        """The caller has its keys, so a failure is only a warning."""
+        if self._filling or time.monotonic() < self._fill_from:
+            return
+        self._filling = True
+        try:
+            await self._fill(record, stock)
+        except KeyquorumError as error:
+            self._fill_from = time.monotonic() + _PAUSE
+            _LOG.warning("key %s: the stock of slots can't be filled (%s).", record.key_id, error.reason)
+        finally:
+            self._filling = False
+
+    async def _fill(self, record: KeyRecord, stock: Stock) -> None:
+        size = min(self._stock_size, most_slots(record.quorum))
+        if len(stock.entries) >= size and not (size and stock.taken):
+            return
+        tickets = _tickets(size)
+        answers, found = await self._ask(record, tickets, new_data=True)
+        if (keys := answers.new_keys(found)) is None:
+            raise _not_confirmed(record, found)
+        stock.fill([(ticket, key.key_check) for ticket, key in zip(tickets, keys, strict=True)])
+        self._new_from = 0.0
+        await asyncio.to_thread(stock.save)
+
+    # -- stored data ---------------------------------------------------------------------------------------------------
+
+    async def named_by(self, headers: Collection[Header]) -> dict[bytes, SlotKey | KeyquorumError]:
+        """For each header, by its bytes: its key, or why there is none."""
+        by_epoch: dict[int, list[Header]] = {}
+        for header in headers:
+            by_epoch.setdefault(header.epoch, []).append(header)
+        outcomes: dict[bytes, SlotKey | KeyquorumError] = {}
+        for epoch, left in by_epoch.items():
+            try:
+                record = await self._session.certified(self._session.connection("owner"), self.scope.key_id, epoch)
+                size = most_slots(record.quorum)
+                while left:
+                    outcomes |= await self._open(record, left[:size])
+                    del left[:size]
+            except KeyquorumError as error:
+                outcomes |= {each.to_bytes(): error for each in left}
+        return outcomes
+
+    async def _open(self, record: KeyRecord, headers: Sequence[Header]) -> dict[bytes, SlotKey | KeyquorumError]:
+        wanted, slots = [each.to_bytes() for each in headers], list(dict.fromkeys(each.slot for each in headers))
+        answers, found = await self._ask(record, slots, new_data=False, wanted=wanted)
+        keys = answers.wanted_keys(found)
+        return {each: keys.get(each) or _no_match(found, certain=answers.is_certain(found)) for each in wanted}
+
+    # -- one request ---------------------------------------------------------------------------------------------------
+
+    async def _ask(
+        self,
+        record: KeyRecord,
+        slots: Sequence[bytes],
+        *,
+        new_data: bool,
+        wanted: Collection[bytes] = (),
+        grace: float | None = None,
+    ) -> tuple[SlotAnswers, Combination]:
+        session, scope = self._session, self.scope
+
+        def prepare() -> tuple[RecipientKey, KeyRequest, bytes]:
+            recipient = RecipientKey.generate(record.suite)
+            request = make_request(
+                self._keys,
+                recipient,
+                key_id=scope.key_id,
+                epoch=record.epoch,
+                purpose=DATA_PURPOSE,
+                name=scope.name,
+                classification=scope.classification,
+                export_control=scope.export_control,
+                now=int(session.clock()),
+                new_data=new_data,
+            )
+            request = replace(request, slots=b"".join(slots))
+            return recipient, request, sign_key_request(request, self._keys.identity)
+
+        recipient, request, envelope = await asyncio.to_thread(prepare)
+        roster = session.profile.roster
+        answers = SlotAnswers(request, roster, record.quorum, recipient, clock=session.clock, wanted=wanted)
+        found = await gather(
+            session.connection("owner"),
+            answers,
+            answers.binding.job_id,
+            grace=session.grace if grace is None else grace,
+            progress=silent,
+            total=len(answers.committee),
+            request=envelope,
+        )
+        for custodian in found.blamed:
+            _LOG.warning("key %s: custodian %s gave a wrong answer", scope.key_id, custodian)
+        return answers, found
+
+
+def _tickets(count: int) -> list[bytes]:
+    return [os.urandom(SLOT_BYTES) for _ in range(count)]
+
+
+def _may_be_rotated(error: KeyquorumError) -> bool:
+    """While a rotation ends, only some custodians refuse. The error's details then have their reasons."""
+    own = error.reason in (Reason.KEY_STATE, Reason.QUORUM_RULE, Reason.EPOCH)
+    return own or any(each.startswith(Reason.KEY_STATE) for each in error.details.values())
+
+
+def _not_confirmed(record: KeyRecord, found: Combination) -> UnavailableError:
+    away = sorted(set(record.quorum.ids) - set(found.used))
+    rotated = f" The rotation to epoch {record.epoch} retired the earlier stock." if record.epoch > 1 else ""
+    return UnavailableError(
+        Reason.NO_QUORUM,
+        f"no new slot of key {record.key_id} can be confirmed without {', '.join(away)}, and the stock is empty",
+        expected="enough matching answers to prove that a ciphertext will open again",
+        actual=f"matching answers of {', '.join(found.used)}",
+        next_step=f"Try again when these custodians answer. Decrypting works meanwhile.{rotated}",
+    )
+
+
+def _no_match(found: Combination, *, certain: bool) -> KeyquorumError:
+    if not certain and (found.suspected or found.blamed):
+        return RefusedError(
+            Reason.BLAME,
+            f"no answers give the ciphertext's key: {found.doubt}",
+            next_step="Try again when more custodians answer.",
+        )
+    doubt = "" if certain else f", unless custodians gave wrong answers ({found.doubt})"
+    return RefusedError(
+        Reason.UNSEAL,
+        f"the ciphertext was changed or is from another cluster{doubt}",
+        expected="the key check of its slot",
+        next_step="Restore the ciphertext from a backup.",
+    )

@@ -1,0 +1,128 @@
+"""Tests small secrets on a real cluster: batches, reuse, absent custodians, rotations and the oldest epoch."""
+
+import asyncio
+from contextlib import contextmanager
+
+import pytest
+
+import keyquorum.aio
+from keyquorum_core.errors import KeyquorumError, RefusedError, UnavailableError
+from keyquorum_core.release.ciphertext import OVERHEAD, Header, epoch_of
+from tests.support.cluster import eventually
+
+RESEARCH = {"classification": "research"}
+
+
+@pytest.fixture(scope="module")
+def client(running):
+    with running.connect() as connected:
+        yield connected
+
+
+def reason_of(call, *arguments):
+    with pytest.raises(KeyquorumError) as error:
+        call(*arguments)
+    return error.value.reason
+
+
+def test_bytes_in_bytes_out(running, client):
+    cipher = client.cipher(running.key, **RESEARCH)
+    made = cipher.encrypt(b"secret", b"row 7")
+    assert len(made) == 6 + OVERHEAD <= 106
+    assert cipher.decrypt(made, b"row 7") == b"secret"
+    assert cipher.decrypt(cipher.encrypt(b"")) == b""
+    key = cipher.data_key(512)
+    assert len(key.plaintext) == 64
+    assert cipher.decrypt(key.ciphertext) == key.plaintext
+    assert repr(key.plaintext) not in repr(key)
+    assert reason_of(cipher.data_key, 100) == "MALFORMED"
+    assert reason_of(cipher.encrypt, "text") == "MALFORMED"
+    assert reason_of(cipher.encrypt, bytes((1 << 20) + 1)) == "TOO_LARGE"
+    assert reason_of(client.cipher(running.key, name="other", **RESEARCH).decrypt, made) == "UNKNOWN_KEY"
+
+
+def test_each_item_of_a_batch_has_its_own_slot_and_error(running, client):
+    cipher = client.cipher(running.key, **RESEARCH)
+    plain = [(str(each).encode(), b"a") for each in range(20)]
+    made = cipher.encrypt_many(plain)
+    assert len({Header.parse(each).slot for each in made}) == 20
+
+    def flipped(at):
+        return made[0][:at] + bytes([made[0][at] ^ 1]) + made[0][at + 1 :], b"a"
+
+    bad = [flipped(at) for at in (0, 1, 5, 9, 33, 49, 61, 77)] + [(made[0][:-1], b"a"), made[0][:40], made[0]]
+    found = cipher.decrypt_many([*bad, *((each, b"a") for each in made)])
+    assert [each.reason for each in found[: len(bad)]] == [
+        *("MALFORMED", "UNKNOWN_KEY", "EPOCH", "UNSEAL", "UNSEAL", "UNSEAL", "UNSEAL", "UNSEAL"),
+        *("UNSEAL", "MALFORMED", "UNSEAL"),
+    ]
+    assert found[len(bad) :] == [each for each, _ in plain]
+
+
+def test_simultaneous_calls_with_reuse_share_one_slot(running):
+    async def use():
+        passphrase = running.layout.owner_passphrase.read_text()
+        async with keyquorum.aio.connect(running.layout.profile, passphrase=passphrase) as client:
+            cipher = client.cipher(running.key, reuse="1h", **RESEARCH)
+            made = await asyncio.gather(*(cipher.encrypt(bytes([each])) for each in range(16)))
+            assert len({Header.parse(each).slot for each in made}) == 1
+            reader = client.cipher(running.key, reuse="1h", **RESEARCH)
+            assert await asyncio.gather(*map(reader.decrypt, made)) == [bytes([each]) for each in range(16)]
+        with pytest.raises(KeyquorumError, match="closed"):
+            await reader.decrypt(made[0])
+
+    asyncio.run(use())
+
+
+@contextmanager
+def away(running, *names):
+    absent = [running.cluster.custodians[name] for name in names]
+    for each in absent:
+        each.stop()
+    try:
+        yield
+    finally:
+        running.cluster.start(absent)
+
+
+def test_the_owner_ends_old_epochs(client):
+    client.key_create("ageing")
+    cipher = client.cipher("ageing", stock=2, **RESEARCH)
+    old = cipher.encrypt(b"old", b"a")
+    client.key_rotate("ageing")
+    new = cipher.rewrap(old, b"a")
+    assert (epoch_of(old), epoch_of(new), cipher.decrypt(old, b"a")) == (1, 2, b"old")
+    assert cipher.release_epochs() == ()
+    client.data_deregister("ageing", 1, None)
+    assert [(each.epoch, each.files) for each in client.key_dependents("ageing")] == [(1, 1), (2, 1)]
+
+    assert reason_of(cipher.set_oldest, 3) == "EPOCH"
+    cipher.set_oldest(2)
+    with pytest.raises(RefusedError, match="no longer allows epoch 1"):
+        cipher.decrypt(old, b"a")
+    cipher.set_oldest(1)
+    assert cipher.decrypt(old, b"a") == cipher.decrypt(new, b"a") == b"old"
+
+    cipher.set_oldest(2)
+    assert cipher.release_epochs() == (1,)
+    state = cipher.state()
+    assert (state.epoch, state.oldest) == (2, 2)
+    assert [(each.epoch, each.kept) for each in state.epochs] == [(2, True), (1, False)]
+    assert client.derive_key("tokenize", "names", key="ageing", **RESEARCH).epoch == 2
+
+
+def test_encrypting_continues_while_a_custodian_is_away(running, client):
+    client.key_create("stocked")
+    assert client.cipher("stocked", stock=4, **RESEARCH).prepare() == 1
+    cipher = client.cipher("stocked", stock=4, **RESEARCH)  # it knows only what is on the disk
+    with away(running, "jp-1"):
+        made = [cipher.encrypt(b"0"), *cipher.encrypt_many([b"1", b"2", b"3", b"4", b"5"])]
+        assert len({Header.parse(each).slot for each in made[:4]}) == 4
+        assert cipher.decrypt_many(made) == [b"0", b"1", b"2", b"3", b"4", b"5"]
+
+        client.key_rotate("stocked")
+        with pytest.raises(UnavailableError, match="without jp-1, and the stock is empty"):
+            cipher.encrypt(b"6")
+        assert cipher.decrypt(made[0]) == b"0"
+    eventually(lambda: not client.key("stocked").stale, "the custodian is repaired", 90)
+    assert epoch_of(cipher.encrypt(b"6")) == 2
