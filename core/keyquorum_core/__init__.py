@@ -16,6 +16,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``times``: dates and durations as text for people
 - ``errors``: the exceptions and reason codes of all packages
 - ``revocations``: the list of jobs, identities and hardware that the operators revoked
+- ``workloads``: tokens of workloads, and their issuers
 - ``drill_report``: signed reports of drills
 - ``attestation``: verifies the evidence of workers
 - ``backup``: encrypted backups of custodians

@@ -101,6 +101,8 @@ class Reason(StrEnum):
     POLICY = "POLICY"  # a policy denies the request, or is missing or invalid
     GRANT = "GRANT"  # the data's owner has not granted this use
     # service
+    DELEGATION = "DELEGATION"  # the owner has not delegated this to the signer
+    TOKEN = "TOKEN"  # noqa: S105 - the token of a workload is missing or not acceptable
     QUOTA = "QUOTA"  # a limit is reached
     SEALED = "SEALED"  # the keystore is sealed
     ATTEMPTS = "ATTEMPTS"  # too many wrong attempts to unseal; wait before the next one

@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
@@ -27,6 +27,7 @@ from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_core.policy.facts import QuorumFacts, Seat
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_core.workloads import ISSUERS
 from keyquorum_custodian.backup.records import backup_warnings
 from keyquorum_custodian.backup.rejoin import Restoration
 from keyquorum_custodian.canary import Canary
@@ -48,6 +49,7 @@ from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.legacy.upgrade import served_before
 from keyquorum_custodian.release.appraisals import Appraisals
+from keyquorum_custodian.release.delegates import Delegates
 from keyquorum_custodian.release.gate import Gate
 from keyquorum_custodian.release.job_starts import JobStarts
 from keyquorum_custodian.release.leases import Leases
@@ -327,6 +329,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         config.id,
         roster_expires_at=roster.expires_at,
         owners=owners,
+        delegates=Delegates(config.id, reader.changes, owners, bulletins, cache(store.recipient)),
         epochs=epochs,
         canary=canary,
         leases=leases,
@@ -490,7 +493,7 @@ def _open_bulletins(config: CustodianConfig, roster: Roster, store: Keystore, se
         )
     return Bulletins(
         config.path(config.bulletins),
-        (*BULLETIN_KINDS, REVOCATIONS, ADMITTED, *policy_kinds(seat)),
+        (*BULLETIN_KINDS, REVOCATIONS, ADMITTED, ISSUERS, *policy_kinds(seat)),
         cluster=config.cluster,
         cluster_id=roster.cluster_id,
         operators=operators,

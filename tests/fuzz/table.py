@@ -17,6 +17,7 @@ from tests.fuzz.long_jobs import LONG_JOBS
 from tests.fuzz.reviews import REVIEWS
 from tests.fuzz.services import SERVICES
 from tests.fuzz.target import Target
+from tests.fuzz.teams import TEAMS
 
 __all__ = ["TARGETS"]
 
@@ -35,5 +36,6 @@ TARGETS: Mapping[str, Target] = {
         *JOINING,
         *LONG_JOBS,
         *SERVICES,
+        *TEAMS,
     )
 }

@@ -145,7 +145,7 @@ class JobRequests:
             await require_possible(self.fanout, quorum, envelope, headers)
 
     async def derive(
-        self, peer: Peer, request: bytes, header: bytes = b""
+        self, peer: Peer, request: bytes, header: bytes = b"", grant: bytes = b""
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The key that a key request asks for, as :meth:`Releases.of_key`. The ledger first gets the policy
         decision."""
@@ -156,7 +156,7 @@ class JobRequests:
             await self.denials.of_submission(request, peer.name, error)
             raise
         decision = partial(self.outbox.append, request_id(JobSubmitted.TYPE, admitted.job_id), admitted.leaf.to_bytes())
-        async with aclosing(self.releases.of_key(admitted, decision, header=header)) as answers:
+        async with aclosing(self.releases.of_key(admitted, decision, header=header, grant=grant)) as answers:
             async for shown, arrival in answers:
                 self.denials.hear(admitted, shown.leaf, arrival)
                 yield shown, arrival

@@ -183,7 +183,9 @@ class KeysService(rpc.KeysServicer):
         return await keys_page(self._job_requests.ceremonies, request.key_id, after, request.before_epoch)
 
     async def Derive(self, request: pb.DeriveRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
-        async with aclosing(self._job_requests.derive(peer_of(context), request.request, request.header)) as answers:
+        async with aclosing(
+            self._job_requests.derive(peer_of(context), request.request, request.header, request.grant)
+        ) as answers:
             async for event in _answer_events(answers, request.request_id):
                 yield event
 

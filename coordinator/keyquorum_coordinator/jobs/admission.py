@@ -88,7 +88,7 @@ def admit(
     """
     _check_size(envelope)
     claimed = peek_manifest(envelope)
-    manifest, payload = manifests.open_manifest(envelope, claimed.owner_identity)
+    manifest, payload = manifests.open_manifest(envelope, claimed.signer)
     _check_caller(manifest.owner, caller)
     _check_window(manifest, now)
     _check_epoch(manifest, epochs)
@@ -127,7 +127,7 @@ def admit_key_request(
     """As :func:`admit`, for a key request: the owner wants a key for its own data."""
     _check_size(envelope)
     claimed = KeyRequest.peek(envelope)
-    request = open_key_request(envelope, claimed.owner_identity)
+    request = open_key_request(envelope, claimed.signer)
     _check_caller(request.owner, caller)
     _check_window(request, now)
     _check_epoch(request, epochs)
@@ -205,7 +205,7 @@ def check_opening(job: StoredJob, envelope: bytes, bundle: ArtifactState) -> Non
 
     Raises ``SIGNATURE…``, ``WRONG_JOB``, ``STATE`` (the bundle is not complete), ``DIGEST`` (a different bundle).
     """
-    opening = manifests.open_opening(envelope, facts_of(job).manifest.owner_identity, job.job_id)
+    opening = manifests.open_opening(envelope, facts_of(job).manifest.signer, job.job_id)
     if not bundle.complete:
         raise StateError(
             Reason.STATE,

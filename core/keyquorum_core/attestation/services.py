@@ -9,36 +9,27 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 
 from cryptography import x509
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
-from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
 
-from keyquorum_core.attestation.formats.base64url import decode
+from keyquorum_core.attestation.formats.jwt import CURVES, MAX_TOKEN, Key, Token
 from keyquorum_core.attestation.formats.reference_members import bad, one_of
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
 from keyquorum_core.encoding.strict_json import Fields, loads
-from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.times import moment
 
 __all__ = ["MAX_SERVICES", "MAX_TOKEN", "TYPES", "Service", "Token", "check_tokens"]
 
 MAX_SERVICES = 8
-MAX_TOKEN = 60_000
 TYPES = ("sev-snp", "tdx", "az-snp-vtpm", "az-tdx-vtpm")
 """The types of evidence that a token can be about."""
 
 _WHAT = "attestation service"
 _CLOCK_SKEW = 60
-_HASHES = {"256": hashes.SHA256(), "384": hashes.SHA384(), "512": hashes.SHA512()}
-_CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
-
-Key = rsa.RSAPublicKey | ec.EllipticCurvePublicKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,57 +64,6 @@ class Service:
         for each in service.keys:
             _key(each)
         return service
-
-
-@dataclass(frozen=True, slots=True)
-class Token:
-    """A parsed token. It is not verified."""
-
-    algorithm: str
-    claims: object
-    signed: bytes = field(repr=False)
-    signature: bytes = field(repr=False)
-
-    @classmethod
-    def parse(cls, text: str) -> Token:
-        """Read the compact form. Raises :class:`MalformedError`."""
-        what = f"the token of an {_WHAT}"
-        if len(text) <= MAX_TOKEN and text.count(".") == 2:
-            head, payload, signature = (decode(each, what) for each in text.split("."))
-            header = Fields(loads(head, what), what)
-            if "crit" not in header:
-                with suppress(ValueError, RecursionError):  # claims can contain fractions, which `loads` refuses
-                    claims = json.loads(payload.decode())
-                    return cls(header.text("alg"), claims, text.rpartition(".")[0].encode(), signature)
-        raise MalformedError(
-            Reason.MALFORMED,
-            f"{what} cannot be read",
-            expected=f"a signed JWT of at most {MAX_TOKEN} characters, without critical headers",
-            actual="other text",
-        )
-
-    def claim(self, name: str) -> str | int | float | None:
-        """The value of a claim. ``None`` if it is missing, a list or an object."""
-        value = self.claims
-        for part in name.split("."):
-            value = value.get(part) if isinstance(value, dict) else None
-        return value if isinstance(value, str | int | float) else None
-
-    def is_signed_by(self, key: Key) -> bool:
-        family, chosen = self.algorithm[:2], _HASHES.get(self.algorithm[2:])
-        if chosen is None:
-            return False
-        with suppress(InvalidSignature):
-            if isinstance(key, rsa.RSAPublicKey) and family in ("RS", "PS"):
-                scheme = padding.PKCS1v15() if family == "RS" else padding.PSS(padding.MGF1(chosen), padding.PSS.AUTO)
-                key.verify(self.signature, self.signed, scheme, chosen)
-                return True
-            if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name == _CURVES.get(self.algorithm):
-                size = (key.key_size + 7) // 8
-                r, s = int.from_bytes(self.signature[:size], "big"), int.from_bytes(self.signature[size:], "big")
-                key.verify(encode_dss_signature(r, s), self.signed, ec.ECDSA(chosen))
-                return len(self.signature) == 2 * size
-        return False
 
 
 def check_tokens(services: Sequence[Service], shown: bytes, reports: Mapping[str, tuple[str, str]], now: int) -> int:
@@ -202,7 +142,7 @@ def _key(text: str) -> Key:
         )
     if isinstance(key, rsa.RSAPublicKey) and key.key_size >= 2048:
         return key
-    if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name in _CURVES.values():
+    if isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name in CURVES.values():
         return key
     raise bad(_WHAT, "keys", "RSA of at least 2048 bits, P-256, P-384 or P-521", "another key")
 

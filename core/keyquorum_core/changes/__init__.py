@@ -6,6 +6,7 @@
 - ``owner_value``: what all changes of owners have in common
 - ``owners``: the changes that owners sign
 - ``approvals``: how people ask for the approval of a release, and give it
+- ``delegations``: who may act for an owner
 - ``epochs``: the changes about keys: certificates and erasures
 - ``cancellations``: how a ceremony is cancelled for good
 - ``handover``: how a custodian's renewed keys take the place of its old ones

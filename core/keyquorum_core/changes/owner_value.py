@@ -9,6 +9,7 @@ from typing import Annotated, ClassVar, Final, Self, cast
 
 from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
 from keyquorum_core.encoding.members import (
     check_members,
@@ -48,6 +49,11 @@ class OwnerValue:
     @property
     def topic(self) -> Topic:
         return Topic(self.KIND, "", self.identity)
+
+    @property
+    def acting(self) -> Delegate | None:
+        """Who signs in the owner's place. Only a kind that checks this in :meth:`effect` may have a delegate."""
+        return None
 
     def body(self) -> dict[str, object]:
         return write_members(self)

@@ -9,10 +9,12 @@ from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.state import Effect, State, require_in_time
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import is_complete
 from keyquorum_core.datasets.grant import Grant
@@ -28,8 +30,8 @@ from keyquorum_core.encoding.members import (
     texts,
 )
 from keyquorum_core.encoding.names import PRINCIPAL
-from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.data_notice import SLOTS_PREFIX, DataNotice
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.data_notice import REGISTER, SLOTS_PREFIX, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 
 __all__ = [
@@ -126,6 +128,11 @@ class DataSetValue(OwnerValue):
     name: KeyId
     digest: Annotated[str, _DIGEST_OR_NONE]
     grants: Annotated[tuple[ListedGrant, ...], records(ListedGrant, MAX_LISTED)] = ()
+    delegate: Annotated[Delegate | None, DELEGATE] = None
+
+    @property
+    def acting(self) -> Delegate | None:
+        return self.delegate
 
     @property
     def topic(self) -> Topic:
@@ -136,6 +143,11 @@ class DataSetValue(OwnerValue):
         return {each.id for each in self.grants}
 
     def effect(self, change: Bulletin, state: State) -> Effect:
+        if self.delegate is not None:
+            _storing(self, self.delegate, state).require_name(self.name)
+            # A member could bring back a grant that the owner has signed, and has not listed.
+            if self.grants:
+                raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
         marks, named = dict(OwnerValue.effect(self, change, state).marks), state.newest(self.topic)
         if not self.digest or (named is not None and named.means != self.digest):
             marks[replaced(self.identity, self.name)] = ""
@@ -226,6 +238,11 @@ class Notice(OwnerValue):
     KIND: ClassVar[str] = "data-notice"
 
     notice: Annotated[DataNotice, nested(DataNotice)]
+    delegate: Annotated[Delegate | None, DELEGATE] = None
+
+    @property
+    def acting(self) -> Delegate | None:
+        return self.delegate
 
     def __post_init__(self) -> None:
         OwnerValue.__post_init__(self)
@@ -237,6 +254,12 @@ class Notice(OwnerValue):
         return epoch_topic(self.notice.key_id, self.notice.epoch)
 
     def effect(self, change: Bulletin, state: State) -> Effect:
+        if self.delegate is not None and self.notice.change == REGISTER:
+            # The ledger cannot judge a token. This notice only keeps an epoch, which anyone can do under its own name.
+            in_ledger(state, self.owner, self.identity, self.delegate.name).require_key(self.notice.key_id)
+        elif self.delegate is not None:
+            # Any other notice can let an epoch go, and the team's data with it.
+            _storing(self, self.delegate, state).require_key(self.notice.key_id)
         before = state.newest(self.topic)
         # The owner would rely on an epoch that custodians are about to erase.
         if before is not None and before.means == ERASED:
@@ -252,12 +275,24 @@ class Notice(OwnerValue):
             number, _, word = ("0" if before is None else before.means).partition("/")
             # Notices can enter in any order. The mark must mean the one that custodians count.
             if (notice.number, notice.change) > (int(number), word):
-                marks[mark] = f"{notice.number}/{notice.change}"
+                # Anyone can sign as a delegate. With a date in the future, its mark would outlast the owner's notices.
+                counted = number if self.delegate is not None and notice.change == REGISTER else notice.number
+                marks[mark] = f"{counted}/{notice.change}"
         return marks
 
 
+def _storing(value: OwnerValue, delegate: Delegate, state: State) -> Delegation:
+    """The delegation that lets this person change what the owner stores. Workloads have none."""
+    found = in_ledger(state, value.owner, value.identity, delegate.name)
+    # Anyone can sign a change that names a member.
+    found.require_delegate(delegate, state.time)
+    found.require_action(STORE)
+    return found
+
+
 KINDS: Final[dict[str, type[OwnerValue]]] = {
-    each.KIND: each for each in (DataSetValue, ServiceValue, CipherValue, Withdrawal, Notice, ApprovalRequest, Approval)
+    each.KIND: each
+    for each in (DataSetValue, ServiceValue, CipherValue, Withdrawal, Notice, ApprovalRequest, Approval, Delegations)
 }
 
 
@@ -270,12 +305,14 @@ def _read(change: Bulletin) -> OwnerValue:
 
 
 def open_owners(content: bytes) -> tuple[Bulletin, OwnerValue]:
-    """An owner's change, verified with the identity in it. Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    """An owner's change, verified with the identity in it, or with its delegate's. Only :func:`judge_owners` checks
+    the delegation. Raises :class:`MalformedError` and ``SIGNATURE…``."""
     if len(content) > MAX_CHANGE:
         raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"at most {MAX_CHANGE} bytes")
     claimed = peek_bulletin(content)
     value = _read(claimed)
-    change = verify_bulletin(content, claimed.kind, {value.owner: value.identity}, 1, cluster=claimed.cluster)
+    signer = value.identity if value.acting is None else value.acting.identity
+    change = verify_bulletin(content, claimed.kind, {value.owner: signer}, 1, cluster=claimed.cluster)
     return change, value
 
 

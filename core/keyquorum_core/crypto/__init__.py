@@ -4,5 +4,6 @@
 - ``outer_kem``: an optional second layer of that encryption
 - ``signing``: hybrid signatures, and signed envelopes
 - ``signed_record``: the base class of records that one identity signs
+- ``delegate``: who signs a document in its owner's place
 - ``keywrap``: encrypts key files with a passphrase
 """

@@ -20,9 +20,10 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from nacl.pwhash import argon2id
 
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.outer_kem import OuterKEMs, liboqs_kem
-from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields, loads
@@ -171,6 +172,14 @@ class LoadedKeys:
     role: str
     identity: Identity = field(repr=False)
     recipient: RecipientKey = field(repr=False)
+    delegate: Delegate | None = None
+    """Set while these keys act for a team. ``name`` and ``team`` are then the team's."""
+    team: PublicIdentity | None = field(default=None, repr=False)
+
+    @property
+    def owner_identity(self) -> PublicIdentity:
+        """Whose data and jobs these keys work on. ``identity`` signs."""
+        return self.team or self.identity.public
 
 
 def save_keys(

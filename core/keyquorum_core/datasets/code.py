@@ -39,6 +39,7 @@ NOT_COVERED: Final = {
     "regions": "the grant and the data set's header limit them",
     "owner": "the grant names it",
     "owner_identity": "the grant names it",
+    "delegate": "it only says who signs for the owner that the grant names",
     "owner_hpke": "it receives only the job's own key",
     "not_before": "it differs for each run, and the grant has its own end",
     "not_after": "it differs for each run, and the grant has its own end",

@@ -116,11 +116,20 @@ class Grant(JsonRecord, SignedRecord):
     """The HPKE public key of the data's owner, to which the worker encrypts the results."""
     listed: Annotated[bool, optional(TRUE, False)] = False
     """Whether the grant counts only while the ledger lists it (:mod:`keyquorum_core.changes.owners`)."""
+    decrypt: Annotated[bool, optional(TRUE, False)] = False
+    """Whether the grantee itself may get the key, outside any worker."""
 
     def __post_init__(self) -> None:
         JsonRecord.__post_init__(self)
         if not self.to_identity and (self.images or self.runs or self.review_outputs or self.listed):
             raise MalformedError(Reason.MALFORMED, "a grant of version 1 cannot limit images, runs or reviews")
+        limits = self.entrypoint_sha256, self.regions, self.outputs, self.images, self.runs, self.review_outputs
+        if self.decrypt and (any(limits) or not self.listed):
+            raise MalformedError(
+                Reason.MALFORMED,
+                "a grant to decrypt can have no limit except its end, because the grantee gets the plaintext",
+                expected="no code, regions, outputs, images, runs or review, and a roster with a cluster id",
+            )
         if self.review_outputs and "+" not in suite_of(self.review_outputs):  # a reader may lack liboqs
             check_public(self.review_outputs)
 
@@ -163,18 +172,27 @@ class Grant(JsonRecord, SignedRecord):
 
     def require_job(self, manifest: Manifest) -> None:
         """Raises :class:`RefusedError` (``GRANT``, ``REGION``) unless the grant allows this job."""
-        if manifest.owner != self.to:
-            raise self._refusal(Reason.GRANT, "is for another owner", self.to, manifest.owner)
-        # A later owner can get the same name.
-        fingerprint = manifest.owner_identity.fingerprint
-        if self.to_identity and fingerprint != self.to_identity:
-            raise self._refusal(Reason.GRANT, f"is for another identity of {self.to}", self.to_identity, fingerprint)
+        self._require_grantee(manifest.owner, manifest.owner_identity.fingerprint)
         if self.entrypoint_sha256:
             self._require_code(manifest)
         if (self.outputs or self.review_outputs) and manifest.options.egress:
             asked = ", ".join(manifest.options.egress)
             raise self._refusal(Reason.GRANT, "limits the outputs, so it allows no connections", "no egress", asked)
         _require_regions(self.regions, manifest, f"grant {self.id}")
+
+    def require_decrypting(self, owner: str, fingerprint: str) -> None:
+        """Raises :class:`RefusedError` (``GRANT``) unless the grant lets this owner get the data's key."""
+        self._require_grantee(owner, fingerprint)
+        # A grant for jobs keeps the data inside attested workers.
+        if not self.decrypt:
+            raise self._refusal(Reason.GRANT, "allows only jobs, and no decrypting")
+
+    def _require_grantee(self, owner: str, fingerprint: str) -> None:
+        if owner != self.to:
+            raise self._refusal(Reason.GRANT, "is for another owner", self.to, owner)
+        # A later owner can get the same name.
+        if self.to_identity and fingerprint != self.to_identity:
+            raise self._refusal(Reason.GRANT, f"is for another identity of {self.to}", self.to_identity, fingerprint)
 
     def _require_code(self, manifest: Manifest) -> None:
         if not self.fixes_modes:

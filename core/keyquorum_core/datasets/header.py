@@ -33,6 +33,7 @@ from keyquorum_core.encoding.members import (
     integer,
     nested,
     one_of,
+    optional,
     text,
     texts,
 )
@@ -46,7 +47,7 @@ HEADER_TYPE: Final = "application/vnd.keyquorum.data-set.v1+json"
 MAX_HEADER: Final = 256 << 10
 PART_BYTES: Final = 32
 REGIONS: Final = texts(text("[A-Z]{2}|[a-z0-9-]{2,32}"), 64)
-_MAX_ENVELOPE: Final = 24 << 10
+_MAX_ENVELOPE: Final = 28 << 10
 _NONCE: Final = bytes(12)  # each header has new parts, so its wrapping key is used once
 
 
@@ -92,7 +93,7 @@ class _Signed(JsonRecord, SignedRecord):
     NAME: ClassVar[str] = "header of a data set"
     PAYLOAD_TYPES: ClassVar[tuple[str, ...]] = (HEADER_TYPE,)
     MAX_ENVELOPE: ClassVar[int] = _MAX_ENVELOPE
-    MAX_BYTES: ClassVar[int] = 12 << 10
+    MAX_BYTES: ClassVar[int] = 15 << 10
 
     description: Annotated[Description, nested(Description)]
     key_id: KeyId
@@ -100,11 +101,17 @@ class _Signed(JsonRecord, SignedRecord):
     parts: Annotated[int, integer(1, MAX_SEEDS)]
     parts_sha256: Sha256
     wrapped_key: Annotated[bytes, binary(48, 48)]
+    signer: Annotated[PublicIdentity | None, optional(IDENTITY_MEMBER)] = None
+    """Who signs, if that is not the identity in the description."""
+
+    @property
+    def signed_by(self) -> PublicIdentity:
+        return self.signer or self.description.owner_identity
 
 
 @dataclass(frozen=True, slots=True)
 class DataSetHeader:
-    """A header that the identity in its description has signed. Only custodians know whether that is the owner's."""
+    """A header that ``signer`` has signed. Only custodians know whether that identity may seal data for the owner."""
 
     description: Description
     digest: str
@@ -114,6 +121,7 @@ class DataSetHeader:
     """For each seed: the hash of its part (32 bytes), then the sealed part."""
     wrapped_key: bytes = field(repr=False)
     encoded: bytes = field(repr=False)
+    signer: PublicIdentity = field(repr=False)
 
     @staticmethod
     @lru_cache(maxsize=32)  # many jobs use the same data
@@ -125,7 +133,7 @@ class DataSetHeader:
                 Reason.TOO_LARGE, "the header is too large", expected=f"at most {MAX_HEADER} bytes", actual=len(encoded)
             )
         end = 4 + int.from_bytes(encoded[:4], "big")
-        signed = _Signed.verify_named(encoded[4:end], lambda claimed: claimed.description.owner_identity)
+        signed = _Signed.verify_named(encoded[4:end], lambda claimed: claimed.signed_by)
         about, table = signed.description, encoded[end:]
         size, extra = divmod(len(table), signed.parts)
         if extra or size <= 32 or hashlib.sha256(table).hexdigest() != signed.parts_sha256:
@@ -137,7 +145,9 @@ class DataSetHeader:
                 next_step="Use another copy of the data set.",
             )
         entries = tuple(table[at : at + size] for at in range(0, len(table), size))
-        return DataSetHeader(about, about.digest, signed.key_id, signed.epoch, entries, signed.wrapped_key, encoded)
+        return DataSetHeader(
+            about, about.digest, signed.key_id, signed.epoch, entries, signed.wrapped_key, encoded, signed.signed_by
+        )
 
     def is_part(self, index: int, part: bytes) -> bool:
         """Whether ``part`` is the right one for this seed."""
@@ -178,14 +188,15 @@ class DataSetHeader:
 
 
 def make_header(description: Description, body_key: bytes, to: SealingKey, owner: Identity) -> DataSetHeader:
-    """Seals ``body_key`` (32 bytes) to an epoch, with new random parts. The description must name ``owner``."""
+    """Seals ``body_key`` (32 bytes) to an epoch, with new random parts. ``owner`` signs the header."""
     binding = _binding(description.digest, to.key_id, to.epoch)
     parts = [secrets.token_bytes(PART_BYTES) for _ in to.publics]
     table = b"".join(
         _hash(index, part) + seal(to.publics[index], part, binding + u64be(index)) for index, part in enumerate(parts)
     )
     wrapped = _wrapping(b"".join(parts), binding).encrypt(_NONCE, body_key, None)
-    signed = _Signed(description, to.key_id, to.epoch, len(parts), hashlib.sha256(table).hexdigest(), wrapped)
+    signer = None if owner.public == description.owner_identity else owner.public
+    signed = _Signed(description, to.key_id, to.epoch, len(parts), hashlib.sha256(table).hexdigest(), wrapped, signer)
     envelope = signed.sign(owner)
     return DataSetHeader.open(len(envelope).to_bytes(4, "big") + envelope + table)
 

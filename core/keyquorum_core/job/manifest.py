@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, Final, Protocol
 
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import check_public, suite_of
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity, open_envelope, peek_payload, sign
 from keyquorum_core.encoding import jcs
@@ -222,6 +223,15 @@ class Manifest:
         _check_times(self.not_before, self.not_after, self.issued_at, longest)
 
     @property
+    def delegate(self) -> Delegate | None:
+        return self.options.delegate
+
+    @property
+    def signer(self) -> PublicIdentity:
+        """Who acts: the owner or its delegate."""
+        return self.owner_identity if self.delegate is None else self.delegate.identity
+
+    @property
     def service(self) -> Service:
         """Raises :class:`RefusedError` (``WRONG_JOB``) for a job."""
         if self.options.service is None:
@@ -334,8 +344,8 @@ def sign_manifest(manifest: Manifest, identity: Identity) -> bytes:
 
 
 def open_manifest(envelope: bytes, owner: PublicIdentity) -> tuple[Manifest, bytes]:
-    """Verifies that ``owner`` signed the manifest and is named in it. Returns the manifest and its exact payload. Does
-    not check the time; :func:`check_window` does.
+    """Verifies that ``owner`` signed the manifest and is named as its signer. Returns the manifest and its exact
+    payload. Does not check the time; :func:`check_window` does.
 
     Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``UNKNOWN_OWNER``.
     """
@@ -354,11 +364,11 @@ _open_cached = lru_cache(maxsize=128)(_open)
 
 
 def _check_owner(manifest: Manifest, owner: PublicIdentity) -> None:
-    if manifest.owner_identity != owner:
+    if manifest.signer != owner:
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
             "the manifest names a different owner identity than the one that signed it",
-            expected=manifest.owner_identity.fingerprint[:16],
+            expected=manifest.signer.fingerprint[:16],
             actual=owner.fingerprint[:16],
         )
 

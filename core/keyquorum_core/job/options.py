@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
+from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.encoding.members import Bool, Kind, binary, check_members, table, text, texts, write_given
 from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason
@@ -35,7 +36,7 @@ DESTINATION: Final = Kind(
 EGRESS: Final = texts(DESTINATION, 16)
 MAX_DATA_SETS: Final = 8
 _OF_SERVICES: Final = {"architecture", "data", "egress", "env", "packages", "sealed_key", "service"}
-_ONLY_READ: Final = {"pins": "manifest-0.3", "worker_images": "manifest-0.3"}
+_ONLY_READ: Final = {"delegate": "manifest-0.3", "pins": "manifest-0.3", "worker_images": "manifest-0.3"}
 """The options on which no worker acts, each with the format that brought it. A worker of an earlier release would
 refuse such a manifest, so the job needs a worker that reads this format. Every other option is a feature of its own."""
 MANIFEST_FORMATS: Final = frozenset(_ONLY_READ.values())
@@ -79,6 +80,8 @@ class JobOptions:
     worker_images: Annotated[tuple[str, ...], texts(_IMAGE, 16)] = ()
     """The only images that may get the job's key, by their names in the reference values."""
     service: Annotated[Service | None, SERVICE] = None
+    delegate: Annotated[Delegate | None, DELEGATE] = None
+    """Who signs in the owner's place."""
 
     def __post_init__(self) -> None:
         check_members(self, "job")

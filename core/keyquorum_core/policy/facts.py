@@ -63,6 +63,8 @@ _LEFT_OUT: Final[Mapping[str, object]] = {
     "processors": (),
     "slots": 0,
     "inspected_by": "",
+    "delegate": "",
+    "delegate_issuer": "",
     "inspection_age_days": NEVER_INSPECTED,
 }
 """An entity's text leaves out these attributes if they have these values. Earlier decisions so keep their digests."""
@@ -185,6 +187,8 @@ class JobFacts:
     slots: int = 0
     egress: tuple[str, ...] = ()
     """Not an attribute: each destination is a request of its own."""
+    delegate: str = ""
+    delegate_issuer: str = ""
 
     def __post_init__(self) -> None:
         if not self.classification:
@@ -203,8 +207,11 @@ class JobFacts:
         A key request counts as a job without files, regions or evidence. Its only purpose is that of the key. Manifests
         cannot have this purpose, so policies can recognise key requests by it.
         """
+        delegate, issuer = ("", "") if manifest.delegate is None else (manifest.delegate.name, manifest.delegate.issuer)
         if isinstance(manifest, KeyRequest):
             return JobFacts(
+                delegate=delegate,
+                delegate_issuer=issuer,
                 job_id=known_id or job_id(manifest.payload()),
                 owner=manifest.owner,
                 classification=manifest.classification,
@@ -232,6 +239,8 @@ class JobFacts:
             gpus=manifest.resources.gpus,
             memory_mib=manifest.resources.memory_mib,
             egress=manifest.options.egress,
+            delegate=delegate,
+            delegate_issuer=issuer,
             prepared=tuple(prepared),
             unprepared=tuple({subject.name for subject in manifest.subjects} - prepared),
             pipelines=tuple(entry.pipeline_sha256 for entry in manifest.provenance),

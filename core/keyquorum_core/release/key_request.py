@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
+from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.crypto.hpke import check_public, suite_of
 from keyquorum_core.crypto.signed_record import SignedRecord
 from keyquorum_core.crypto.signing import (
@@ -44,8 +45,10 @@ __all__ = [
     "MAX_REQUEST_LIFETIME",
     "KeyRequest",
     "SignedRequest",
+    "delegate_sha256",
     "key_subject",
     "open_key_request",
+    "open_owned",
     "open_request",
     "parse_request",
     "peek_request",
@@ -102,6 +105,8 @@ class KeyRequest(JsonRecord, SignedRecord):
     """Whether the owner will protect new data with this epoch. A retired epoch refuses that."""
     slots: Annotated[bytes, optional(binary(MAX_SLOTS * SLOT_BYTES, SLOT_BYTES), b"")] = b""
     """If given, the request is for the keys of these slots instead of one key. For new data, these are tickets."""
+    delegate: Annotated[Delegate | None, DELEGATE] = None
+    """Who signs in the owner's place."""
 
     def __post_init__(self) -> None:
         JsonRecord.__post_init__(self)
@@ -128,15 +133,20 @@ class KeyRequest(JsonRecord, SignedRecord):
         return super(KeyRequest, cls).parse(data)
 
     @property
+    def signer(self) -> PublicIdentity:
+        """Who acts: the owner or its delegate."""
+        return self.owner_identity if self.delegate is None else self.delegate.identity
+
+    @property
     def payload_type(self) -> str:
-        if self.slots:
+        if self.slots or self.delegate is not None:
             return KEY_REQUEST_TYPE_3
         return KEY_REQUEST_TYPE_2 if self.new_data else KEY_REQUEST_TYPE
 
     @property
     def asker(self) -> PublicIdentity:
         """The identity that signs the request."""
-        return self.owner_identity
+        return self.signer
 
     @property
     def scope(self) -> Scope:
@@ -155,12 +165,17 @@ class KeyRequest(JsonRecord, SignedRecord):
         return context(self.key_id, self.epoch, self.purpose, key_subject(self.owner, self.name))
 
 
+def delegate_sha256(signed: Manifest | KeyRequest) -> str:
+    """How the leaf of a release names who acted. Empty if the owner did."""
+    return "" if signed.delegate is None else signed.delegate.digest(signed.owner_identity)
+
+
 def _check_owner(request: KeyRequest, owner: PublicIdentity) -> None:
-    if request.owner_identity != owner:
+    if request.signer != owner:
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
             "the key request names a different owner identity than the one that signed it",
-            expected=request.owner_identity.fingerprint[:16],
+            expected=request.signer.fingerprint[:16],
             actual=owner.fingerprint[:16],
         )
 
@@ -172,7 +187,7 @@ def sign_key_request(request: KeyRequest, identity: Identity) -> bytes:
 
 
 def open_key_request(envelope: bytes, owner: PublicIdentity) -> KeyRequest:
-    """Verifies that ``owner`` signed the request and is named in it. Does not check the time;
+    """Verifies that ``owner`` signed the request and is named as its signer. Does not check the time;
     :func:`~keyquorum_core.job.manifest.check_window` does.
 
     Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``UNKNOWN_OWNER``.
@@ -220,10 +235,28 @@ def parse_request(payload: bytes) -> Manifest | KeyRequest:
 
 
 def open_request(envelope: bytes, owner: PublicIdentity) -> SignedRequest:
-    """Verifies that ``owner`` signed the manifest or key request, and is named in it. Raises :class:`MalformedError`,
-    and :class:`RefusedError`: ``SIGNATURE…``, ``UNKNOWN_OWNER``."""
+    """Verifies that ``owner`` signed the manifest or key request, and is named as its signer. Raises
+    :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``UNKNOWN_OWNER``."""
     label = peek_type(envelope, "manifest")
     if label in KeyRequest.PAYLOAD_TYPES:
         request = open_key_request(envelope, owner)
         return SignedRequest(request, request.payload())
     return SignedRequest(*manifests.open_manifest(envelope, owner))
+
+
+def open_owned(envelope: bytes, owner: PublicIdentity) -> SignedRequest:
+    """As :func:`open_request`, but a delegate that the document names may have signed in the place of ``owner``.
+
+    Anyone can call itself a delegate. The caller must check the delegation, or that a quorum has done so."""
+    claimed = peek_request(envelope).document
+    if claimed.delegate is None:
+        return open_request(envelope, owner)
+    # A delegate could name its own identity as the owner's, and so bring its own list of delegations.
+    if claimed.owner_identity != owner:
+        raise RefusedError(
+            Reason.UNKNOWN_OWNER,
+            f"the delegate names another identity as {claimed.owner}",
+            expected=owner.fingerprint[:16],
+            actual=claimed.owner_identity.fingerprint[:16],
+        )
+    return open_request(envelope, claimed.signer)

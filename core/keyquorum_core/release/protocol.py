@@ -99,11 +99,13 @@ class Leaf:
     """Whether the evidence is from development hardware, which proves nothing. Custodians refuse a wrong value."""
     type: str = LEAF_TYPE
     data: tuple[str, ...] = ()
-    """The digests of the data sets that go to the worker, sorted. The member is left out if there are none."""
+    """The sorted digests of the data sets that go to a worker or a grantee. Left out if there are none."""
     egress: tuple[str, ...] = ()
     """The destinations in the job's manifest. The member is left out if there are none."""
     slots: int = 0
     """The number of slots in a key request. The member is left out if there are none."""
+    delegate_sha256: str = ""
+    """Who acted in the owner's place. The member is left out if the owner did."""
 
     NO_EVIDENCE = hashlib.sha256(b"").hexdigest()
 
@@ -115,6 +117,8 @@ class Leaf:
             raise MalformedError(Reason.LEAF, "bad egress in a leaf", expected=EGRESS.words)
         for digest in self.data:
             check(SHA256_HEX, digest, "digest of a data set")
+        if self.delegate_sha256:
+            check(SHA256_HEX, self.delegate_sha256, "delegate_sha256")
         check(KEY_ID, self.key_id, "key id")
         within(self.epoch, "epoch")
         within(self.time, "time")
@@ -137,6 +141,7 @@ class Leaf:
     def to_bytes(self) -> bytes:
         """RFC 8785 JSON. Written by hand because this is on the release path. No value needs escaping."""
         data = '"data":["' + '","'.join(self.data) + '"],' if self.data else ""
+        data += f'"delegate_sha256":"{self.delegate_sha256}",' if self.delegate_sha256 else ""
         egress = '"egress":["' + '","'.join(self.egress) + '"],' if self.egress else ""
         slots = f'"slots":{self.slots},' if self.slots else ""
         return (
@@ -174,6 +179,7 @@ class Leaf:
             time=fields.integer("time"),
             recipient=fields.text("recipient"),
             type=fields.text("type"),
+            delegate_sha256=fields.text("delegate_sha256") if "delegate_sha256" in fields else "",
             egress=EGRESS.read(fields, "egress") if "egress" in fields else (),
             data=fields.texts("data", max_items=MAX_DATA_SETS) if "data" in fields else (),
             slots=fields.integer("slots") if "slots" in fields else 0,

@@ -5,6 +5,7 @@
 - ``data_sets``: the gate's checks of headers and grants
 - ``services``: the gate's check of a service
 - ``slots``: the gate's checks of a request for slots
+- ``delegates``: the gate's checks of members and workloads
 - ``rights``: whether a grant or a service is in force
 - ``windows``: nonces and answer keys that are valid for seconds
 - ``appraisals``: a cache of accepted evidence

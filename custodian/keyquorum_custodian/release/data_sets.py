@@ -46,7 +46,7 @@ def read_data(
 ) -> tuple[tuple[DataSetHeader, Grant | None], ...]:
     """Verify the headers and grants for an owner's key request, or for a job's worker."""
     if isinstance(signed, KeyRequest):
-        return ((_read_for_owner(signed, inputs), None),)
+        return (_read_for_owner(signed, inputs),)
     sets: list[tuple[DataSetHeader, Grant | None]] = []
     if signed.options.sealed_key:
         sets.append((_read_packed_key(signed, inputs[0]), None))
@@ -55,10 +55,15 @@ def read_data(
     return tuple(sets)
 
 
-def _read_for_owner(signed: KeyRequest, inputs: Sequence[DataInput]) -> DataSetHeader:
-    header = DataSetHeader.open(inputs[0].header)
-    # Anyone could ask for another owner's data under its own name.
-    header.description.require_owner(signed.owner_identity)
+def _read_for_owner(signed: KeyRequest, inputs: Sequence[DataInput]) -> tuple[DataSetHeader, Grant | None]:
+    header, grant = DataSetHeader.open(inputs[0].header), None
+    if inputs[0].grant:
+        grant = Grant.open(inputs[0].grant, header)
+        # A grantee could take data home that it may use only in jobs.
+        grant.require_decrypting(signed.owner, signed.owner_identity.fingerprint)
+    else:
+        # Anyone could ask for another owner's data under its own name.
+        header.description.require_owner(signed.owner_identity)
     # The request and its leaf name one data set. A coordinator could add others, or exchange it.
     _require(Reason.DIGEST, "number of data sets", expected=1, actual=len(inputs))
     _require(Reason.DIGEST, "purpose", expected=signed.purpose, actual=DATA_PURPOSE)
@@ -67,7 +72,7 @@ def _read_for_owner(signed: KeyRequest, inputs: Sequence[DataInput]) -> DataSetH
     _require(Reason.EPOCH, "key", expected=signed.key_id, actual=header.key_id)
     _require(Reason.EPOCH, "epoch", expected=signed.epoch, actual=header.epoch)
     _require_labels(signed, header)
-    return header
+    return header, grant
 
 
 def _read_packed_key(signed: Manifest, given: DataInput) -> DataSetHeader:
@@ -78,6 +83,9 @@ def _read_packed_key(signed: Manifest, given: DataInput) -> DataSetHeader:
     require_usable(header, signed)
     # Anyone could copy this header from another owner's job, and have it opened for its own program.
     header.description.require_owner(signed.owner_identity)
+    if signed.delegate is not None:
+        # A delegate could do the same with a colleague's job. The parts open only under their own description.
+        _require(Reason.DELEGATION, "signer", expected=signed.signer.fingerprint, actual=header.description.name)
     _require_labels(signed, header)
     return header
 
@@ -146,6 +154,9 @@ class DataSets:
             about = header.description
             # Anyone can make a header with its own keys and a known owner's name.
             about.require_owner(self._owners.identity(about.owner))
+            if header.signer != about.owner_identity and about.layout != "job":
+                # Anyone can sign a header in a team's name, and so give its members false data.
+                self._rights.require_sealer(header)
             # A thief of the data owner's key could write grants.
             revocations.require_standing("owner", about.owner_identity.fingerprint)
             # A restored custodian could open data whose epoch the others have destroyed.

@@ -25,15 +25,17 @@ from keyquorum_core.attestation.appraisal import Appraisal
 from keyquorum_core.attestation.roles import AGENT, WORKER
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes.approvals import Asker
+from keyquorum_core.changes.delegations import Delegation
 from keyquorum_core.crypto.hpke import seal, suite_of
 from keyquorum_core.crypto.signing import MAX_ENVELOPE, PublicIdentity
+from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job import manifest
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import DataFacts, JobFacts
-from keyquorum_core.release.key_request import KeyRequest, open_request, peek_request
+from keyquorum_core.release.key_request import KeyRequest, open_owned, peek_request
 from keyquorum_core.release.protocol import (
     NO_LEASE,
     WINDOW_LIFETIME,
@@ -60,6 +62,7 @@ from keyquorum_custodian.legacy.revoked_grants import RevokedGrants
 from keyquorum_custodian.release.appraisals import Appraisals
 from keyquorum_custodian.release.approvals import Approvers
 from keyquorum_custodian.release.data_sets import Data, DataSets
+from keyquorum_custodian.release.delegates import Delegates, require_allowed
 from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, FirstLeaf, JobStarts
 from keyquorum_custodian.release.leaf import LEAF_SKEW, check_names_recipient, check_names_request, check_size
 from keyquorum_custodian.release.leases import Lease, Leases
@@ -121,6 +124,7 @@ class _Case:
         "appraisal",
         "data",
         "decision",
+        "delegation",
         "development",
         "epoch",
         "falsify",
@@ -147,6 +151,7 @@ class _Case:
         self.recipient: bytes
         self.appraisal: Appraisal | None = None
         self.data: Data
+        self.delegation: Delegation | None = None
         self.decision: Decision
         self.revocations: Revocations
 
@@ -160,6 +165,7 @@ class Gate:
         *,
         roster_expires_at: int,
         owners: Owners,
+        delegates: Delegates,
         epochs: Epochs,
         appraisals: Appraisals,
         canary: Canary,
@@ -180,6 +186,7 @@ class Gate:
         self.custodian_id = custodian_id
         self._roster_expires_at = roster_expires_at
         self._owners = owners
+        self._delegates = delegates
         self._epochs = epochs
         self._appraisals = appraisals
         self._canary = canary
@@ -273,6 +280,12 @@ class Gate:
         engine, _ = self._policy.in_force()
         revocations.require_standing("policy", engine.bundle_digest)
 
+    def require_delegated(self, signed: Manifest, headers: list[DataSetHeader]) -> None:
+        """Raise the error that a worker would get now because of the delegation, if a delegate has signed the job."""
+        if signed.delegate is not None:
+            found = self._delegates.require(signed, signed.delegate, self._withdrawn.current(), int(self._clock()))
+            require_allowed(found, signed, headers)
+
     def flush(self) -> None:
         """Write the data that need not be on the disk before an answer. Raises ``STORAGE``."""
         self._appraisals.flush(int(self._clock()))
@@ -299,7 +312,7 @@ class Gate:
 
     def _check_manifest(self, case: _Case) -> None:
         """The manifest is valid and in canonical form. It has both signatures (Ed25519 and ML-DSA) of an owner whom
-        this custodian knows, and no others."""
+        this custodian knows, or of a delegate that it names, and no others."""
         check_size("manifest", case.request.manifest, MAX_ENVELOPE)
         digest = hashlib.sha256(case.request.manifest).digest()
         verified = self._manifests.get(digest)
@@ -313,7 +326,7 @@ class Gate:
 
     def _verify_manifest(self, envelope: bytes) -> _Verified:
         owner = self._owners.identity(peek_request(envelope).document.owner)
-        asked = open_request(envelope, owner)
+        asked = open_owned(envelope, owner)
         opened, binding = asked.document, asked.binding()
         return _Verified(
             manifest=opened,
@@ -338,6 +351,7 @@ class Gate:
             job_id=verified.job_id,
             manifest_sha256=verified.subject_hex,
             egress=verified.facts.egress,
+            granted=any(each.grant for each in case.request.data),
             now=case.now,
         )
 
@@ -375,6 +389,13 @@ class Gate:
         # A coordinator could have a key released in secret, or in a fork that no auditor sees.
         self._witness.require_shown(case.leaf_hash, case.request.inclusion)
         case.falsify = self._canary.at_gate(case.epoch.key_id, case.epoch.policy)
+
+    def _check_delegate(self, case: _Case) -> None:
+        """The owner itself has signed, or a person or workload with a delegation that is in force."""
+        signed = case.verified.manifest
+        if signed.delegate is not None:
+            # Anyone can sign a request that names an owner and calls itself a delegate.
+            case.delegation = self._delegates.require(signed, signed.delegate, case.revocations, case.now)
 
     def _check_start(self, case: _Case) -> None:
         """The epoch is active, or the job began before the epoch was retired. This does not apply to an owner's own
@@ -471,7 +492,7 @@ class Gate:
             changes=self._reader.changes,
             identity_of=self._owners.identity,
             revocations=case.revocations,
-            asker=Asker(signed.owner, "", signed.owner_identity),
+            asker=Asker(signed.owner, case.verified.facts.delegate, signed.signer),
             owner_identity=signed.owner_identity,
             payload_sha256=case.verified.subject_hex,
             now=case.now,
@@ -490,6 +511,12 @@ class Gate:
             if worker is not None and header.description.layout != "job":
                 # A job could call itself public, and open data that has stricter rules.
                 self._policy.check_data(DataFacts.of(header.description), verified.facts, worker, self._approvers(case))
+
+    def _check_delegation(self, case: _Case) -> None:
+        """A delegate stays within the actions, keys, classifications and names that it was given."""
+        if case.delegation is not None:
+            # A workload that may submit jobs could open its team's stored data.
+            require_allowed(case.delegation, case.verified.manifest, [header for header, _ in case.data.sets])
 
     def _check_image(self, case: _Case) -> None:
         """The worker runs an image that the manifest and each grant allow."""
@@ -614,12 +641,14 @@ CHECKS: Final[tuple[tuple[str, Callable[[Gate, _Case], None]], ...]] = (
     ("window", Gate._check_window),
     ("key", Gate._check_key),
     ("ledger", Gate._check_ledger),
+    ("delegate", Gate._check_delegate),
     ("start", Gate._check_start),
     ("slots", Gate._check_slots),
     ("recipient", Gate._check_recipient),
     ("service", Gate._check_service),
     ("policy", Gate._check_policy),
     ("data", Gate._check_data),
+    ("delegation", Gate._check_delegation),
     ("image", Gate._check_image),
     ("quota", Gate._check_quota),
     ("runs", Gate._check_runs),

@@ -9,7 +9,7 @@ from keyquorum_core.attestation.evidence import MAX_DOCUMENT_BYTES
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.release.clocks import compared
-from keyquorum_core.release.key_request import KeyRequest
+from keyquorum_core.release.key_request import KeyRequest, delegate_sha256
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import between, moment
 
@@ -28,8 +28,10 @@ def check_names_request(
     manifest_sha256: str,
     egress: tuple[str, ...],
     now: int,
+    granted: bool = False,
 ) -> None:
-    """Raises ``WRONG_JOB``, ``TOO_LARGE``, ``LEAF`` or ``STALE``. ``evidence`` is empty for an owner."""
+    """Raises ``WRONG_JOB``, ``TOO_LARGE``, ``LEAF`` or ``STALE``. ``evidence`` is empty for an owner.
+    ``granted`` says whether the request has a grant."""
     # With the leaf of another job, this release would not be in the ledger.
     _require_same(Reason.WRONG_JOB, "job", expected=job_id, actual=leaf.job_id)
     _require_same(Reason.WRONG_JOB, "manifest", expected=manifest_sha256, actual=leaf.manifest_sha256)
@@ -40,10 +42,14 @@ def check_names_request(
         evidence_sha256 = hashlib.sha256(evidence).hexdigest()
         if isinstance(signed, Manifest):
             data_sets = signed.options.data_sets
+    elif granted and isinstance(signed, KeyRequest):
+        data_sets = (signed.name,)
     # A coordinator could hide from a data set's owner that the data was used.
     _require_same(Reason.LEAF, "list of data sets", expected=data_sets, actual=leaf.data)
     # It could show auditors one machine, and have the key released to another.
     _require_same(Reason.LEAF, "evidence", expected=evidence_sha256, actual=leaf.evidence_sha256)
+    # It could hide who acted for the owner.
+    _require_same(Reason.LEAF, "delegate", expected=delegate_sha256(signed), actual=leaf.delegate_sha256)
     # It could hide which key and epoch were used.
     _require_same(Reason.LEAF, "key", expected=signed.key_id, actual=leaf.key_id)
     _require_same(Reason.LEAF, "epoch", expected=signed.epoch, actual=leaf.epoch)

@@ -6,6 +6,7 @@ no list, and count until something ends them.
 
 from __future__ import annotations
 
+from keyquorum_core.changes.delegations import not_a_sealer, sealer
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended, granted, replaced, withdrawn
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -72,6 +73,13 @@ class Rights:
         if signed.service.listed:
             raise _not_listed(what, signed.owner)
         self._require_covered(signed.owner, what, signed.issued_at)
+
+    def require_sealer(self, header: DataSetHeader) -> None:
+        """The header's signer is, or once was, a member who may store its owner's data. Raises ``DELEGATION``."""
+        about = header.description
+        # Anyone can sign a header that names a team.
+        if self._changes.decided(sealer(about.owner_identity, header.signer.fingerprint)) is None:
+            raise not_a_sealer(about.owner, about.name, header.signer)
 
     def _is_ended(self, owner: str, identity: PublicIdentity, own_id: str) -> bool:
         marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id)

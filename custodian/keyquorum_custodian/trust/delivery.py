@@ -29,7 +29,7 @@ from keyquorum_runtime.system.logs import logger, report
 __all__ = ["Delivery", "follow_board"]
 
 _POLL_SECONDS: Final = 3.0
-_BULLETINS: Final = ("reference-values", "inventory", "revocations", MEMBERS)
+_BULLETINS: Final = ("reference-values", "inventory", "revocations", "issuers", MEMBERS)
 _POLICIES: Final = (CUSTODIANS_POLICY, "export-list", "sanctions-list")
 
 

@@ -59,7 +59,7 @@ def open_documents(claimed: Claimed[pb.Job], roster: Roster, now: int) -> JobDoc
     """
     job = to_verify(claimed)
     peeked = peek_manifest(job.manifest)
-    manifest, payload = open_manifest(job.manifest, peeked.owner_identity)
+    manifest, payload = open_manifest(job.manifest, peeked.signer)
     if job_id(payload) != job.job_id:
         raise RefusedError(
             Reason.WRONG_JOB,
@@ -67,7 +67,7 @@ def open_documents(claimed: Claimed[pb.Job], roster: Roster, now: int) -> JobDoc
             expected=job.job_id[:32],
             actual=job_id(payload),
         )
-    opening = open_opening(job.opening, manifest.owner_identity, job.job_id)
+    opening = open_opening(job.opening, manifest.signer, job.job_id)
     check_window(manifest, now)
     return JobDocuments(job.job_id, manifest, payload, opening, *rules_of(claimed, manifest, roster))
 

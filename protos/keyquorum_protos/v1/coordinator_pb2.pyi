@@ -912,21 +912,25 @@ class DeriveRequest(_message.Message):
     REQUEST_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     HEADER_FIELD_NUMBER: _builtins.int
+    GRANT_FIELD_NUMBER: _builtins.int
     request: _builtins.bytes
     """DSSE envelope of the key request, signed by the owner."""
     request_id: _builtins.str
     header: _builtins.bytes
     """The header of the owner's data set, if the request opens one (docs/spec/data-set.md)."""
+    grant: _builtins.bytes
+    """The grant that lets the caller decrypt that data set, if it is another owner's."""
     def __init__(
         self,
         *,
         request: _builtins.bytes = ...,
         request_id: _builtins.str = ...,
         header: _builtins.bytes = ...,
+        grant: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["header", b"header", "request", b"request", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["grant", b"grant", "header", b"header", "request", b"request", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

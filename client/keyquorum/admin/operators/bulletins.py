@@ -31,6 +31,7 @@ KINDS: Final[Mapping[str, tuple[str, str]]] = {
     "inventory": ("keyquorum_core.attestation.inventory", "INVENTORY"),
     "collateral-signer": ("keyquorum_core.collateral.bundle", "SIGNER"),
     "revocations": ("keyquorum_core.revocations", "REVOCATIONS"),
+    "issuers": ("keyquorum_core.workloads", "ISSUERS"),
     "policy": ("keyquorum.admin.operators.policies", "BUNDLE"),
     "export-list": ("keyquorum_core.policy.bundle", "EXPORT"),
     "sanctions-list": ("keyquorum_core.policy.bundle", "SANCTIONS"),

@@ -117,7 +117,7 @@ def describe(
 ) -> Description:
     """The description of data that has no body yet."""
     places, uses = (tuple(sorted({each} if isinstance(each, str) else set(each))) for each in (regions, purposes))
-    identity = owner.identity.public
+    identity = owner.owner_identity
     return Description(key.roster.cluster, owner.name, identity, name, classification, export_control, places, uses)
 
 

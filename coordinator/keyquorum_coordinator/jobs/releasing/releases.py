@@ -39,6 +39,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.quorum import Quorum
+from keyquorum_core.release.key_request import delegate_sha256
 from keyquorum_core.release.presentation import MAX_PRESENTATION
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -133,13 +134,14 @@ class Releases:
         release.conclude()
 
     async def of_key(
-        self, admitted: AdmittedRequest, *before: Callable[[], Awaitable[None]], header: bytes = b""
+        self, admitted: AdmittedRequest, *before: Callable[[], Awaitable[None]], header: bytes = b"", grant: bytes = b""
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """As :meth:`to_owner`, for a key request. ``before`` append leaves that precede the release's leaf, and share
-        its durable write. With ``header``, the owner opens this data set."""
-        data = [pb.DataInput(header=DataSetHeader.open(header).encoded)] if header else []
+        its durable write. With ``header``, the owner opens this data set, or with ``grant`` another's."""
+        data = [pb.DataInput(header=DataSetHeader.open(header).encoded, grant=grant)] if header else []
         recipient = hashlib.sha256(admitted.request.owner_hpke).hexdigest()
-        leaf = self._leaf(admitted, admitted.payload_sha256, "owner", recipient, Leaf.NO_EVIDENCE)
+        granted = (admitted.request.name,) if header and grant else ()
+        leaf = self._leaf(admitted, admitted.payload_sha256, "owner", recipient, Leaf.NO_EVIDENCE, data=granted)
         earlier = asyncio.gather(*(append() for append in before))
         _, (entry, shown) = await asyncio.gather(earlier, self._enter(leaf))
         quorum = await self.rule(admitted.request.key_id, admitted.request.epoch)
@@ -255,7 +257,7 @@ class Releases:
         data: tuple[str, ...] = (),
         development: bool = False,
     ) -> bytes:
-        named = job.request if isinstance(job, AdmittedRequest) else job
+        named = job.request if isinstance(job, AdmittedRequest) else facts_of(job).manifest
         return Leaf(
             job_id=job.job_id,
             manifest_sha256=manifest_sha256,
@@ -269,6 +271,7 @@ class Releases:
             data=data,
             development=development,
             slots=job.request.slot_count if isinstance(job, AdmittedRequest) else 0,
+            delegate_sha256=delegate_sha256(named),
         ).to_bytes()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

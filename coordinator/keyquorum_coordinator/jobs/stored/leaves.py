@@ -94,7 +94,7 @@ def denial_of_submission(envelope: bytes, caller: str, error: RefusedError, now:
     """The leaf for a refused manifest or key request that ``caller`` signed itself. None for any other document:
     otherwise callers could fill the ledger with refusals in the name of other owners."""
     try:
-        asked = open_request(envelope, peek_request(envelope).document.owner_identity)
+        asked = open_request(envelope, peek_request(envelope).document.signer)
     except KeyquorumError:
         return None
     manifest, payload = asked.document, asked.payload

@@ -5,6 +5,7 @@
 - ``claimed_roots``: finds certificates and vendors' roots, without verification
 - ``collateral_files``: the dates of each kind of collateral
 - ``der``: a strict reader for DER
+- ``jwt``: JSON Web Tokens and their keys
 - ``reference_members``: members that several sections of the reference values have
 - ``tcg_event_log``: event logs of firmware, in the TCG's form
 - ``x509_files``: loads X.509 certificates and revocation lists from PEM or DER

@@ -11,12 +11,12 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.manifest import Manifest, open_manifest
+from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MAX_DATA_SETS
 from keyquorum_core.policy.advice import known_classifications
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_core.policy.foresight import require_possible
-from keyquorum_core.release.key_request import peek_request
+from keyquorum_core.release.key_request import open_owned, peek_request
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Work
 from keyquorum_protos.v1 import advice_pb2 as pb
@@ -39,10 +39,12 @@ class AdviceService(rpc.PolicyAdviceServicer):
         within(len(request.headers), "number of data sets", 0, MAX_DATA_SETS)
         claimed = await self._work(peek_request, request.manifest)
         owner = self._node.owners.identity(claimed.document.owner)
-        manifest, data = await self._work(_read, request.manifest, owner, list(request.headers))
+        manifest, headers = await self._work(_read, request.manifest, owner, list(request.headers))
+        data = [DataFacts.of(each.description) for each in headers]
         engine, situation = self._node.policy.in_force()
         reference = self._node.bulletins.accepted(REFERENCE_VALUES)
         try:
+            self._node.gate.require_delegated(manifest, headers)
             await self._work(require_possible, engine.policies, situation, JobFacts.of(manifest), data)
             if reference is not None:
                 _require_known_image(manifest, reference.value)
@@ -58,11 +60,13 @@ class AdviceService(rpc.PolicyAdviceServicer):
         return pb.ListClassificationsResponse(names=sorted(names or ()), unlimited=names is None)
 
 
-def _read(envelope: bytes, owner: PublicIdentity, headers: Sequence[bytes]) -> tuple[Manifest, list[DataFacts]]:
+def _read(envelope: bytes, owner: PublicIdentity, headers: Sequence[bytes]) -> tuple[Manifest, list[DataSetHeader]]:
     """The manifest must be signed, so that a coordinator cannot explore the policy with jobs that it invents."""
-    manifest, _ = open_manifest(envelope, owner)
+    manifest = open_owned(envelope, owner).document
+    if not isinstance(manifest, Manifest):
+        raise RefusedError(Reason.WRONG_JOB, "this is a key request, not a manifest")
     own = [each for each in map(DataSetHeader.open, headers) if each.digest in manifest.options.data_sets]
-    return manifest, [DataFacts.of(each.description) for each in own]
+    return manifest, own
 
 
 def _require_known_image(manifest: Manifest, reference: ReferenceValues) -> None:

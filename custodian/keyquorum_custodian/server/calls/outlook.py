@@ -23,6 +23,7 @@ _CONSEQUENCES: Final = {
     "sanctions-list": "nothing is released if the policy reads this list",
     REFERENCE_VALUES.name: _NO_WORKERS,
     INVENTORY.name: _NO_WORKERS,
+    "issuers": "workloads get no keys",
 }
 _RENEW: Final = "Operators renew it with `keyquorum cluster apply`, or with `keyquorum bulletin renew`."
 _UPGRADE: Final = "Upgrade these machines, or give the reference values a later `until`."

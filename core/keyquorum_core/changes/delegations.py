@@ -1,0 +1,261 @@
+"""An owner's delegations: who may act for it, with what, and until when (docs/spec/delegations.md)."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Annotated, ClassVar, Final
+
+from keyquorum_core.attestation.formats.jwt import Token
+from keyquorum_core.changes.owner_value import OwnerValue, ended
+from keyquorum_core.changes.state import Effect, State
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.delegate import Delegate, delegate_digest
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.encoding import jcs
+from keyquorum_core.encoding.members import (
+    Time,
+    check_members,
+    one_of,
+    records,
+    string,
+    table,
+    text,
+    texts,
+    write_members,
+)
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.operators.bulletin import Bulletin
+
+__all__ = [
+    "ACTIONS",
+    "DECRYPT",
+    "ENCRYPT",
+    "MAX_DELEGATIONS",
+    "RESULTS",
+    "STORE",
+    "SUBMIT",
+    "USE_DATA",
+    "Delegation",
+    "Delegations",
+    "delegated",
+    "delegations_topic",
+    "in_ledger",
+    "no_delegation",
+    "not_a_sealer",
+    "sealer",
+]
+
+SUBMIT: Final = "submit"
+RESULTS: Final = "results"
+USE_DATA: Final = "use-data"
+ENCRYPT: Final = "encrypt"
+DECRYPT: Final = "decrypt"
+STORE: Final = "store"
+ACTIONS: Final = (SUBMIT, RESULTS, USE_DATA, ENCRYPT, DECRYPT, STORE)
+MAX_DELEGATIONS: Final = 512
+
+_CLAIM: Final = replace(text(r"[A-Za-z0-9_.:/-]{1,128}"), words="names of claims")
+_EVERYONE: Final = frozenset(
+    {"*", "repo:*", "system:*", "system:serviceaccount:*", "spiffe:*", "spiffe:/*", "spiffe://*"}
+)
+"""Subjects that fit every workload of an issuer. Anyone can get a token of GitHub Actions."""
+
+
+def delegations_topic(owner: PublicIdentity) -> Topic:
+    return Topic(Delegations.KIND, "", owner)
+
+
+def delegated(owner: PublicIdentity, digest: str) -> Topic:
+    """The mark of a delegate that the owner has listed at any time."""
+    return Topic("delegated", digest, owner)
+
+
+def sealer(owner: PublicIdentity, fingerprint: str) -> Topic:
+    """The mark of a person who was allowed to store data. It outlasts the delegation, so the data does too."""
+    return Topic("sealer", fingerprint, owner)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Delegation:
+    """The rights of one person or of some workloads, before ``not_after`` (unix seconds). Empty limits allow all.
+
+    A person is the owner ``name`` with this ``fingerprint``. A workload has a token of ``issuer`` with ``claims``.
+    """
+
+    name: Annotated[str, text(PRINCIPAL)]
+    actions: Annotated[tuple[str, ...], texts(one_of(ACTIONS), len(ACTIONS), 1)]
+    not_after: Time
+    nonce: Annotated[str, text("[0-9a-f]{32}")] = field(repr=False)
+    fingerprint: Annotated[str, text("([0-9a-f]{64})?")] = ""
+    issuer: Annotated[str, text(f"({PRINCIPAL.pattern})?")] = ""
+    claims: Annotated[Mapping[str, str], table(_CLAIM, string(512), 16)] = field(default_factory=dict, hash=False)
+    """A value that ends in ``:*`` or ``/*`` fits all that begin in this way. A ``/`` in a name leads into an object."""
+    keys: Annotated[tuple[str, ...], texts(text(KEY_ID), 64)] = ()
+    """The cluster's keys."""
+    classifications: Annotated[tuple[str, ...], texts(text("[a-z0-9-]{1,32}"), 64)] = ()
+    names: Annotated[tuple[str, ...], texts(text(KEY_ID), 64)] = ()
+    """The names of the owner's own keys and data sets."""
+
+    def __post_init__(self) -> None:
+        check_members(self, "delegation")
+        if bool(self.fingerprint) == bool(self.issuer) or bool(self.issuer) != bool(self.claims):
+            raise _bad("is for a person or for workloads", "a fingerprint, or an issuer with claims")
+        if self.issuer and self.claims.get("sub", "*") in _EVERYONE:
+            raise _bad("would fit everyone's workloads", "the claim sub, with a repository, a namespace or a path")
+        for value in self.claims.values():
+            # "repo:acme*" would also fit "repo:acme-thieves/app".
+            if "*" in value.removesuffix(":*").removesuffix("/*") or value.count("*") > 1:
+                raise _bad("has a * that cannot be used", "at most one *, at the end, after : or /")
+        # A data set lasts, and its header could show only a token that has long expired.
+        if self.issuer and STORE in self.actions:
+            raise _bad(f"cannot give workloads the action {STORE}", "a person")
+
+    @cached_property
+    def id(self) -> str:
+        """32 hex digits. They cover every member."""
+        return hashlib.sha256(jcs.dumps(write_members(self))).hexdigest()[:32]
+
+    def digest(self, owner: PublicIdentity) -> str:
+        """The ``delegate_sha256`` in the leaves of its releases."""
+        return delegate_digest(owner, self.name, self.issuer, self.fingerprint)
+
+    def require_delegate(self, delegate: Delegate, now: int) -> None:
+        """Checks everything about a signer except its token. Raises ``DELEGATION`` and ``EXPIRED``."""
+        # A workload could pass as a person, or bring the token of an issuer that its owner does not trust.
+        if delegate.issuer != self.issuer:
+            raise self._refusal("is for another issuer", self.issuer or "none", delegate.issuer or "none")
+        # Anyone can write a member's name into a request.
+        if not self.issuer and delegate.identity.fingerprint != self.fingerprint:
+            raise self._refusal("is for another identity", self.fingerprint, delegate.identity.fingerprint)
+        self.require_in_date(now)
+
+    def require_in_date(self, now: int) -> None:
+        if now >= self.not_after:
+            raise RefusedError(
+                Reason.EXPIRED, f"the delegation to {self.name} has ended", next_step="Ask the team for a new one."
+            )
+
+    def require_claims(self, token: Token) -> None:
+        """``token`` is verified. Raises ``TOKEN``."""
+        for name, wanted in self.claims.items():
+            found = token.claims
+            for part in name.split("/"):
+                found = found.get(part) if isinstance(found, dict) else None
+            # The issuer also gives tokens to the workloads of other people.
+            if not _fits(wanted, found):
+                raise RefusedError(
+                    Reason.TOKEN,
+                    f"the token's claim {name} does not fit the delegation to {self.name}",
+                    actual=ascii(found)[:200],
+                    next_step="Compare it with `keyquorum team show`.",
+                )
+
+    def require_action(self, action: str) -> None:
+        """Raises ``DELEGATION``, as the following methods do."""
+        self._require_among("action", self.actions, action)
+
+    def require_key(self, key_id: str) -> None:
+        self._require_among("key", self.keys, key_id)
+
+    def require_classification(self, classification: str) -> None:
+        self._require_among("classification", self.classifications, classification)
+
+    def require_name(self, name: str) -> None:
+        self._require_among("name", self.names, name)
+
+    def require_unlabelled(self, name: str) -> None:
+        """For a key that is the same under every classification."""
+        # The delegate could ask for the key of secret data, and call it public.
+        if self.classifications and name not in self.names:
+            raise self._refusal("limits classifications, so it must name each derived key", _listed(self.names), name)
+        self.require_name(name)
+
+    def _require_among(self, what: str, allowed: tuple[str, ...], asked: str) -> None:
+        if allowed and asked not in allowed:
+            raise self._refusal(f"does not allow the {what} {asked}", _listed(allowed), asked)
+
+    def _refusal(self, why: str, expected: str, actual: str) -> RefusedError:
+        return RefusedError(
+            Reason.DELEGATION,
+            f"the delegation to {self.name} {why}",
+            expected=expected,
+            actual=actual,
+            next_step="The holder of the team's key can change it with `keyquorum team add`.",
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Delegations(OwnerValue):
+    """All delegations of an owner. Only its own key can sign them."""
+
+    KIND: ClassVar[str] = "delegations"
+
+    delegations: Annotated[tuple[Delegation, ...], records(Delegation, MAX_DELEGATIONS)] = ()
+
+    def __post_init__(self) -> None:
+        OwnerValue.__post_init__(self)
+        names = [each.name for each in self.delegations]
+        if names != sorted(set(names)):
+            raise MalformedError(Reason.MALFORMED, "delegations: bad names", expected="sorted, each once")
+
+    @property
+    def ids(self) -> set[str]:
+        return {each.id for each in self.delegations}
+
+    def find(self, name: str) -> Delegation | None:
+        return next((each for each in self.delegations if each.name == name), None)
+
+    def effect(self, change: Bulletin, state: State) -> Effect:
+        effect = OwnerValue.effect(self, change, state)
+        lasting = [delegated(self.identity, each.digest(self.identity)) for each in self.delegations]
+        lasting += [sealer(self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions]
+        return replace(effect, marks={**effect.marks, **{each: "" for each in lasting if state.newest(each) is None}})
+
+
+def in_ledger(state: State, owner: str, identity: PublicIdentity, name: str) -> Delegation:
+    """The delegation in the owner's newest list. Raises :class:`RefusedError` (``DELEGATION``)."""
+    newest = state.newest(delegations_topic(identity))
+    listed = None if newest is None else Delegations.of(newest.content)
+    found = listed.find(name) if listed is not None and listed.owner == owner else None
+    # Anyone can name any owner, and a member who has left still has its keys.
+    if found is None:
+        raise no_delegation(owner, name)
+    # A withdrawal ends a delegation that is still listed.
+    if state.newest(ended(identity, found.id)) is not None:
+        raise no_delegation(owner, name)
+    return found
+
+
+def no_delegation(owner: str, name: str) -> RefusedError:
+    return RefusedError(
+        Reason.DELEGATION,
+        f"{owner} has no delegation to {name}, or has ended it",
+        next_step=f"The holder of {owner}'s key can make one with `keyquorum team add`.",
+    )
+
+
+def not_a_sealer(owner: str, data_set: str, signer: PublicIdentity) -> RefusedError:
+    return RefusedError(
+        Reason.DELEGATION,
+        f"data set {data_set} was sealed by someone whom {owner} never allowed to store data",
+        actual=signer.fingerprint,
+        next_step="Sealing for a team needs the action store. Others can encrypt with a data key.",
+    )
+
+
+def _fits(wanted: str, found: object) -> bool:
+    if not isinstance(found, str):
+        return False
+    return found.startswith(wanted[:-1]) if wanted.endswith("*") else found == wanted
+
+
+def _listed(names: Iterable[str]) -> str:
+    return ", ".join(names)[:400] or "none"
+
+
+def _bad(why: str, expected: str) -> MalformedError:
+    return MalformedError(Reason.MALFORMED, f"a delegation {why}", expected=expected)

@@ -1,0 +1,143 @@
+"""The gate's checks of requests that a delegate has signed in its owner's place (docs/spec/delegations.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from keyquorum_core.changes import delegations
+from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic, in_ledger
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.release.key_request import KeyRequest
+from keyquorum_core.revocations import Revocations
+from keyquorum_core.workloads import ISSUERS, Issuers, audience, custodian_audience, read_token, sealing_info
+from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.trust.bulletins import Bulletins
+from keyquorum_custodian.trust.owners import Owners
+
+__all__ = ["Delegates", "require_allowed"]
+
+_NO_ISSUERS: Final = Issuers({})
+
+
+class Delegates:
+    """Decides who may act for an owner. ``own_key`` returns the key to which workloads seal tokens."""
+
+    def __init__(
+        self,
+        custodian_id: str,
+        changes: Changes,
+        owners: Owners,
+        bulletins: Bulletins,
+        own_key: Callable[[], RecipientKey],
+    ) -> None:
+        self._id = custodian_id
+        self._changes = changes
+        self._owners = owners
+        self._bulletins = bulletins
+        self._own_key = own_key
+
+    def require(self, signed: Manifest | KeyRequest, delegate: Delegate, revoked: Revocations, now: int) -> Delegation:
+        """The delegation under which the signer acts now. The caller has checked the signature and the owner.
+
+        Raises ``DELEGATION``, ``EXPIRED``, ``LEDGER_UNWITNESSED``, ``UNKNOWN_OWNER``, ``REVOKED`` and ``TOKEN``.
+        """
+        found = in_ledger(self._changes, signed.owner, signed.owner_identity, delegate.name)
+        decided = self._changes.decided(delegations_topic(signed.owner_identity))
+        # Keys that left in a fork of the ledger would not come back when the fork ends.
+        if decided is None or Delegations.of(decided.content).find(delegate.name) != found:
+            raise RefusedError(
+                Reason.LEDGER_UNWITNESSED,
+                f"too few custodians or witnesses have cosigned the delegation to {delegate.name}",
+                next_step="It starts when a deciding set has. See who is missing with `keyquorum cluster status`.",
+            )
+        found.require_delegate(delegate, now)
+        # A thief of a member's key could go on in the name of the member's teams.
+        revoked.require_standing("owner", delegate.identity.fingerprint)
+        if delegate.issuer:
+            self._require_token(found, delegate, _token_time(signed, now))
+        # A team could admit a person whom the operators have removed, or give it another's name for policies.
+        elif self._owners.identity(delegate.name) != delegate.identity:
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"this custodian knows another identity as {delegate.name}")
+        return found
+
+    def _require_token(self, delegation: Delegation, delegate: Delegate, at: int) -> None:
+        text, wanted = self._token_of(delegate)
+        token = read_token(text)
+        accepted, upcoming = self._bulletins.find(ISSUERS), self._bulletins.upcoming(ISSUERS)
+        issuers = _NO_ISSUERS if accepted is None else accepted.value
+        issuers.get(delegate.issuer).verify(token, wanted, at)
+        if upcoming is not None:
+            # The removal of a stolen key must not wait for a review, or for a decision that the coordinator delays.
+            upcoming.value.get(delegate.issuer).verify(token, wanted, at)
+        delegation.require_claims(token)
+
+    def _token_of(self, delegate: Delegate) -> tuple[str, str]:
+        """The token for this custodian, and the audience that it must have."""
+        cluster_id, fingerprint = self._changes.cluster_id, delegate.identity.fingerprint
+        if delegate.token:
+            return delegate.token, audience(cluster_id, fingerprint)
+        sealed = next((each.sealed for each in delegate.sealed_tokens if each.custodian == self._id), None)
+        wanted = custodian_audience(cluster_id, self._id)
+        if sealed is None:
+            raise RefusedError(Reason.TOKEN, "the request has no token for this custodian", expected=wanted)
+        try:
+            # The coordinator could copy the ciphertext into a request of its own.
+            token = self._own_key().open(sealed, sealing_info(cluster_id, self._id, fingerprint))
+        except RefusedError:
+            raise RefusedError(Reason.TOKEN, "the token was sealed for another identity or custodian") from None
+        return token.decode("ascii", "replace"), wanted
+
+
+def _token_time(signed: Manifest | KeyRequest, now: int) -> int:
+    """When the token must be valid. A job waits and runs for longer than a token lasts."""
+    if isinstance(signed, KeyRequest):
+        return now
+    # With a late start, an old token would outlast the limits on a job's lifetime.
+    if signed.not_before > signed.issued_at:
+        raise RefusedError(Reason.TOKEN, "the time window of a workload's job must begin when the job is signed")
+    return min(now, signed.issued_at)
+
+
+def require_allowed(delegation: Delegation, signed: Manifest | KeyRequest, headers: list[DataSetHeader]) -> None:
+    """The delegation allows what this request does with these verified headers. Raises ``DELEGATION``."""
+    # A delegate could use more of its owner's keys and data than it was given.
+    delegation.require_key(signed.key_id)
+    delegation.require_classification(signed.classification)
+    if isinstance(signed, Manifest):
+        _require_job(delegation, signed, headers)
+    elif signed.slots:
+        # A request for new data gets only slots that its signer has made. Their keys depend on the classification.
+        delegation.require_action(delegations.ENCRYPT if signed.new_data else delegations.DECRYPT)
+        delegation.require_name(signed.name)
+    elif headers:
+        _require_opening(delegation, headers[0])
+    else:
+        # The key that encrypts also decrypts.
+        delegation.require_action(delegations.DECRYPT)
+        delegation.require_unlabelled(signed.name)
+
+
+def _require_job(delegation: Delegation, signed: Manifest, headers: list[DataSetHeader]) -> None:
+    delegation.require_action(delegations.SUBMIT)
+    # A derived key would go only to the signer, and the result would be lost when the signer leaves.
+    if not signed.options.sealed_key:
+        raise RefusedError(Reason.DELEGATION, "a delegate's job must have a key that is sealed for its team")
+    for about in (each.description for each in headers if each.description.layout != "job"):
+        # A job can copy its data into its result, which its signer can read.
+        delegation.require_action(delegations.USE_DATA)
+        delegation.require_classification(about.classification)
+        delegation.require_name(about.name)
+
+
+def _require_opening(delegation: Delegation, header: DataSetHeader) -> None:
+    """The request has the header's key and classification."""
+    if header.description.layout == "job":
+        delegation.require_action(delegations.RESULTS)
+    else:
+        delegation.require_action(delegations.DECRYPT)
+        delegation.require_name(header.description.name)

@@ -1,0 +1,419 @@
+"""Real custodians judge members and workloads of the hospital's team, and everyone who poses as one."""
+
+import hashlib
+import secrets
+from dataclasses import replace
+
+import pytest
+
+from keyquorum.data.key_requests import make_request
+from keyquorum.data.sealed.sealing import describe
+from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
+from keyquorum_core.changes.owners import DataSetValue, ListedGrant, Notice, Withdrawal
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.delegate import Delegate, SealedToken
+from keyquorum_core.crypto.hpke import seal
+from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.datasets.parts import DataInput
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
+from keyquorum_core.job.manifest import sign_manifest
+from keyquorum_core.job.options import JobOptions
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.policy.facts import JobFacts
+from keyquorum_core.release.key_request import delegate_sha256, peek_request, sign_key_request
+from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.workloads import audience, custodian_audience, sealing_info
+from keyquorum_custodian.release.gate import ReleaseRequest
+from keyquorum_custodian.trust.review import DocumentReview
+from tests.support.custodian import THREE
+from tests.support.data_sets import SECRET
+from tests.support.data_sets import Scene as DataScene
+from tests.support.fakes.fake_issuer import SUBJECT, Issuer
+from tests.support.scenes import gate
+from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
+
+NOW = gate.START
+
+
+class Team(DataScene):
+    """The hospital is the team. alice is an owner of her own, and its member."""
+
+    def __init__(self, folder):
+        super().__init__(folder, THREE, 2)
+        let_ledger_decide(self.committee)
+        self.node = self.committee.nodes["ch-1"]
+        self.evidence = self.committee.evidence(self.worker, Identity.generate())
+        self.cluster_id = self.committee.roster.cluster_id
+        self.who = {"owner": "hospital", "identity": self.hospital.identity.public}
+        self.alice = self.acting(self.committee.owner.identity, "alice")
+        self.issuer, self.versions = Issuer(), {}
+        for node in self.committee.nodes.values():
+            DocumentReview(node.config).choose("automatic")
+        enter(self.committee, self.operators_sign("issuers", {"github": self.issuer.entry()}))
+
+    def operators_sign(self, kind, body):
+        version, replaces = self.versions.get(kind, (0, ""))
+        change = Bulletin("demo", kind, version + 1, NOW, 2**40, body, cluster_id=self.cluster_id, replaces=replaces)
+        self.versions[kind] = change.version, change.digest
+        return sign_bulletin(change, [each.identity for each in self.committee.operators])
+
+    def acting(self, identity, name, issuer="", **tokens):
+        delegate = Delegate(name, identity.public, issuer, **tokens)
+        return LoadedKeys("hospital", "owner", identity, self.worker, delegate, self.hospital.identity.public)
+
+    def workload(self, issuer=None, **claims):
+        identity = Identity.generate()
+        token = (issuer or self.issuer).token(audience(self.cluster_id, identity.public.fingerprint), NOW, **claims)
+        return self.acting(identity, "ci", "github", token=token)
+
+    def person(self, *actions, **limits):
+        members = {"name": "alice", "fingerprint": self.alice.identity.public.fingerprint} | limits
+        return Delegation(
+            actions=tuple(sorted(actions or ACTIONS)), not_after=NOW + 900, nonce=secrets.token_hex(16), **members
+        )
+
+    def ci(self, *actions, **limits):
+        return self.person(*actions, name="ci", fingerprint="", issuer="github", claims={"sub": SUBJECT}, **limits)
+
+    def listing(self, *delegations):
+        return owners_change(self.committee, self.hospital.identity, Delegations(**self.who, delegations=delegations))
+
+    def delegate(self, *delegations):
+        enter(self.committee, self.listing(*delegations))
+
+    def logged(self, envelope, evidence=b"", inputs=(), **changes):
+        asked = peek_request(envelope)
+        job, signed = asked.binding(), asked.document
+        members = {
+            "job_id": job.job_id,
+            "manifest_sha256": job.subject.hex(),
+            "recipient_sha256": hashlib.sha256(self.worker.public).hexdigest(),
+            "evidence_sha256": hashlib.sha256(evidence).hexdigest(),
+            "key_id": signed.key_id,
+            "epoch": signed.epoch,
+            "time": int(self.committee.clock()),
+            "recipient": "worker" if evidence else "owner",
+            "development": bool(evidence),
+            "delegate_sha256": delegate_sha256(signed),
+        }
+        leaf = Leaf(**members | changes).to_bytes()
+        return self.committee.logged(ReleaseRequest(envelope, evidence, leaf, data=inputs))
+
+    def asks(self, keys, header=None, grant=b"", leaf=(), **changes):
+        about = {"name": "app", "classification": "internal"}
+        if header is not None:
+            about = {"name": header.digest, "classification": header.description.classification}
+        asked = make_request(
+            keys, self.worker, key_id="key-1", epoch=1, purpose="data", export_control="", now=NOW, **about
+        )
+        inputs = () if header is None else (DataInput(header.encoded, grant),)
+        leaf = {"data": (header.digest,) if grant else (), **dict(leaf)}
+        return self.logged(sign_key_request(replace(asked, **changes), keys.identity), inputs=inputs, **leaf)
+
+    def job_key(self, keys):
+        about = replace(describe(self.to, keys, keys.identity.public.fingerprint, "internal"), layout="job")
+        return make_header(about, SECRET, self.to, keys.identity)
+
+    def runs(self, keys, header=None, sealed_key=None, **changes):
+        sealed_key = self.job_key(keys).encoded if sealed_key is None else sealed_key
+        options = JobOptions(
+            sealed_key=sealed_key, delegate=keys.delegate, data={"/d": header.digest} if header else {}
+        )
+        job = self.committee.manifest(owner="hospital", owner_identity=keys.owner_identity, options=options, **changes)
+        inputs = (DataInput(header.encoded),) if header else ()
+        return self.logged(sign_manifest(job, keys.identity), self.evidence, inputs, data=options.data_sets)
+
+    def serves(self, request):
+        assert self.node.gate.release(request).custodian == "ch-1"
+
+    def takes(self, signer, value):
+        content = owners_change(self.committee, signer, value)
+        enter(self.committee, content)
+        return self.node.changes.index_of(name_of(content).digest) is not None
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory):
+    team = Team(tmp_path_factory.mktemp("team"))
+    yield team
+    team.committee.close()
+
+
+@pytest.fixture
+def own(tmp_path):
+    team = Team(tmp_path)
+    yield team
+    team.committee.close()
+
+
+# -- people ------------------------------------------------------------------------------------------------------------
+
+
+def test_a_member_gets_the_teams_key_until_the_leaf_that_removes_it(team):
+    team.delegate(team.person())
+    request = team.asks(team.alice)
+    team.serves(request)
+    owners = peek_request(team.asks(team.hospital).manifest)
+    assert peek_request(request.manifest).binding().context() == owners.binding().context()
+    enter(team.committee, team.listing(), cosigners=["ch-1", team.committee.ids[1]])
+    team.refuses(team.asks(team.alice), "DELEGATION", "delegate")
+    team.refuses(request, "DELEGATION", "delegate")
+
+
+def test_a_delegation_starts_only_when_it_is_decided(own):
+    own.committee.logged = lambda request: replace(request, inclusion=own.committee.ledger.append(request.leaf))
+    own.committee.ledger.enter(own.listing(own.person()))
+    request = own.asks(own.alice)
+    show(own.committee, cosigners=own.committee.ids[:2])
+    own.refuses(request, "LEDGER_UNWITNESSED", "delegate")
+    show(own.committee)
+    own.serves(request)
+
+
+def test_a_withdrawn_or_dropped_delegation_never_comes_back(team):
+    first, second = team.person(), team.person()
+    team.delegate(first)
+    team.delegate(second)
+    team.delegate(first)
+    team.refuses(team.asks(team.alice), "DELEGATION", "delegate")
+    team.delegate(third := team.person())
+    assert team.takes(team.hospital.identity, Withdrawal(**team.who, ends=(third.id,)))
+    team.refuses(team.asks(team.alice), "DELEGATION", "delegate")
+
+
+def test_a_delegation_ends_at_its_date(own):
+    own.delegate(own.person())
+    own.committee.clock.now = NOW + 900
+    own.refuses(own.asks(own.alice, not_after=NOW + 2000), "EXPIRED", "delegate")
+
+
+def test_no_one_poses_as_a_member(team):
+    team.delegate(team.person(), team.ci("decrypt"))
+    thief = Identity.generate()
+    team.refuses(team.asks(team.acting(thief, "alice")), "DELEGATION", "delegate")
+    team.refuses(team.asks(team.acting(thief, "ci")), "DELEGATION", "delegate")
+    team.refuses(team.asks(replace(team.workload(), team=thief.public)), "UNKNOWN_OWNER", "manifest")
+    forged = peek_request(team.asks(team.alice).manifest).document.sign(thief)
+    team.refuses(team.logged(forged), "SIGNATURE", "manifest")
+
+
+def test_a_team_cannot_admit_a_person_or_give_it_anothers_name(team):
+    stranger = Identity.generate()
+    for name in ("alice", "mallory"):
+        team.delegate(team.person(name=name, fingerprint=stranger.public.fingerprint))
+        team.refuses(team.asks(team.acting(stranger, name)), "UNKNOWN_OWNER", "delegate")
+
+
+@pytest.mark.parametrize(("who", "check"), [("hospital", "revocation"), ("alice", "delegate")])
+def test_revoking_the_team_or_the_member_suspends_the_delegation(own, who, check):
+    own.delegate(own.person())
+    entry = {"target": "owner", "subject": getattr(own, who).identity.public.fingerprint, "reason": "theft", "at": NOW}
+    enter(own.committee, own.operators_sign("revocations", {"revoked": [entry], "lifted": []}))
+    own.refuses(own.asks(own.alice), "REVOKED", check)
+
+
+def test_the_ledger_and_the_policy_see_who_acted(team):
+    team.delegate(delegation := team.person())
+    request = team.asks(team.alice)
+    assert Leaf.parse(request.leaf).delegate_sha256 == delegation.digest(team.hospital.identity.public)
+    team.refuses(team.asks(team.alice, leaf={"delegate_sha256": ""}), "LEAF", "leaf")
+    team.refuses(team.asks(team.hospital, leaf={"delegate_sha256": "0" * 64}), "LEAF", "leaf")
+    for keys, seen in ((team.alice, ("alice", "")), (team.workload(), ("ci", "github")), (team.hospital, ("", ""))):
+        facts = JobFacts.of(peek_request(team.asks(keys).manifest).document).entity.attrs
+        assert (facts["owner"], facts["delegate"], facts["delegate_issuer"]) == ("hospital", *seen)
+
+
+# -- limits ------------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("action", ["submit", "results", "use-data", "decrypt"])
+def test_each_action_is_needed(team, action):
+    requests = {
+        "submit": [lambda: team.runs(team.alice)],
+        "results": [lambda: team.asks(team.alice, team.job_key(team.workload()))],
+        "use-data": [lambda: team.runs(team.alice, team.header)],
+        "decrypt": [lambda: team.asks(team.alice, team.header), lambda: team.asks(team.alice, new_data=True)],
+    }[action]
+    team.delegate(team.person(*set(ACTIONS) - {action}))
+    for request in requests:
+        team.refuses(request(), "DELEGATION", "delegation")
+    team.delegate(team.person(*{action, "submit"}))
+    for request in requests:
+        team.serves(request())
+
+
+@pytest.mark.parametrize("limit", [{"keys": ("key-2",)}, {"classifications": ("internal",)}, {"names": ("other",)}])
+def test_each_limit_holds_for_data_sets_also_inside_jobs(team, limit):
+    team.delegate(team.person(**limit))
+    team.refuses(team.asks(team.alice, team.header), "DELEGATION", "delegation")
+    team.refuses(team.runs(team.alice, team.header), "DELEGATION", "delegation")
+
+
+def test_a_delegate_that_may_encrypt_gets_only_slots_of_its_own(team):
+    team.delegate(team.ci("encrypt", names=("app",), classifications=("internal",)))
+    ci, slots = team.workload(), {"slots": bytes(24), "leaf": {"slots": 1}}
+    request = team.asks(ci, new_data=True, **slots)
+    team.serves(request)
+    assert peek_request(request.manifest).document.asker == ci.identity.public
+    team.refuses(team.asks(ci, **slots), "DELEGATION", "delegation")
+    team.refuses(team.asks(ci, new_data=True, name="other", **slots), "DELEGATION", "delegation")
+
+
+def test_a_false_classification_gets_no_derived_key(team):
+    team.delegate(team.person(classifications=("internal",)))
+    team.refuses(team.asks(team.alice), "DELEGATION", "delegation")
+    team.delegate(team.person(classifications=("internal",), names=("app",)))
+    team.serves(team.asks(team.alice))
+    team.delegate(team.person(names=("app",)))
+    team.refuses(team.asks(team.alice, name="other"), "DELEGATION", "delegation")
+
+
+def test_a_delegates_job_has_a_key_of_its_own_that_the_team_can_open(team):
+    team.delegate(team.person(), team.ci("submit"))
+    ci = team.workload()
+    team.refuses(team.runs(ci, sealed_key=b""), "DELEGATION", "delegation")
+    team.refuses(team.runs(ci, sealed_key=team.job_key(team.alice).encoded), "DELEGATION", "data")
+    team.delegate()
+    team.serves(team.asks(team.hospital, team.job_key(ci)))
+
+
+def test_data_outlasts_the_member_who_sealed_it_and_no_stranger_can_add_any(team):
+    team.delegate(team.person("store"))
+    team.delegate()
+    team.serves(team.asks(team.hospital, team.sealed(team.alice)))
+    team.refuses(team.asks(team.hospital, team.sealed(team.acting(Identity.generate(), "alice"))), "DELEGATION")
+
+
+def test_only_a_member_who_may_store_changes_names_and_releases_epochs(team):
+    named = DataSetValue(**team.who, name="shared", digest="1" * 64, delegate=team.alice.delegate)
+    thief = team.acting(Identity.generate(), "alice")
+
+    def notice(change, keys=team.alice):
+        told = DataNotice("demo", "key-1", 1, "hospital", NOW * 1000, change, (secrets.token_hex(32),), 0)
+        value = Notice(**team.who, notice=told, delegate=keys.delegate)
+        content = value.signed(keys.identity, team.committee.roster, NOW)
+        enter(team.committee, content)
+        return team.node.changes.index_of(name_of(content).digest) is not None
+
+    team.delegate()
+    assert not notice(REGISTER)
+    team.delegate(team.person("store", keys=("key-2",), names=("other",)))
+    assert not any((notice(REGISTER), notice(DEREGISTER), team.takes(team.alice.identity, named)))
+    team.delegate(team.person("encrypt"))
+    assert notice(REGISTER)
+    assert not any((notice(DEREGISTER), team.takes(team.alice.identity, named)))
+    team.delegate(team.person("store"))
+    assert not any((notice(DEREGISTER, thief), team.takes(thief.identity, replace(named, delegate=thief.delegate))))
+    assert not team.takes(team.alice.identity, replace(named, grants=(ListedGrant.of(Grant.peek(team.grant())),)))
+    assert not team.takes(team.alice.identity, Delegations(**team.who))
+    assert notice(DEREGISTER)
+    assert team.takes(team.alice.identity, named)
+
+
+# -- workloads ---------------------------------------------------------------------------------------------------------
+
+
+def test_a_token_that_someone_saw_is_useless_with_another_identity(team):
+    team.delegate(team.ci("decrypt"))
+    ci = team.workload()
+    team.serves(team.asks(ci))
+    thief = team.acting(Identity.generate(), "ci", "github", token=ci.delegate.token)
+    assert "another audience" in team.refuses(team.asks(thief), "TOKEN", "delegate").message
+
+
+@pytest.mark.parametrize(
+    ("claims", "reason"),
+    [
+        ({"exp": NOW}, "EXPIRED"),
+        ({"exp": None}, "TOKEN"),
+        ({"exp": NOW + 2 * 86400}, "TOKEN"),
+        ({"nbf": NOW + 500}, "NOT_YET_VALID"),
+        ({"aud": "https://github.com/acme"}, "TOKEN"),
+        ({"iss": "https://other.example"}, "TOKEN"),
+        ({"sub": "repo:thief/app:ref:refs/heads/main"}, "TOKEN"),
+        ({"issuer": Issuer()}, "TOKEN"),
+    ],
+)
+def test_a_wrong_token_gets_a_clear_error_that_does_not_repeat_it(team, claims, reason):
+    team.delegate(team.ci("decrypt", "submit"))
+    team.serves(team.asks(team.workload()))
+    ci = team.workload(**claims)
+    for request in (team.asks(ci), team.runs(ci)):
+        assert ci.delegate.token[-40:] not in str(team.refuses(request, reason, "delegate").as_dict()) + repr(ci)
+
+
+def test_a_token_for_another_cluster_is_refused(team):
+    team.delegate(team.ci("decrypt"))
+    identity = Identity.generate()
+    token = team.issuer.token(audience("0" * 64, identity.public.fingerprint), NOW)
+    team.refuses(team.asks(team.acting(identity, "ci", "github", token=token)), "TOKEN", "delegate")
+
+
+def test_a_job_outlasts_its_token_and_a_key_request_does_not(own):
+    own.delegate(own.ci("decrypt", "submit"))
+    ci = own.workload(exp=NOW + 10)
+    own.committee.clock.now = NOW + 10
+    own.serves(own.runs(ci, issued_at=NOW))
+    own.refuses(own.runs(ci), "EXPIRED", "delegate")
+    own.refuses(own.runs(ci, issued_at=NOW, not_before=NOW + 5), "TOKEN", "delegate")
+    own.refuses(own.asks(ci), "EXPIRED", "delegate")
+
+
+def test_a_sealed_token_serves_one_custodian_and_one_identity(team):
+    team.delegate(team.ci("decrypt"))
+    ci, thief = Identity.generate(), Identity.generate()
+
+    def sealed(identity, reader, to="ch-1"):
+        token = team.issuer.token(custodian_audience(team.cluster_id, reader), NOW).encode()
+        info = sealing_info(team.cluster_id, to, identity.public.fingerprint)
+        return (SealedToken(to, seal(team.committee.roster.custodian(to).hpke, token, info)),)
+
+    def asks(identity, tokens):
+        return team.asks(team.acting(identity, "ci", "github", sealed_tokens=tokens))
+
+    other = team.committee.ids[1]
+    team.serves(asks(ci, sealed(ci, "ch-1")))
+    team.refuses(asks(thief, sealed(ci, "ch-1")), "TOKEN", "delegate")  # the coordinator copies the ciphertext
+    team.refuses(asks(thief, sealed(thief, other)), "TOKEN", "delegate")  # another custodian seals its own token
+    team.refuses(asks(ci, sealed(ci, other, other)), "TOKEN", "delegate")
+
+
+def test_an_issuers_old_key_ends_at_once_and_its_new_key_waits_for_the_review(own):
+    own.delegate(own.ci("decrypt"))
+    old = own.workload()
+    own.issuer.change_key()
+    DocumentReview(own.node.config).choose("review")
+    enter(own.committee, own.operators_sign("issuers", {"github": own.issuer.entry()}))
+    for ci in (old, own.workload()):
+        own.refuses(own.asks(ci), "TOKEN", "delegate")
+    DocumentReview(own.node.config).choose("automatic")
+    own.node.ledger_documents.update()
+    own.serves(own.asks(own.workload()))
+    enter(own.committee, own.operators_sign("issuers", {}))
+    assert "do not list" in own.refuses(own.asks(own.workload()), "TOKEN", "delegate").message
+
+
+# -- grants to decrypt -------------------------------------------------------------------------------------------------
+
+
+def test_only_a_grant_to_decrypt_lets_its_grantee_decrypt_and_the_ledger_shows_it(team):
+    alice = team.committee.owner
+    terms = {"to_identity": alice.identity.public.fingerprint, "listed": True}
+    grants = [team.grant(**terms), team.grant(**terms, decrypt=True)]
+    listed = tuple(ListedGrant.of(Grant.peek(each)) for each in grants)
+    value = DataSetValue(**team.who, name="cohort", digest=team.header.digest, grants=listed)
+    assert team.takes(team.hospital.identity, value)
+    team.serves(team.asks(alice, team.header, grants[1]))
+    team.refuses(team.asks(alice, team.header, grants[0]), "GRANT")
+    team.refuses(team.asks(alice, team.header), "UNKNOWN_OWNER")
+    team.refuses(team.asks(team.hospital, team.header, grants[1]), "GRANT")
+    team.refuses(team.asks(alice, team.header, grants[1], leaf={"data": ()}), "LEAF", "leaf")
+    assert team.takes(team.hospital.identity, Withdrawal(**team.who, ends=(listed[1].id,)))
+    team.refuses(team.asks(alice, team.header, grants[1]), "REVOKED")
+    with pytest.raises(MalformedError) as caught:
+        team.grant(**terms, decrypt=True, runs=1)
+    assert caught.value.reason is Reason.MALFORMED
