@@ -585,9 +585,13 @@ class AsyncMethods:
         """Return the owner's stored data set with this name or digest. Raises ``NOT_FOUND``."""
         return await self._storage.data_set(name)
 
-    async def data_remove(self, name: str) -> DataSet:
-        """Delete a data set from the store, end its grants, and return what it was. Raises ``NOT_FOUND``."""
-        return await self._storage.data_remove(name)
+    async def data_remove(self, name: str, *, force: bool = False, end_grants: bool = True) -> DataSet:
+        """Delete a data set from the store, end its grants, and return what it was. Raises ``NOT_FOUND``.
+
+        Without ``force``, raises ``STATE`` while a service or an unfinished job needs the data set. If ``end_grants``
+        is false, a grant in force is such a reason too.
+        """
+        return await self._storage.data_remove(name, force=force, end_grants=end_grants)
 
     async def data_rewrap(
         self, name: str, *, to_epoch: int | None = None, progress: ProgressCallback | None = None
@@ -681,7 +685,7 @@ class AsyncMethods:
 
         Running jobs keep their epoch. By default, the new epoch is derived from the current one and has the same
         committee and quorum rule. With ``renew``, the custodians generate it independently, with the committee and
-        quorum rule of the current roster.
+        quorum rule of the current roster. If such a change of the committee is under way, this call follows it.
 
         ``policy`` replaces the key's policy. If it protects the key less, as many operators must sign as for a new
         roster. ``operator_keys`` are the key files of the other operators who sign.

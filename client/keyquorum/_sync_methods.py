@@ -589,9 +589,13 @@ class SyncMethods(ABC):
         """Return the owner's stored data set with this name or digest. Raises ``NOT_FOUND``."""
         return self._run(self._async.data_set(name))
 
-    def data_remove(self, name: str) -> DataSet:
-        """Delete a data set from the store, end its grants, and return what it was. Raises ``NOT_FOUND``."""
-        return self._run(self._async.data_remove(name))
+    def data_remove(self, name: str, *, force: bool = False, end_grants: bool = True) -> DataSet:
+        """Delete a data set from the store, end its grants, and return what it was. Raises ``NOT_FOUND``.
+
+        Without ``force``, raises ``STATE`` while a service or an unfinished job needs the data set. If ``end_grants``
+        is false, a grant in force is such a reason too.
+        """
+        return self._run(self._async.data_remove(name, force=force, end_grants=end_grants))
 
     def data_rewrap(
         self, name: str, *, to_epoch: int | None = None, progress: ProgressCallback | None = None
@@ -685,7 +689,7 @@ class SyncMethods(ABC):
 
         Running jobs keep their epoch. By default, the new epoch is derived from the current one and has the same
         committee and quorum rule. With ``renew``, the custodians generate it independently, with the committee and
-        quorum rule of the current roster.
+        quorum rule of the current roster. If such a change of the committee is under way, this call follows it.
 
         ``policy`` replaces the key's policy. If it protects the key less, as many operators must sign as for a new
         roster. ``operator_keys`` are the key files of the other operators who sign.

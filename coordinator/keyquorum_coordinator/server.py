@@ -357,7 +357,7 @@ class CoordinatorServer:
         )
         add_CollateralServicer_to_server(self.collateral, server)
         rpc.add_KeysServicer_to_server(KeysService(self.job_requests), server)
-        add_DataNoticesServicer_to_server(DataNoticesService(self.tending.notices), server)
+        add_DataNoticesServicer_to_server(DataNoticesService(self.tending.notices, self.database, self._clock), server)
         add_ServicesServicer_to_server(AgentsService(self.job_requests, self._clock), server)
         add_DataStoreServicer_to_server(
             DataStoreService(self.config, self.jobs, self._objects, self.job_requests.withdrawals, self._clock), server

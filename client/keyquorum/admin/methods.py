@@ -13,6 +13,7 @@ from keyquorum.admin.operators.ceremonies import Ceremonies, CeremonyRecord, End
 from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offers
 from keyquorum.admin.operators.dependents import Dependent, list_dependents
 from keyquorum.admin.operators.drills import Drills, DrillState, FinishedDrill, MomentCallback
+from keyquorum.admin.operators.orders import peek_order
 from keyquorum.admin.operators.revocations import HeldRevocations, fetch, hand_over
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.erasures import erasure_findings
@@ -140,13 +141,15 @@ class AdminMethods:
 
         Running jobs keep their epoch. By default, the new epoch is derived from the current one and has the same
         committee and quorum rule. With ``renew``, the custodians generate it independently, with the committee and
-        quorum rule of the current roster.
+        quorum rule of the current roster. If such a change of the committee is under way, this call follows it.
 
         ``policy`` replaces the key's policy. If it protects the key less, as many operators must sign as for a new
         roster. ``operator_keys`` are the key files of the other operators who sign.
         """
         ceremonies = await self._ceremonies(operator_keys)
         plan = await ceremonies.plan_rotation(key_id, policy=policy, renew=renew, now=int(self._session.clock()))
+        if renew and (order := await ceremonies.renewal_under_way(plan)):
+            return await ceremonies.make(peek_order(order), progress or silent, order)
         return await ceremonies.make(plan, progress or silent)
 
     async def key_repair(

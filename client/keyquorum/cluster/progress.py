@@ -10,7 +10,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from enum import StrEnum
 
-__all__ = ["Progress", "ProgressCallback", "Stage", "silent"]
+__all__ = ["APPROVAL", "Progress", "ProgressCallback", "Stage", "silent"]
+
+APPROVAL = "waits for the approval of the admins of"
+"""How the detail of a ceremony begins while people must act."""
 
 
 class Stage(StrEnum):

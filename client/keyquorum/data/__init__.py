@@ -9,6 +9,7 @@
 - ``sealed``: seals and opens the bytes of a data set
 - ``storage_methods``: the client's methods that keep data available
 - ``store``: data sets in the coordinator's store
+- ``uses``: which jobs, services and grants need a data set
 - ``push_pull``: uploads and downloads data sets
 - ``classifications``: asks whether the cluster knows a classification
 - ``listing``: the owner's changes in the ledger

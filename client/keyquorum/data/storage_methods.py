@@ -15,6 +15,7 @@ from keyquorum.data.notices import notify
 from keyquorum.data.push_pull import pull, push
 from keyquorum.data.sealed.opening import rewrap_header
 from keyquorum.data.store import DataSet, Store
+from keyquorum.data.uses import require_unused
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
 
@@ -73,10 +74,16 @@ class StorageMethods:
             await require_meant(self._session, entry.header)
         return entry.facts
 
-    async def data_remove(self, name: str) -> DataSet:
-        """Delete a data set from the store, end its grants, and return what it was. Raises ``NOT_FOUND``."""
+    async def data_remove(self, name: str, *, force: bool = False, end_grants: bool = True) -> DataSet:
+        """Delete a data set from the store, end its grants, and return what it was. Raises ``NOT_FOUND``.
+
+        Without ``force``, raises ``STATE`` while a service or an unfinished job needs the data set. If ``end_grants``
+        is false, a grant in force is such a reason too.
+        """
         store = Store(self._session)
         entry = await store.get(name)
+        if not force:
+            await require_unused(store.connection, entry.header, also_grants=not end_grants)
         if (listing := await Listing.of(self._session)) is not None:
             await listing.remove(entry.header, by_name=name == entry.facts.name)
         await store.remove(entry.header)

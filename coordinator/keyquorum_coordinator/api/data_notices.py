@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any
 
+from keyquorum_coordinator.data import uses
 from keyquorum_coordinator.data.notices import Notices
+from keyquorum_coordinator.jobs.stored.states import UNFINISHED
+from keyquorum_coordinator.storage.database import Database
 from keyquorum_protos.v1 import data_notices_pb2 as notices_pb
 from keyquorum_protos.v1 import data_notices_pb2_grpc as notices_rpc
 from keyquorum_runtime.rpc.guard import peer_of
@@ -17,7 +22,9 @@ Context = Any
 class DataNoticesService(notices_rpc.DataNoticesServicer):
     """Owners see what they have registered themselves. Operators see everything."""
 
-    def __init__(self, notices: Notices) -> None:
+    def __init__(self, notices: Notices, database: Database, clock: Callable[[], float]) -> None:
+        self._database = database
+        self._clock = clock
         self._notices = notices
 
     async def Record(
@@ -35,3 +42,9 @@ class DataNoticesService(notices_rpc.DataNoticesServicer):
         return notices_pb.ListDependentsResponse(
             dependents=[each for each in found if peer.role == "operator" or each.owner == peer.name]
         )
+
+    async def ListUses(self, request: notices_pb.ListUsesRequest, context: Context) -> notices_pb.ListUsesResponse:
+        peer, now = peer_of(context), int(self._clock())
+        if peer.role == "operator":
+            return await self._database.read(partial(uses.of_cluster, UNFINISHED, now))
+        return await self._database.read(partial(uses.of_data_set, peer.name, request.data_set, UNFINISHED, now))

@@ -70,6 +70,7 @@ ROLES = {
     f"{_S}DataStore/": frozenset({"owner"}),
     f"{_S}DataNotices/Record": frozenset({"owner"}),
     f"{_S}DataNotices/List": frozenset({"owner", "operator"}),
+    f"{_S}DataNotices/ListUses": frozenset({"owner", "operator"}),
     f"{_S}Cluster/ListWorkers": frozenset({"owner", "operator"}),
     f"{_S}Cluster/CheckClassification": frozenset({"owner"}),
     f"{_S}Cluster/GetEvidence": frozenset({"owner", "operator"}),
@@ -96,6 +97,7 @@ READING = frozenset(
         "Artifacts/Download", "Revocations/Get", "Drills/List", "Drills/GetReport",
         "Cluster/ListWorkers", "Cluster/CheckClassification", "Cluster/GetEvidence", "Jobs/ReadLog", "Changes/State",
         "DataNotices/List", "DataStore/Get", "DataStore/List", "DataStore/Locate", "DataStore/Read",
+        "DataNotices/ListUses",
     )
 ) | {"/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch", "/grpc.health.v1.Health/List",
      "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo"}  # fmt: skip

@@ -2,5 +2,6 @@
 
 - ``catalogue``: the names and headers of stored data sets
 - ``blocks``: their ciphertext in the object store
+- ``uses``: the jobs, services and grants that a change could stop
 - ``notices``: passes on to custodians which files depend on an epoch
 """

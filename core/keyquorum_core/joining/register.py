@@ -8,7 +8,7 @@ back, so documents may come late, twice or in any order.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Final
@@ -98,10 +98,11 @@ class Register:
         """The digest of each admitted request, by ``"ROLE NAME"``."""
         return read_members(self.accepted[MEMBERS].body) if MEMBERS in self.accepted else {}
 
-    def admitted(self, *roles: str) -> list[JoinRequest]:
-        """The admitted requests of these roles, or of all, as far as they were offered."""
+    def admitted(self, *roles: str, members: Mapping[str, str] | None = None) -> list[JoinRequest]:
+        """The admitted requests of these roles, or of all, as far as they were offered. ``members`` is a list that is
+        newer than the board's."""
         found = []
-        for name, digest in self.members().items():
+        for name, digest in (self.members() if members is None else members).items():
             request = self.requests.get(digest)
             if request is None:
                 continue

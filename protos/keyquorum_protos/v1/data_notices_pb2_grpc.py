@@ -27,7 +27,7 @@ if _version_not_supported:
 
 class DataNoticesStub:
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List.
+    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
 
     def __init__(self, channel):
@@ -46,11 +46,16 @@ class DataNoticesStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsResponse.FromString,
                 _registered_method=True)
+        self.ListUses = channel.unary_unary(
+                '/keyquorum.v1.DataNotices/ListUses',
+                request_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListUsesRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListUsesResponse.FromString,
+                _registered_method=True)
 
 
 class DataNoticesServicer:
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List.
+    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
 
     def Record(self, request, context):
@@ -62,6 +67,13 @@ class DataNoticesServicer:
 
     def List(self, request, context):
         """The owners' registrations, as the custodians report it. For people and alarms.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ListUses(self, request, context):
+        """What a removal or another change could stop. For people.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -80,6 +92,11 @@ def add_DataNoticesServicer_to_server(servicer, server):
                     request_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsResponse.SerializeToString,
             ),
+            'ListUses': grpc.unary_unary_rpc_method_handler(
+                    servicer.ListUses,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListUsesRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_data__notices__pb2.ListUsesResponse.SerializeToString,
+            ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
             'keyquorum.v1.DataNotices', rpc_method_handlers)
@@ -90,7 +107,7 @@ def add_DataNoticesServicer_to_server(servicer, server):
  # This class is part of an EXPERIMENTAL API.
 class DataNotices:
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List.
+    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
 
     @staticmethod
@@ -137,6 +154,33 @@ class DataNotices:
             '/keyquorum.v1.DataNotices/List',
             keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_data__notices__pb2.ListDependentsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ListUses(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.DataNotices/ListUses',
+            keyquorum__protos_dot_v1_dot_data__notices__pb2.ListUsesRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_data__notices__pb2.ListUsesResponse.FromString,
             options,
             channel_credentials,
             insecure,

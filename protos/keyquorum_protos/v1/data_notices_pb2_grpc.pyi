@@ -28,7 +28,7 @@ GRPC_VERSION: str
 
 class DataNoticesStub:
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List.
+    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
 
     @_typing.overload
@@ -39,11 +39,13 @@ class DataNoticesStub:
     """Passes a notice to every custodian. The owner verifies the receipts."""
     List: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.ListDependentsRequest, _data_notices_pb2.ListDependentsResponse]
     """The owners' registrations, as the custodians report it. For people and alarms."""
+    ListUses: _grpc.UnaryUnaryMultiCallable[_data_notices_pb2.ListUsesRequest, _data_notices_pb2.ListUsesResponse]
+    """What a removal or another change could stop. For people."""
 
 @_typing.type_check_only
 class DataNoticesAsyncStub(DataNoticesStub):
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List.
+    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
 
     def __init__(self, channel: _aio.Channel) -> None: ...
@@ -51,10 +53,12 @@ class DataNoticesAsyncStub(DataNoticesStub):
     """Passes a notice to every custodian. The owner verifies the receipts."""
     List: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.ListDependentsRequest, _data_notices_pb2.ListDependentsResponse]  # type: ignore[assignment]
     """The owners' registrations, as the custodians report it. For people and alarms."""
+    ListUses: _aio.UnaryUnaryMultiCallable[_data_notices_pb2.ListUsesRequest, _data_notices_pb2.ListUsesResponse]  # type: ignore[assignment]
+    """What a removal or another change could stop. For people."""
 
 class DataNoticesServicer(metaclass=_abc_1.ABCMeta):
     """Owners report which data files depend on an epoch, so that it is not erased too early (docs/spec/data-notice.md). A
-    coordinator offers this service. Caller role: owner. Operators can only call List.
+    coordinator offers this service. Caller role: owner. Operators can only call List and ListUses.
     """
 
     @_abc_1.abstractmethod
@@ -72,6 +76,14 @@ class DataNoticesServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_data_notices_pb2.ListDependentsResponse, _abc.Awaitable[_data_notices_pb2.ListDependentsResponse]]:
         """The owners' registrations, as the custodians report it. For people and alarms."""
+
+    @_abc_1.abstractmethod
+    def ListUses(
+        self,
+        request: _data_notices_pb2.ListUsesRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_data_notices_pb2.ListUsesResponse, _abc.Awaitable[_data_notices_pb2.ListUsesResponse]]:
+        """What a removal or another change could stop. For people."""
 
 def add_DataNoticesServicer_to_server(servicer: DataNoticesServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -162,6 +162,9 @@ def test_a_running_agent_gets_new_secrets_and_data_and_frees_the_old_epoch(runni
         )
         assert "keeps the retired epoch 1" in command("service", "list")
 
+        assert "needed by service alice/model" in command("data", "remove", "first", "--yes", status=1)
+        assert "is still needed" in command("key", "destroy", "updated", "--epoch", 1, "--yes", status=1)
+
         describe(folder, "model", 'shared = true\ndata = ["second"]', files={"token": "a new token"})
         with (agent.files / "secrets/TOKEN").open() as held:
             assert "active model" in command("service", "update", folder)
@@ -177,6 +180,8 @@ def test_a_running_agent_gets_new_secrets_and_data_and_frees_the_old_epoch(runni
         assert (earlier.id, earlier.state) == (old.id, "revoked")
         (needed,) = (each for each in client.key_dependents("updated") if each.epoch == 1)
         assert (needed.files, needed.services) == (2, ())
+
+        assert "Removed first" in command("data", "remove", "first", "--yes")
 
         client.service_revoke("model")
         agent.ends(75, "REVOKED")
@@ -198,6 +203,21 @@ def test_an_update_ends_every_process_of_the_old_command_before_the_new_one_star
         agent.ends(3, "processes: 2\n")
         assert agent.output.count("got SIGTERM") == 2
     assert listed(client, "replaced").stopped.endswith("its command ended with status 3")
+
+
+def test_agent_and_list_name_a_data_set_that_was_removed_by_force(running, client, tmp_path):
+    push(replace(running, key=KEY), client, write(tmp_path / "gone", {"table": "1"}), "gone")
+    made = create(client, tmp_path, "bereft", 'shared = true\ndata = ["gone"]\nlease_seconds = 12')
+    with Agent(running.layout, "run", made) as agent:
+        agent.ready()
+        with pytest.raises(KeyquorumError, match="needed by service alice/bereft"):
+            client.data_remove("gone")
+        client.data_remove("gone", force=True)
+        agent.ends(75)
+        assert "data set for /gone was removed" in " ".join(agent.output.rpartition("}")[2].split())
+    found = listed(client, "bereft")
+    assert "/gone was removed" in found.problem
+    assert "lease has ended: NOT_FOUND: there is no data set" in found.stopped
 
 
 def test_a_pod_cannot_ask_for_the_service_of_another_pod(running, client, tmp_path):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -13,7 +14,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import load_profile
 from keyquorum_core.changes.agreement import Confirmation, Outcome
-from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import MEMBERS, Document
 
@@ -39,25 +40,31 @@ def newest_changes(profile: Path) -> dict[str, Document] | None:
         return None
 
 
-def outcomes(profile: Path, digests: Iterable[str], seconds: float) -> dict[str, Confirmation]:
-    """What became of these changes. While custodians answer, waits up to ``seconds`` until each is decided."""
-    digests = tuple(digests)
+def outcomes(
+    profile: Path, digests: Iterable[str], seconds: float, *, restarts: bool = False
+) -> dict[str, Confirmation]:
+    """What became of these changes and rosters. While custodians answer, waits up to ``seconds`` until each is decided.
+
+    With ``restarts`` it also waits while no one answers: coordinator and custodians restart for a new roster."""
+    digests, end = tuple(digests), time.monotonic() + seconds
 
     async def read(changes: Changes) -> dict[str, Confirmation]:
-        end = asyncio.get_running_loop().time() + seconds
         while True:
-            statements = (await changes.ask(_TOPICS, digests)).statements
+            statements = (await changes.ask((*_TOPICS, ROSTER), digests)).statements
             found = {each: statements.confirmation_as_newest(each) for each in digests}
             if all(each.outcome is not Outcome.UNKNOWN for each in found.values()):
                 return found
-            if not statements.valid or asyncio.get_running_loop().time() >= end:
+            if not (statements.valid or restarts) or time.monotonic() >= end:
                 return found
             await asyncio.sleep(_PAUSE_SECONDS)
 
-    try:
-        return _ask(profile, read)
-    except KeyquorumError as error:
-        return {each: Confirmation(Outcome.UNKNOWN, {"no answer": error.message}) for each in digests}
+    while True:
+        try:
+            return _ask(profile, read)
+        except KeyquorumError as error:
+            if not restarts or time.monotonic() >= end:
+                return {each: Confirmation(Outcome.UNKNOWN, {"no answer": error.message}) for each in digests}
+        time.sleep(_PAUSE_SECONDS)
 
 
 def _ask(path: Path, question: Callable[[Changes], Awaitable[T]]) -> T:

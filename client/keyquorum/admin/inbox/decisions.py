@@ -52,6 +52,7 @@ class Inbox:
         self._lock = threading.RLock()
         self._asked: tuple[frozenset[str], float] | None = None
         self._in_ledger: dict[str, Document] | None = None
+        self._answered = False
 
     def __enter__(self) -> Self:
         return self
@@ -137,14 +138,18 @@ class Inbox:
             return self._propose(self.view(), document)
 
     def outcomes(self, digests: Iterable[str], seconds: float = 0) -> dict[str, Confirmation]:
-        """What the custodians state about the complete changes among these documents, by digest.
+        """What the custodians state about the complete changes and rosters among these documents, by digest.
 
         Waits up to ``seconds`` for a decision. It is empty if the roster has no cluster id.
         """
         view = self.view()
         found = (view.documents[each] for each in digests if each in view.documents)
-        changes = [each.digest for each in found if each.cluster_id and not view.item(each).missing]
-        return outcomes(self.profile, changes, seconds) if changes else {}
+        in_ledger = (each for each in found if (each.roster if each.kind == ROSTER else each).cluster_id)
+        changes = [each for each in in_ledger if not view.item(each).missing]
+        if not changes or not self.profile.exists():
+            return {}
+        restarts = self._answered and any(each.kind == ROSTER for each in changes)
+        return outcomes(self.profile, (each.digest for each in changes), seconds, restarts=restarts)
 
     def latest(self, slot: str) -> Document | None:
         """The version that this operator's next change builds on: a proposal with their signature, or the one in force.
@@ -189,6 +194,7 @@ class Inbox:
             found = newest_changes(self.profile)
             self._in_ledger = None if found is None else {slot: each.verified([roster]) for slot, each in found.items()}
             self._asked = shown, time.monotonic()
+            self._answered |= found is not None
         return self._in_ledger
 
     def _propose(self, view: OperatorView, document: Document) -> Item:

@@ -69,7 +69,7 @@ class OperatorView:
         self.documents = {each.digest: each for each in order if each.kind != REFUSAL}
 
     def items(self) -> list[Item]:
-        lists = [each for each in (self.register.last(MEMBERS), self.pending(MEMBERS)) if each]
+        lists = [each for each in (self.base(MEMBERS), self.pending(MEMBERS)) if each]
         named = {digest for each in lists for digest in read_members(each.body).values()}
         requests = [
             each
@@ -90,6 +90,11 @@ class OperatorView:
             return newest or last
         digest = newest.digest if newest else ""
         return last if last.digest == digest or on_its_way(last.content, digest) else newest
+
+    def members(self) -> dict[str, str]:
+        """As :meth:`Register.members`, but from :meth:`base`. An older list would bring back removed members."""
+        base = self.base(MEMBERS)
+        return read_members(base.body) if base else {}
 
     def awaits_ledger(self, document: Document) -> bool:
         """Whether the custodians have stated that this change is not the ledger's newest."""
@@ -206,7 +211,7 @@ class OperatorView:
         changes = [f"+ {request}: gets a certificate" + (", and may ask for keys" if request.role == "owner" else "")]
         if is_pool(request):
             changes = [f"+ {request}: a pool. Its workers get certificates when cluster.yaml gives it `replicas`"]
-        if str(request) in self.register.members():
+        if str(request) in self.members():
             changes.append(f"- the current {request}, who has other keys")
         if sum(str(each) == str(request) for each in self.register.requests.values()) > 1:
             changes.append("  Several requests have this name. Only the words tell them apart.")

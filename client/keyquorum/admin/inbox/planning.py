@@ -48,7 +48,7 @@ def plan(file: Path, view: OperatorView, own: JoinRequest, now: int) -> list[Doc
         raise RefusedError(
             Reason.ROSTER, f"{file} is for another cluster", expected=own.cluster, actual=declared.cluster
         )
-    requests = _requests(declared, register)
+    requests = _requests(declared, view)
     roster = _roster(declared, requests, register, now - _EARLY)
     if not names_keys_of(register.roster or roster, own):
         raise RefusedError(
@@ -60,7 +60,7 @@ def plan(file: Path, view: OperatorView, own: JoinRequest, now: int) -> list[Doc
     needed = _needed(drafts, view, now)
     # The first roster with an oldest release is itself the id. So this is the id of the roster that will be in force.
     cluster_id = (needed[0] if needed else register.chain[-1]).roster.cluster_id
-    bodies, drafts = list(_bodies(declared, requests, register, file.parent)), []
+    bodies, drafts = list(_bodies(declared, requests, view, file.parent)), []
     if cluster_id:  # a new custodian finds only changes in the ledger
         bodies = [*_earlier_bodies(view, {kind for kind, _ in bodies}), *bodies]
     for kind, body in bodies:
@@ -105,13 +105,14 @@ def _serves_as(there: Document, draft: Document, now: int) -> bool:
     return replace(there.roster, **numbers).digest == draft.digest
 
 
-def _requests(declared: Declaration, register: Register) -> list[JoinRequest]:
+def _requests(declared: Declaration, view: OperatorView) -> list[JoinRequest]:
     """The requests of the declared members, the coordinator's first. Members from before the board may have none."""
+    register, listed = view.register, view.members()
     found = [register.find(declared.coordinator, "coordinator")]
     for role, members in declared.members.items():
         found += [register.find(words, role, name) for name, words in members.items() if words]
-        found += [each for each in register.admitted(role) if members.get(each.name) == ""]
-    known = {*map(str, found), *register.members()}
+        found += [each for each in register.admitted(role, members=listed) if members.get(each.name) == ""]
+    known = {*map(str, found), *listed}
     known |= {f"worker {name}" for name, machine in declared.machines.items() if "hardware" in machine}
     if roster := register.roster:
         known |= {f"custodian {each.id}" for each in roster.custodians}
@@ -162,7 +163,7 @@ def _roster(declared: Declaration, requests: list[JoinRequest], register: Regist
 
 
 def _bodies(
-    declared: Declaration, requests: list[JoinRequest], register: Register, folder: Path
+    declared: Declaration, requests: list[JoinRequest], view: OperatorView, folder: Path
 ) -> Iterator[tuple[str, Mapping[str, object]]]:
     if files := declared.policies:
         if isinstance(files, str):
@@ -182,23 +183,23 @@ def _bodies(
     machines = [each for each in machines if each["hardware"] or each["name"] not in declared.pools]
     if machines:
         yield "inventory", {"machines": machines}
-    elif "worker" in declared.members and register.last("inventory"):
+    elif "worker" in declared.members and view.base("inventory"):
         raise StateError(
             Reason.STATE,
             "an inventory cannot be empty, so custodians would still accept the last machine",
             next_step="Leave out `workers`, and run `keyquorum revoke hardware` for the machine.",
         )
-    yield MEMBERS, _members(declared, requests, register)
+    yield MEMBERS, _members(declared, requests, view.members())
 
 
-def _members(declared: Declaration, requests: list[JoinRequest], register: Register) -> dict[str, str]:
+def _members(declared: Declaration, requests: list[JoinRequest], listed: Mapping[str, str]) -> dict[str, str]:
     members = {}
-    for member, digest in register.members().items():
+    for member, digest in listed.items():
         role, _, name = member.partition(" ")
         if role != "coordinator" and name in declared.members.get(role, (name,)):
             members[member] = digest
     if "worker" in declared.members:  # `replicas` alone decides on replicas, also if a machine has the name of one
-        for name in replicas_in(register.members()):
+        for name in replicas_in(listed):
             members.pop(f"worker {name}", None)
     members |= {str(each): each.digest for each in requests}
     pools = {each.name: each for each in requests if is_pool(each)}

@@ -20,7 +20,7 @@ from keyquorum.cluster.changes import Changes, in_words
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord, get_key, open_certificate, record_of
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
 from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -47,7 +47,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
-__all__ = ["Ceremonies", "CeremonyRecord", "Ended", "ceremony_record"]
+__all__ = ["Ceremonies", "CeremonyRecord", "Ended", "approval_step", "ceremony_record"]
 
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
 _LOG = logging.getLogger("keyquorum")
@@ -179,6 +179,24 @@ class Ceremonies:
             now,
             certificate=before.certificate_sha256,
         )
+
+    async def renewal_under_way(self, plan: CeremonyPlan) -> bytes:
+        """An operator's order that gives the key to the roster's committee as ``plan`` would, and that has not ended.
+        Empty if there is none. A key has only one ceremony at a time, so a second order would be refused."""
+        request = pb.ListCeremoniesRequest(key_id=plan.key_id, limit=1)
+        for each in to_verify(await self._connection.unary(self._connection.keys.ListCeremonies, request)).ceremonies:
+            if each.step in ("done", "cancelled") or each.kind != plan.kind:
+                continue
+            with suppress(RefusedError):
+                other = open_plan(each.plan, self._profile.roster.operator_identities(), 1).plan
+                same = replace(plan, ceremony_id=other.ceremony_id, created_at=other.created_at, epoch=other.epoch)
+                # After a theft, the coordinator could offer an order from before it. So the committee must be new.
+                if (
+                    other == same
+                    and (await get_key(self._connection, self._profile, plan.key_id)).quorum != plan.quorum
+                ):
+                    return each.plan
+        return b""
 
     async def plan_repair(
         self, key_id: str, custodian: str, *, now: int, epoch: int = 0, replace: bool = False
@@ -470,9 +488,9 @@ class Ceremonies:
         async with aclosing(stream) as events:
             async for claimed in events:
                 event = shown(claimed)
-                waiting = ", ".join(name[:32] for name in event.waiting[:64])
-                detail = f"waits for the operators of {waiting}" if waiting else event.custodian or event.note
-                progress(Progress(Stage.CEREMONY, event.done, event.total, detail[:200], event.step[:16]))
+                waiting = [name[:32] for name in event.waiting[:64]]
+                detail = approval_step(plan.ceremony_id, waiting) if waiting else (event.custodian or event.note)[:200]
+                progress(Progress(Stage.CEREMONY, event.done, event.total, detail, event.step[:16]))
                 if event.step == "done" and (event.certificate or plan.kind not in MAKING):
                     return claimed
         raise RefusedError(Reason.CEREMONY, "the ceremony ended, but the coordinator sent no outcome")
@@ -487,6 +505,11 @@ class Ceremonies:
         if found is None:
             raise RefusedError(Reason.CEREMONY, "the coordinator sent no receipts", expected=plan.ceremony_id)
         return {each.custodian: each.receipt for each in to_verify(found).receipts}
+
+
+def approval_step(ceremony_id: str, custodians: Sequence[str]) -> str:
+    """Who must approve a ceremony, and how."""
+    return f"{APPROVAL} {', '.join(custodians)}. Each runs: keyquorum-custodian approve {ceremony_id} --dir DIR"
 
 
 def ceremony_record(claimed: Claimed[pb.Ceremony]) -> CeremonyRecord:

@@ -42,6 +42,7 @@ _Inbox = Annotated[
     bool, typer.Option("--inbox", help="Put the order into the operators' inboxes. It runs when enough have signed.")
 ]
 _Yes = Annotated[bool, typer.Option("--yes", help="Do not ask before an epoch is destroyed.")]
+_Force = Annotated[bool, typer.Option("--force", help="Destroy an epoch although files or services need it.")]
 _Change = Annotated[
     str | None, typer.Option(help="New value, as in `key create`. Default: no change.", show_default=False)
 ]
@@ -189,6 +190,7 @@ def destroy(
     out: _Out = None,
     inbox: _Inbox = False,
     yes: _Yes = False,
+    force: _Force = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -199,7 +201,7 @@ def destroy(
     be decrypted again.
     """
     with output.client_of(profile, passphrase_file) as client:
-        _confirm(client, key, epoch, ask=not yes and (out is None or inbox))
+        _confirm(client, key, epoch, ask=not yes and (out is None or inbox), force=force or not (out is None or inbox))
         if out is not None or inbox:
             _write(client, client.order_destruction(key, epoch), out, inbox, operator_key, as_json)
             return
@@ -208,7 +210,7 @@ def destroy(
     _show_ended(ended, as_json)
 
 
-def _confirm(client: Client, key: str, epoch: int, *, ask: bool) -> None:
+def _confirm(client: Client, key: str, epoch: int, *, ask: bool, force: bool) -> None:
     """Says what is lost with an epoch, and asks whether to destroy it."""
     if ask and not sys.stdin.isatty():
         raise RefusedError(
@@ -218,6 +220,12 @@ def _confirm(client: Client, key: str, epoch: int, *, ask: bool) -> None:
     needed = [each for each in dependents or () if each.epoch == epoch]
     for each in needed:
         output.note(f"WARNING: still under this epoch: {each}")
+    if needed and not force:
+        raise RefusedError(
+            Reason.STATE,
+            f"epoch {epoch} of key {key} is still needed, so nothing was ordered",
+            next_step="Let the owners run `keyquorum data rewrap` and `keyquorum service update`. Or use --force.",
+        )
     if dependents is None:
         output.note("The cluster cannot say which files depend on this epoch.")
     elif not needed:
@@ -233,6 +241,7 @@ def _confirm(client: Client, key: str, epoch: int, *, ask: bool) -> None:
 def send(
     file: Annotated[Path, typer.Argument(help="An order from --out that enough operators have signed.")],
     yes: _Yes = False,
+    force: _Force = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -249,7 +258,7 @@ def send(
     plan = peek_order(order)
     with output.client_of(profile, passphrase_file) as client:
         if plan.kind == "destroy":
-            _confirm(client, plan.key_id, plan.epoch, ask=not yes)
+            _confirm(client, plan.key_id, plan.epoch, ask=not yes, force=force)
         with bars() as report:
             outcome = client.order_send(order, progress=report)
         if isinstance(outcome, Ended):

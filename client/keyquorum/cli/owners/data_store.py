@@ -73,13 +73,14 @@ def pull(
 def remove(
     name: _Name,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    force: Annotated[bool, typer.Option("--force", help="Delete it although others need it. They will fail.")] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """Delete a data set from the store.
 
-    Jobs that still wait for it fail.
+    Without --force, this is refused while a service, an unfinished job or a grant needs it.
     """
     if not yes:
         if not sys.stdin.isatty():
@@ -88,7 +89,7 @@ def remove(
             )
         typer.confirm(f"Delete {name} from the store?", abort=True, err=True)
     with output.client_of(profile, passphrase_file) as client:
-        found = client.data_remove(name)
+        found = client.data_remove(name, force=force, end_grants=force)
     if as_json:
         output.emit({"removed": found.as_dict()})
     else:

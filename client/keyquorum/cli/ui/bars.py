@@ -35,7 +35,7 @@ _BYTES = ("encrypt", "upload", "download", "decrypt", "rewrap")
 def bars() -> Iterator[ProgressCallback]:
     """Gives a callback that draws one bar for each stage, or for each part of a stage. Any thread may call it."""
     if not sys.stderr.isatty():
-        yield _reasons()
+        yield _reasons(*_BYTES, "open")
         return
     from rich.console import Console
     from rich.filesize import decimal
@@ -51,8 +51,10 @@ def bars() -> Iterator[ProgressCallback]:
         console=Console(stderr=True),
     ) as display:
         tasks: dict[str, TaskID] = {}
+        say_who_must_approve = _reasons()  # a bar would cut the command off
 
         def report(progress: Progress) -> None:
+            say_who_must_approve(progress)
             stage = str(progress.stage)
             bar = f"{stage} {progress.part}".rstrip()
             if bar not in tasks:
@@ -70,12 +72,16 @@ def bars() -> Iterator[ProgressCallback]:
         yield report
 
 
-def _reasons() -> ProgressCallback:
+def _reasons(*stages: str) -> ProgressCallback:
+    """Prints the details of these stages, and who must approve a ceremony."""
+    from keyquorum.cluster.progress import APPROVAL
+
     last = ""
 
     def report(progress: Progress) -> None:
         nonlocal last
-        if str(progress.stage) in (*_BYTES, "open") and progress.detail not in ("", last):
+        waits = str(progress.stage) in stages or progress.detail.startswith(APPROVAL)
+        if waits and progress.detail not in ("", last):
             last = progress.detail
             note(last)
 
