@@ -13,6 +13,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``survival``: how many more custodians an epoch can lose
 - ``evidence_types``: the table of all types of evidence
 - ``cache``: a mapping that forgets its oldest entries
+- ``causes``: groups the refusals of several custodians
 - ``times``: dates and durations as text for people
 - ``errors``: the exceptions and reason codes of all packages
 - ``revocations``: the list of jobs, identities and hardware that the operators revoked

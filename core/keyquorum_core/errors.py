@@ -18,6 +18,8 @@ from enum import StrEnum
 from types import TracebackType
 from typing import ClassVar, Final
 
+from keyquorum_core.causes import details_for_people
+
 __all__ = [
     "RETRY_AFTER",
     "KeyquorumError",
@@ -177,10 +179,13 @@ class KeyquorumError(Exception):
         return int(said) if said.isascii() and said.isdigit() and len(said) <= 6 else 0
 
     def for_people(self) -> str:
-        """The error as text for a terminal: the message, then each other field that is not empty on its own line."""
+        """The error as text for a terminal: the message, then each other field that is not empty on its own line.
+        Details that repeat the message are left out."""
         parts = [("expected", self.expected), ("got", self.actual), ("next step", self.next_step)]
         lines = [f"refused: {self.reason}: {self.message}"]
-        lines += [f"  {label}: {text}" for label, text in [*parts, *sorted(self.details.items())] if text]
+        lines += [
+            f"  {label}: {text}" for label, text in [*parts, *details_for_people(self.message, self.details)] if text
+        ]
         return printable("\n".join(lines))
 
     def as_dict(self) -> dict[str, object]:

@@ -16,6 +16,7 @@ from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.data_download import cache_of
+from keyquorum_gpu_worker.coordinator.key_release import too_slow
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.environment.checks import Check, check_gpu, check_installers, check_jail
 from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
@@ -55,7 +56,10 @@ def check_machine(config: WorkerConfig) -> tuple[dict[str, object], list[Check]]
 def _check_evidence(sources: Collection) -> Check:
     began = time.monotonic()
     sources.probe()
-    return Check("evidence", True, f"{sources.name} in {time.monotonic() - began:.2f} s")
+    took = time.monotonic() - began
+    # The first evidence can be slower than later ones, so this only warns.
+    warning = f"; WARNING: {slow.message}, expected {slow.expected}" if (slow := too_slow(took)) else ""
+    return Check("evidence", True, f"{sources.name} in {took:.2f} s{warning}")
 
 
 class Worker:

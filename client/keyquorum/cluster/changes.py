@@ -17,6 +17,7 @@ from typing import Final
 
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
+from keyquorum_core.causes import grouped
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated, Statements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
@@ -200,7 +201,7 @@ class Changes:
 
 def in_words(found: Confirmation) -> str:
     """What became of a change, as the end of a sentence about it."""
-    missing = "; ".join(f"{name}: {why}" for name, why in sorted(found.missing.items()))
+    missing = "; ".join(f"{', '.join(names)}: {why}" for names, why in grouped(found.missing))
     if found.outcome is Outcome.IN_FORCE:
         return "is in force now"
     if found.outcome is Outcome.DECIDED:

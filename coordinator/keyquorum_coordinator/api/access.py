@@ -55,6 +55,7 @@ from keyquorum_core.job.statements import ResultStatement
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
+from keyquorum_core.release.answers import next_step
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import Peer
 
@@ -400,6 +401,7 @@ class JobRequests:
                 f"too few custodians can be reached for a challenge; missing: {', '.join(sorted(missing))}",
                 expected=quorum.words(),
                 actual=", ".join(sorted(at_hand)) or "none",
+                next_step=next_step(quorum, {name: self.fanout.links[name].last_error for name in missing}, at_hand),
                 details=missing,
             )
         return statements

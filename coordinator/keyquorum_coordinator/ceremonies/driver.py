@@ -29,6 +29,7 @@ from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import CeremonyAnswerRow, CeremonyRow, Database
 from keyquorum_coordinator.storage.errors import dump_error
+from keyquorum_core.causes import grouped
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, POSITIONS, Step, phase
@@ -474,7 +475,8 @@ def stopped(step: Step, errors: Mapping[str, KeyquorumError]) -> KeyquorumError:
     error."""
     names = sorted(errors)
     first = min((errors[name] for name in names), key=_says_little)
-    causes = "; ".join(f"{name}: {errors[name].reason}: {errors[name].message}" for name in names)
+    said = {name: f"{error.reason}: {error.message}" for name, error in errors.items()}
+    causes = "; ".join(f"{', '.join(alike)}: {text}" for alike, text in grouped(said))
     numbers = [int(number) for error in errors.values() if (number := error.details.get("next_epoch", "")).isdecimal()]
     free = {"next_epoch": str(max(numbers))} if numbers else {}
     return type(first)(

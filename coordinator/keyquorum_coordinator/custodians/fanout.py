@@ -26,7 +26,7 @@ from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster, RosterCustodian
 from keyquorum_core.quorum import Quorum
-from keyquorum_core.release.answers import by_custodian, in_words
+from keyquorum_core.release.answers import by_custodian, in_words, next_step
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -118,8 +118,9 @@ class Release:
         if self._quorum_after is not None:
             return
         reasons = {name: f"{error.reason}: {error.message}" for name, error in self._failures.items()}
-        for name, answer in self._refusals.items():
-            reasons[name] = in_words(from_status(answer.refusal))
+        errors = {name: from_status(answer.refusal) for name, answer in self._refusals.items()}
+        reasons |= {name: in_words(error) for name, error in errors.items()}
+        errors = self._failures | errors
         quorum = self._quorum
         kind = UnavailableError if quorum.is_qualified(self._shares | set(self._failures)) else RefusedError
         named = by_custodian(reasons)
@@ -128,11 +129,7 @@ class Release:
             f"no quorum released its shares; missing: {named}",
             expected=quorum.words(),
             actual=f"shares from {', '.join(sorted(self._shares)) or 'no custodian'}",
-            next_step=(
-                "Make the missing custodians reachable again, then try again"
-                if kind is UnavailableError
-                else "The details give each missing custodian's reason. Remove these reasons first"
-            ),
+            next_step=next_step(quorum, errors, self._shares),
             details=dict(sorted(reasons.items())),
         )
 

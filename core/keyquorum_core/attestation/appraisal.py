@@ -284,5 +284,9 @@ def _check_fresh(document: EvidenceDocument, now: int, own_id: str, current_nonc
 
 def _stale(message: str, expected: str, actual: str) -> RefusedError:
     return RefusedError(
-        Reason.STALE, message, expected=expected, actual=actual, next_step="attest again with current nonces"
+        Reason.STALE,
+        message,
+        expected=expected,
+        actual=actual,
+        next_step="Attest again. If this repeats, the worker's log says whether its evidence takes too long.",
     )

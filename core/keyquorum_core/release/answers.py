@@ -15,6 +15,7 @@ import hashlib
 import hmac
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
+from keyquorum_core.causes import by_custodian, grouped
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import Combination, Combiner
@@ -37,7 +38,7 @@ from keyquorum_core.release.protocol import (
     window_in_words,
 )
 
-__all__ = ["MAY_PASS", "Answers", "by_custodian", "check_leaf", "check_shown", "in_words"]
+__all__ = ["MAY_PASS", "Answers", "by_custodian", "check_leaf", "check_shown", "in_words", "next_step"]
 
 _MAX_VALUE = 300
 _NOT_ASKED = frozenset({Reason.UNAVAILABLE, Reason.TIMEOUT})
@@ -302,23 +303,22 @@ class Answers:
         details = {name: "no answer" if error is None else in_words(error) for name, error in missing.items()}
         for name, why in self._combiner.wrong.items():
             details[name] = f"{Reason.BLAME}: {why}"
+        step = next_step(self._quorum, missing, set(self.answered) - set(self.blamed))
         reasons = {None if error is None else error.reason for error in missing.values()}
         first = next((error for error in missing.values() if error is not None), None)
         if len(reasons) == 1 and first is not None and first.reason not in _NOT_ASKED and not self.answered:
             return type(first)(
                 first.reason,
                 about_clocks(missing, missing) or f"every custodian refused: {first.message}",
-                expected=first.expected,
-                actual=first.actual,
-                next_step=first.next_step,
+                expected=_cut(first.expected),
+                actual=_cut(first.actual),
+                next_step=step,
                 details=details,
             )
         denied = {name: each for name, each in self.refused.items() if each.reason in (Reason.POLICY, Reason.APPROVAL)}
-        step = "Try again when these custodians are available; 'keyquorum quorum explain' shows which suffice."
         if denied and not self._quorum.is_qualified(set(self._quorum.ids) - set(denied)):
             # The missing custodians could not complete a quorum, so it is useless to wait for them.
             error = denied[min(denied)]
-            step = error.next_step or "Ask the policy's signers to change the policy."
             # Custodians have their own policies, so some may ask for no approvals.
             if not self.answered or error.reason is Reason.APPROVAL:
                 message = f"refused by {', '.join(sorted(denied))}, so no quorum is left: {error.message}"
@@ -353,13 +353,30 @@ def in_words(error: KeyquorumError) -> str:
     text = f"{error.reason}: {error.message}"
     for label, value in (("expected", error.expected), ("got", error.actual)):
         if value:
-            text += f"; {label} {value[:_MAX_VALUE]}{'…' if len(value) > _MAX_VALUE else ''}"
+            text += f"; {label} {_cut(value)}"
     return text
 
 
-def by_custodian(refusals: Mapping[str, str]) -> str:
-    """The refusals of several custodians in one line. Custodians that say the same are named together."""
-    names: dict[str, list[str]] = {}
-    for name, text in sorted(refusals.items()):
-        names.setdefault(text, []).append(name)
-    return "; ".join(f"{', '.join(alike)} ({text})" for text, alike in names.items())
+def _cut(value: str) -> str:
+    return value[:_MAX_VALUE] + "…" * (len(value) > _MAX_VALUE)
+
+
+def next_step(quorum: Quorum, errors: Mapping[str, KeyquorumError | None], answered: Iterable[str]) -> str:
+    """What helps if only ``answered`` gave shares. ``errors`` has the others' refusals, and None for silence."""
+    refusing = {name: each for name, each in errors.items() if each is not None and each.reason not in _NOT_ASKED}
+    away = sorted(errors.keys() - refusing.keys())
+    if away and (not refusing or quorum.is_qualified({*answered, *away})):
+        who = f"{', '.join(away)} {'is' if len(away) == 1 else 'are'}"
+        return f"Try again when {who} available; 'keyquorum quorum explain' shows which custodians suffice."
+    if not refusing:
+        return "Tell the operators that the custodians' answers do not fit together."
+    # The absent custodians could not complete a quorum, so it is useless to wait for them.
+    names, _ = max(grouped({name: in_words(each) for name, each in refusing.items()}), key=lambda each: len(each[0]))
+    error = refusing[names[0]]
+    if error.next_step:
+        return error.next_step
+    if error.reason is Reason.POLICY:
+        return "Ask the policy's signers to change the policy."
+    if isinstance(error, UnavailableError) or error.reason in MAY_PASS:
+        return f"Try again. If this repeats, ask the admins of {', '.join(names)} about {error.reason}."
+    return f"Waiting does not help. Remove the cause of {error.reason}; docs/reason-codes.md says how."

@@ -8,10 +8,12 @@ from typing import Final
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.times import duration
 
-__all__ = ["AHEAD", "about_clocks", "compared"]
+__all__ = ["AHEAD", "EVIDENCE_SECONDS", "about_clocks", "compared"]
 
 AHEAD: Final = "clock_ahead"
 """The detail of an error with the seconds by which the peer's clock is ahead of this machine's; negative if behind."""
+EVIDENCE_SECONDS: Final = "evidence_seconds"
+"""The detail of a worker's error with the time that its evidence took, if that was too long for the nonces."""
 
 
 def compared(ahead: float) -> str:

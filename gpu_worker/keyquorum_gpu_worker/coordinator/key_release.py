@@ -19,12 +19,13 @@ import grpc.aio
 from keyquorum_core.attestation.evidence import EvidenceDocument, WindowNonce
 from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import Combination
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.answers import Answers
-from keyquorum_core.release.clocks import about_clocks
+from keyquorum_core.release.clocks import EVIDENCE_SECONDS, about_clocks
 from keyquorum_core.release.presentation import sign_presentation
-from keyquorum_core.release.protocol import Window, open_window
+from keyquorum_core.release.protocol import WINDOW_LIFETIME, WINDOW_SECONDS, Window, open_window
+from keyquorum_core.times import duration
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.evidence import Collection
@@ -34,7 +35,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
 
-__all__ = ["Challenge", "gather", "make_evidence", "obtain_key", "read_windows"]
+__all__ = ["Challenge", "gather", "make_evidence", "obtain_key", "read_windows", "too_slow"]
 
 _RELEASE_SECONDS = 60.0
 _SUSPECT_SECONDS = 1.0  # how long a worker that has the key waits for an answer that may convict a liar
@@ -169,7 +170,11 @@ async def gather(
             await link.unary(link.workers.GetChallenge, pb.GetChallengeRequest(job_id="" if send else job_id))
         )
         challenge = await asyncio.to_thread(read_windows, response.window_statements, roster, int(clock()))
+        began = clock()
         evidence = await asyncio.to_thread(make_evidence, challenge, keys, sources)
+        slow = too_slow(clock() - began)
+        if slow is not None:
+            said(slow.message, {"limit": slow.expected})
         digest = hashlib.sha256(evidence).hexdigest()
         presentation = await asyncio.to_thread(sign_presentation, keys.identity, job_id, digest)
         answers.ask(evidence=evidence, windows=challenge.windows.values())
@@ -179,7 +184,10 @@ async def gather(
             job_id=job_id, request_id=secrets.token_hex(16), evidence=evidence, presentation=presentation
         )
         events = send(request) if send else link.stream(link.workers.Release, request, timeout=_RELEASE_SECONDS)
-        found = await _ask_once(link, events, answers)
+        try:
+            found = await _ask_once(link, events, answers)
+        except KeyquorumError as error:  # the coordinator ends the call with an error if no quorum is left
+            raise _with_cause(error, slow, answers) from None
         if found is not None:
             if found.blamed:
                 said("custodians gave wrong answers", {"blamed": list(found.blamed)})
@@ -189,10 +197,31 @@ async def gather(
             said("key combined", {"custodians": list(found.used), "lease_seconds": terms.seconds})
             return found
         if not answers.worth_asking_again() or time.monotonic() + pause > deadline:
-            raise answers.failure()
+            raise _with_cause(answers.failure(), slow, answers)
         said("no quorum yet", {"answered": answers.answered, "refused": sorted(answers.refused)})
         await asyncio.sleep(pause)
         pause = min(5.0, 2 * pause)
+
+
+def too_slow(seconds: float) -> RefusedError | None:
+    """The error for evidence that took so long that its nonces can have ended. None for faster evidence."""
+    safe = WINDOW_LIFETIME - WINDOW_SECONDS
+    if seconds <= safe:
+        return None
+    return RefusedError(
+        Reason.STALE,
+        f"this machine's evidence took {duration(round(seconds))}, which is too slow",
+        expected=f"at most {duration(safe)}: the custodians' nonces last between that and {duration(WINDOW_LIFETIME)}",
+        actual=duration(round(seconds)),
+        next_step="Time `keyquorum-worker attest` on this machine. Find the slow device or service, or use fewer GPUs.",
+        details={EVIDENCE_SECONDS: str(round(seconds))},
+    )
+
+
+def _with_cause(error: KeyquorumError, slow: KeyquorumError | None, answers: Answers) -> KeyquorumError:
+    """``slow`` in place of ``error``, if the age of the evidence is the only cause that the custodians name."""
+    reasons = {each.reason for each in answers.refused.values() if not isinstance(each, UnavailableError)}
+    return slow if slow is not None and reasons == {Reason.STALE} else error
 
 
 async def _ask_once(link: Link, events: _Events, answers: Answers) -> Combination | None:

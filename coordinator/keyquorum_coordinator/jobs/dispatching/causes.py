@@ -16,7 +16,7 @@ from typing import Final
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.answers import by_custodian, in_words
-from keyquorum_core.release.clocks import compared
+from keyquorum_core.release.clocks import EVIDENCE_SECONDS, compared
 from keyquorum_core.times import moment, read_moment
 
 __all__ = ["Cause", "cause_of", "naming_clock"]
@@ -86,6 +86,8 @@ def cause_of(
     reason why it got no key. ``valid`` says whether the job may run now by the coordinator's clock, ``reachable``
     whether the coordinator reaches a quorum.
     """
+    if EVIDENCE_SECONDS in error.details:  # the custodians only see old nonces; the worker knows why
+        return Cause.WORKER, error
     causes: dict[Cause, dict[str, KeyquorumError]] = {}
     for name, refusal in refusals.items():
         causes.setdefault(_of_refusal(refusal, valid), {})[name] = refusal
