@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from keyquorum.admin.status.workers import WorkerInfo
     from keyquorum.aio import AsyncClient
     from keyquorum.cluster.keys import KeyRecord
-    from keyquorum.cluster.ledger.data_uses import DataUse
+    from keyquorum.cluster.ledger.data_uses import DataUse, EpochUse
     from keyquorum.cluster.profile import Principal, Profile, load_profile
     from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
     from keyquorum.data.file import DataFile
@@ -119,6 +119,7 @@ __all__ = [
     "DrillReport",
     "DrillState",
     "Ended",
+    "EpochUse",
     "Expiry",
     "Finding",
     "FinishedDrill",
@@ -190,7 +191,7 @@ _HOMES = {
     "keyquorum.admin.status.workers": ("WorkerInfo",),
     "keyquorum.aio": ("AsyncClient",),
     "keyquorum.cluster.keys": ("KeyRecord",),
-    "keyquorum.cluster.ledger.data_uses": ("DataUse",),
+    "keyquorum.cluster.ledger.data_uses": ("DataUse", "EpochUse"),
     "keyquorum.cluster.profile": ("Principal", "Profile", "load_profile"),
     "keyquorum.cluster.progress": ("Progress", "ProgressCallback", "Stage"),
     "keyquorum.data.file": ("DataFile",),

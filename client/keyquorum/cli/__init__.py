@@ -30,9 +30,10 @@ __all__ = ["build", "main", "run"]
 def build() -> typer.Typer:
     """Returns this distribution's commands, and those of other installed distributions."""
     from keyquorum.cli.plugins import added
+    from keyquorum.cli.ui.pipes import piped
     from keyquorum_runtime.terminal import command_tree
 
-    return command_tree.build(PROGRAM, added)
+    return command_tree.build(PROGRAM, added, piped)
 
 
 def run(arguments: Sequence[str] | None = None) -> int:

@@ -46,6 +46,18 @@ _DATA = CommandGroup(
         "postpone": Command("keyquorum.cli.owners.data_notices:postpone"),
     },
 )
+_SECRET = CommandGroup(
+    "Encrypt and decrypt small secrets, and make data keys.",
+    {
+        "encrypt": Command("keyquorum.cli.owners.secret:encrypt"),
+        "decrypt": Command("keyquorum.cli.owners.secret:decrypt"),
+        "rewrap": Command("keyquorum.cli.owners.secret:rewrap"),
+        "data-key": Command("keyquorum.cli.owners.secret:data_key"),
+        "epochs": Command("keyquorum.cli.owners.secret:epochs"),
+        "oldest": Command("keyquorum.cli.owners.secret:oldest"),
+        "release": Command("keyquorum.cli.owners.secret:release"),
+    },
+)
 _GRANT = CommandGroup(
     "Let jobs of other owners open your data sets.",
     {
@@ -287,6 +299,7 @@ PROGRAM = Program(
         HelpSection(
             "Secrets",
             {
+                "secret": _SECRET,
                 "approval": _APPROVAL,
             },
             folded=True,

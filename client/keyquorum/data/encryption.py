@@ -123,7 +123,7 @@ async def _own_file(session: Session, source: DataSource) -> tuple[_Format, Data
 
 
 def _peek(source: DataSource) -> tuple[_Format, DataFile]:
-    if isinstance(source, str | os.PathLike):
+    if isinstance(source, str | os.PathLike | bytes):
         return _recognise(source)
     file = cast("BinaryIO", source)
     try:

@@ -124,7 +124,8 @@ class DataMethods:
 
         The data is sealed, which needs a recent endorsement of every custodian. With ``data_key``, any quorum is
         enough: then keep the original until the returned :attr:`DataFile.confirmed` is true (see :meth:`confirm`).
-        Raises the errors of :meth:`data_key` and :meth:`DataKey.encrypt`.
+        A data set has a header of several KiB: for a few bytes, use :meth:`cipher`. Raises the errors of
+        :meth:`data_key` and :meth:`DataKey.encrypt`.
         """
         about = {"classification": classification, "export_control": export_control, "name": name}
         return await notices.tracked(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager
 from functools import cache
 from importlib import import_module
 from pathlib import Path
@@ -24,10 +25,14 @@ __all__ = ["PlainCommand", "build"]
 Added = Callable[[], Mapping[str, Any]]
 """Returns typer's commands that other distributions add to a group, by name."""
 
+Around = Callable[[Any, Mapping[str, object]], AbstractContextManager[None]]
+"""Encloses each command. It gets the context, and what the user typed for each parameter that is a path."""
+
+_TYPED = "keyquorum.typed"
 _WIDTH = 100
 
 
-def build(program: Program, added: Added = dict) -> typer.Typer:
+def build(program: Program, added: Added = dict, around: Around | None = None) -> typer.Typer:
     """Returns the program as typer's application. ``added`` is called only for a name that the table does not have."""
     added = cache(added)
 
@@ -62,7 +67,7 @@ def build(program: Program, added: Added = dict) -> typer.Typer:
         no_args_is_help=True,
         rich_markup_mode=None,
         pretty_exceptions_enable=False,
-        context_settings={"help_option_names": ["-h", "--help"], "max_content_width": _WIDTH},
+        context_settings={"help_option_names": ["-h", "--help"], "max_content_width": _WIDTH, "obj": around},
     )
 
 
@@ -141,6 +146,20 @@ def _group(name: str, entry: CommandGroup) -> Any:
 
 class PlainCommand(TyperCommand):
     """A command whose help names the values of options as manual pages do: ``--out PATH``, not ``--out <path>``."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        given = list(args)
+        rest: list[str] = super().parse_args(ctx, args)
+        ctx.meta[_TYPED] = self.make_parser(ctx).parse_args(given)[0]  # a path no longer shows whether it was ./-
+        return rest
+
+    def invoke(self, ctx: Any) -> Any:
+        if ctx.obj is None or self.callback is None:
+            return super().invoke(ctx)
+        types = get_type_hints(inspect.unwrap(self.callback))
+        typed = ctx.meta[_TYPED]
+        with ctx.obj(ctx, {name: typed.get(name) for name in ctx.params if _value(types.get(name)) == "PATH"}):
+            return super().invoke(ctx)
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
         arguments = [each for each in self.params if each.param_type_name == "argument"]

@@ -1,11 +1,16 @@
 """Tests small secrets on a real cluster: batches, reuse, absent custodians, rotations and the oldest epoch."""
 
 import asyncio
+import base64
+import io
+import json
+import sys
 from contextlib import contextmanager
 
 import pytest
 
 import keyquorum.aio
+from keyquorum.cli import run
 from keyquorum_core.errors import KeyquorumError, RefusedError, UnavailableError
 from keyquorum_core.release.ciphertext import OVERHEAD, Header, epoch_of
 from tests.support.cluster import eventually
@@ -74,6 +79,53 @@ def test_simultaneous_calls_with_reuse_share_one_slot(running):
     asyncio.run(use())
 
 
+@pytest.fixture
+def command(running, capsysbinary, monkeypatch, tmp_path):
+    """Runs a command line in an empty folder, and returns its standard output and its standard error."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("KEYQUORUM_PROFILE", str(running.layout.profile))
+    monkeypatch.setenv("KEYQUORUM_PASSPHRASE", running.layout.owner_passphrase.read_text())
+
+    def said(line, given=b"", status=0):
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(given)))
+        found, (out, err) = run(line.split()), capsysbinary.readouterr()
+        assert found == status, err
+        return out, err.decode()
+
+    return said
+
+
+def test_the_commands_for_secrets_work_in_pipes(running, command):
+    where = f"--key {running.key} --classification research --associated-data row"
+    made, _ = command(f"secret encrypt {where}", b"\x00\xff\n")
+    text, _ = command(f"secret rewrap {where}", base64.b64encode(made) + b"\n")
+    assert (len(made), len(base64.b64decode(text))) == (80, 80)
+    assert (
+        command(f"secret decrypt {where}", text)[0] == command(f"secret decrypt - - {where}", made)[0] == b"\x00\xff\n"
+    )
+    assert "UNSEAL" in command(f"secret decrypt {where}s", made, 1)[1]
+    assert "TOO_LARGE" in command(f"secret encrypt {where}", bytes(3 << 20), 1)[1]
+    key = json.loads(command(f"secret data-key {where} --json")[0])
+    assert command(f"secret decrypt {where}", key["ciphertext"].encode())[0] == base64.b64decode(key["plaintext"])
+
+
+def test_a_dash_is_a_pipe_or_is_refused(running, client, command, tmp_path):
+    sealed, facts = command(f"data encrypt - - --key {running.key} --classification research --json", b"rows")
+    assert json.loads(facts)["size"] == 4
+    assert command("data decrypt - -", sealed)[0] == b"rows"
+    assert command("data decrypt - - --json", sealed[:-1], 1)[0] == b""
+    public, _ = command(f"key export {running.key} --out -")
+    assert json.loads(public)["key_id"] == running.key
+    assert "cannot use -" in command("data rewrap -", sealed, 2)[1]
+    assert list(tmp_path.iterdir()) == []
+    command("data decrypt - ./-", sealed)
+    assert (tmp_path / "-").read_bytes() == b"rows"
+
+    client.encrypt(running.key, b"bytes", made := io.BytesIO(), **RESEARCH)
+    client.decrypt(made.getvalue(), back := io.BytesIO())
+    assert back.getvalue() == b"bytes"
+
+
 @contextmanager
 def away(running, *names):
     absent = [running.cluster.custodians[name] for name in names]
@@ -85,7 +137,7 @@ def away(running, *names):
         running.cluster.start(absent)
 
 
-def test_the_owner_ends_old_epochs(client):
+def test_the_owner_ends_old_epochs(client, command):
     client.key_create("ageing")
     cipher = client.cipher("ageing", stock=2, **RESEARCH)
     old = cipher.encrypt(b"old", b"a")
@@ -103,15 +155,17 @@ def test_the_owner_ends_old_epochs(client):
     cipher.set_oldest(1)
     assert cipher.decrypt(old, b"a") == cipher.decrypt(new, b"a") == b"old"
 
-    cipher.set_oldest(2)
-    assert cipher.release_epochs() == (1,)
+    eventually(lambda: [each.epoch for each in cipher.uses()] == [2, 1], "the ledger shows both epochs")
+    assert b"last request" in command("secret epochs --key ageing --uses")[0]
+    command("secret oldest 2 --key ageing")
+    assert json.loads(command("secret release --key ageing --yes --json")[0])["released"] == [1]
     state = cipher.state()
     assert (state.epoch, state.oldest) == (2, 2)
     assert [(each.epoch, each.kept) for each in state.epochs] == [(2, True), (1, False)]
     assert client.derive_key("tokenize", "names", key="ageing", **RESEARCH).epoch == 2
 
 
-def test_encrypting_continues_while_a_custodian_is_away(running, client):
+def test_encrypting_continues_while_a_custodian_is_away(running, client, command):
     client.key_create("stocked")
     assert client.cipher("stocked", stock=4, **RESEARCH).prepare() == 1
     cipher = client.cipher("stocked", stock=4, **RESEARCH)  # it knows only what is on the disk
@@ -120,7 +174,7 @@ def test_encrypting_continues_while_a_custodian_is_away(running, client):
         assert len({Header.parse(each).slot for each in made[:4]}) == 4
         assert cipher.decrypt_many(made) == [b"0", b"1", b"2", b"3", b"4", b"5"]
 
-        client.key_rotate("stocked")
+        assert "no one can encrypt small secrets with stocked until jp-1" in command("key rotate stocked")[1]
         with pytest.raises(UnavailableError, match="without jp-1, and the stock is empty"):
             cipher.encrypt(b"6")
         assert cipher.decrypt(made[0]) == b"0"

@@ -19,7 +19,7 @@ import keyquorum
 from keyquorum.admin.operators.orders import peek_order
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, decision
 from keyquorum_core.changes.cancellations import ceremony_topic
-from keyquorum_core.changes.owners import DataSetValue, ListedService, ServiceValue, ended, withdrawn
+from keyquorum_core.changes.owners import DataSetValue, ListedService, ServiceValue, cipher_topic, ended, withdrawn
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.ciphertext import epoch_of
@@ -31,6 +31,7 @@ from tests.support.software import write
 
 Way = Callable[[Person], object]
 RESEARCH = {"classification": "research"}
+_SECRET = "--key {name} --classification research"
 IDLE = "ch"
 """A region without machines, so that no worker runs the job."""
 
@@ -251,6 +252,9 @@ KEYS = [
             "submit_array": lambda me: (
                 me.client.submit_array(me.facts.job, range(1), key=me.name, regions=[IDLE])[0].job.epoch
             ),
+            "secret encrypt": _command(f"secret encrypt {{plain}} {_SECRET}", _says("epoch")),
+            "secret data-key": _command(f"secret data-key {_SECRET}", _says("epoch")),
+            "secret epochs": _command("secret epochs --key {name}", _says("epoch")),
             "key show": _command("key show {name}", _says("epoch")),
             "key list": lambda me: {each["key_id"]: each["epoch"] for each in me.run("key list")["keys"]}.get(me.name),
             "key export": _command("key export {name} --out {out}", _says("epoch")),
@@ -270,6 +274,12 @@ KEYS = [
         change=_rotate,
         truth=lambda me: _derived(me, epoch=2),
         ways={"derive_key": _derived},
+        own=False,
+    ),
+    Changing(
+        prepare=_rotated_key,
+        done=lambda me: bool(me.stage.newest(cipher_topic(me.identity, me.name, "secrets"))),
+        ways={"secret oldest": _command("secret oldest 2 --key {name}")},
         own=False,
     ),
 ]
@@ -699,7 +709,8 @@ NO_SCENE = {
         "certificate_offers, fetch_packed, grant_review, order_destruction, telemetry, job fetch, job telemetry"
     ),
     "It uses the same calls as a scene.": (
-        "approvals, approval list,"
+        "secret decrypt, secret release, secret rewrap,"
+        " approvals, approval list,"
         " confirm, drill_documents, grant_digest, cluster calendar, console,"
         " data confirm, drill prepare, grant digest, job logs,"
         " prepare detokenize, prepare run, revoke hardware, revoke job, revoke measurement, revoke owner,"

@@ -40,6 +40,7 @@ NAMES = [
     "DrillReport",
     "DrillState",
     "Ended",
+    "EpochUse",
     "Expiry",
     "Finding",
     "FinishedDrill",

@@ -83,6 +83,8 @@ def rotate(
     The options also change the key's policy. Some changes need as many operators as a new roster: longer leases, rarer
     rotation, shorter retention, and more absent custodians.
     """
+    from keyquorum_core.agreement import confirms
+
     if epoch and out is None and not inbox:
         raise typer.BadParameter("--epoch needs --out")
     with output.client_of(profile, passphrase_file) as client:
@@ -112,6 +114,11 @@ def rotate(
                 key, policy=policy, renew=renew, operator_keys=operator_key or (), progress=report
             )
         show_record(record, as_json)
+        if record.absent and not confirms(record.quorum, record.quorum.mask(record.custodians)):
+            output.note(
+                f"warning: no one can encrypt small secrets with {key} until {', '.join(record.absent)} is back and"
+                " repaired. Decrypting continues."
+            )
         warn_of_erasure(client.key(key, before.epoch), dependents_of(client, key) or ())
 
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum.cli.owners import data_store
-from keyquorum.cli.ui import output
+from keyquorum.cli.ui import output, pipes
 from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import KeyquorumError
 
@@ -18,12 +18,12 @@ if TYPE_CHECKING:
 __all__ = ["confirm", "decrypt", "encrypt", "rewrap", "show"]
 
 
-OutArgument = Annotated[Path, typer.Argument(metavar="OUT", help="The file to write. It must not exist yet.")]
+OutArgument = Annotated[Path, typer.Argument(metavar="OUT", help="A new file to write, or - for standard output.")]
 DataArgument = Annotated[Path, typer.Argument(metavar="FILE", help="A data set from 'seal' or 'data encrypt'.")]
 
 
 def encrypt(
-    source: Annotated[Path, typer.Argument(metavar="INPUT", help="The file to encrypt. It is not changed.")],
+    source: Annotated[Path, typer.Argument(metavar="INPUT", help="The file to encrypt, or - for standard input.")],
     out: OutArgument,
     key: Annotated[str, typer.Option(help="Id of the cluster's key.")],
     classification: Annotated[
@@ -48,8 +48,8 @@ def encrypt(
     with output.client_of(profile, passphrase_file) as client, bars() as report:
         made = client.encrypt(
             key,
-            source,
-            out,
+            pipes.source(source),
+            pipes.sink(out),
             classification=classification,
             export_control=export_control,
             name=name,
@@ -68,10 +68,11 @@ def decrypt(
 ) -> None:
     """Decrypt the data set FILE into OUT.
 
-    If FILE cannot be decrypted completely, OUT is not written.
+    If FILE cannot be decrypted completely, OUT is not written. Standard output can then have a first part: check the
+    exit status.
     """
     with output.client_of(profile, passphrase_file) as client, bars() as report:
-        found = client.decrypt(source, out, progress=report)
+        found = client.decrypt(source, pipes.sink(out), progress=report)
     _show(found, as_json, output=str(out))
 
 

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cli.ui import output
+from keyquorum.cli.ui import output, pipes
 from keyquorum.cli.ui.bars import bars
 from keyquorum_core.encoding.names import read_aloud
 
@@ -136,8 +135,8 @@ def seal(
         _check_classification(profile, key, classification)
     with bars() as report:
         header = sealing.seal(
-            sys.stdin.buffer if str(source) == "-" else source,
-            out,
+            pipes.source(source),
+            pipes.sink(out),
             to=key,
             identity=key_file,
             name=name,

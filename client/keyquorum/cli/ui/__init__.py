@@ -1,6 +1,7 @@
 """Helpers that several commands share.
 
 - ``output``: common options, passphrases, tables, JSON and errors
+- ``pipes``: ``-`` in place of a file
 - ``bars``: progress bars
 - ``signals``: stops a long-running command
 - ``durations``: durations on the command line

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from io import FileIO
+from io import BytesIO, FileIO
 from pathlib import Path
 
 from keyquorum.cluster.files.outputs import outputs
@@ -14,8 +14,8 @@ from keyquorum_core.errors import Reason, UnavailableError
 
 __all__ = ["DataSink", "DataSource", "open_file", "reading", "writing"]
 
-DataSource = str | os.PathLike[str] | Source
-"""A path, or an open binary file. An open file is read to its end and not closed."""
+DataSource = str | os.PathLike[str] | bytes | Source
+"""A path, the data itself, or an open binary file. An open file is read to its end and not closed."""
 DataSink = str | os.PathLike[str] | Sink
 """The path of a new file, or an open binary file. After an error, discard what was written to an open file."""
 
@@ -26,7 +26,7 @@ def reading(source: DataSource) -> Iterator[Source]:
         with open_file(source) as file:
             yield file
     else:
-        yield source
+        yield BytesIO(source) if isinstance(source, bytes) else source
 
 
 @contextmanager

@@ -1,8 +1,8 @@
-"""Finds each release of a data set to a worker, in the verified ledger."""
+"""Finds each release of a data set to a worker, and the requests for slots, in the verified ledger."""
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
@@ -12,7 +12,7 @@ from keyquorum_core.errors import MalformedError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.protocol import Leaf
 
-__all__ = ["DataUse", "find_uses"]
+__all__ = ["DataUse", "EpochUse", "find_slot_uses", "find_uses"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,20 +35,29 @@ class DataUse:
         return asdict(self)
 
 
-async def find_uses(roster: Roster, digests: Collection[str], log: str | None, ca: Path | None) -> tuple[DataUse, ...]:
-    """Verify the whole ledger, and return the uses of these data sets. Raises the errors of :func:`verify_log`."""
-    found: dict[tuple[str, str, str], list[tuple[int, Leaf]]] = {}
+@dataclass(frozen=True, slots=True)
+class EpochUse:
+    """How many ``slots`` of an epoch anyone has asked for, and the time of the last request. Some may be refused."""
+
+    epoch: int
+    slots: int
+    last_at: int
+
+
+async def _scan(
+    roster: Roster, member: bytes, see: Callable[[int, Leaf], None], log: str | None, ca: Path | None
+) -> None:
+    """Verify the whole ledger, and show ``see`` each release with this member."""
 
     def look(first: int, leaves: tuple[bytes, ...]) -> None:
         for index, data in enumerate(leaves, first):
-            if b'"data":' not in data:  # avoids parsing every other leaf
+            if member not in data:  # avoids parsing every other leaf
                 continue
             try:
                 leaf = Leaf.parse(data)
             except MalformedError:  # custodians release nothing for such a leaf
                 continue
-            for digest in set(leaf.data).intersection(digests):
-                found.setdefault((digest, leaf.job_id, leaf.recipient_sha256), []).append((index, leaf))
+            see(index, leaf)
 
     auditor = _auditor(roster)
     source = open_source(auditor, log, ca=ca)
@@ -56,6 +65,30 @@ async def find_uses(roster: Roster, digests: Collection[str], log: str | None, c
         await verify_log(source, auditor.trust, leaves=look)
     finally:
         await source.close()
+
+
+async def find_slot_uses(roster: Roster, key_id: str, log: str | None, ca: Path | None) -> tuple[EpochUse, ...]:
+    """The use of each epoch of a key, the newest first. Raises the errors of :func:`verify_log`."""
+    found: dict[int, EpochUse] = {}
+
+    def see(_: int, leaf: Leaf) -> None:
+        if leaf.key_id == key_id:
+            before = found.get(leaf.epoch, EpochUse(leaf.epoch, 0, 0))
+            found[leaf.epoch] = EpochUse(leaf.epoch, before.slots + leaf.slots, max(before.last_at, leaf.time))
+
+    await _scan(roster, b'"slots":', see, log, ca)
+    return tuple(found[epoch] for epoch in sorted(found, reverse=True))
+
+
+async def find_uses(roster: Roster, digests: Collection[str], log: str | None, ca: Path | None) -> tuple[DataUse, ...]:
+    """Verify the whole ledger, and return the uses of these data sets. Raises the errors of :func:`verify_log`."""
+    found: dict[tuple[str, str, str], list[tuple[int, Leaf]]] = {}
+
+    def see(index: int, leaf: Leaf) -> None:
+        for digest in set(leaf.data).intersection(digests):
+            found.setdefault((digest, leaf.job_id, leaf.recipient_sha256), []).append((index, leaf))
+
+    await _scan(roster, b'"data":', see, log, ca)
     uses = []
     for (digest, job_id, worker), leaves in found.items():
         index, leaf = min(leaves, key=lambda each: each[0])

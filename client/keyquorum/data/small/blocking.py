@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Coroutine, Iterable
 from types import TracebackType
 from typing import Any, Protocol, Self, TypeVar
 
+from keyquorum.cluster.ledger.data_uses import EpochUse
 from keyquorum.data.small.cipher import AsyncCipher, Item, WrappedKey, new_key
 from keyquorum.data.small.epochs import CipherState
 from keyquorum_core.errors import KeyquorumError
@@ -82,6 +84,13 @@ class Cipher:
     def state(self) -> CipherState:
         """The epochs, which of them ciphertexts may depend on, and the oldest one that may decrypt."""
         return self._run(self._async.state())
+
+    def uses(self, *, log: str | None = None, ca: str | os.PathLike[str] | None = None) -> tuple[EpochUse, ...]:
+        """How often anyone has asked for slots of each epoch of the key, from the whole verified ledger.
+
+        ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
+        """
+        return self._run(self._async.uses(log=log, ca=ca))
 
     def set_oldest(self, epoch: int) -> None:
         """Make the custodians refuse ciphertexts of earlier epochs. A lower number allows them again."""

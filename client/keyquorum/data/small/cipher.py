@@ -9,10 +9,12 @@ import time
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
 
 from keyquorum.cluster.arguments import Duration, seconds, wrong
+from keyquorum.cluster.ledger.data_uses import EpochUse, find_slot_uses
 from keyquorum.cluster.session import Session
 from keyquorum.data.small.epochs import CipherState
 from keyquorum.data.small.source import Source
@@ -231,6 +233,13 @@ class AsyncCipher:
     async def state(self) -> CipherState:
         """The epochs, which of them ciphertexts may depend on, and the oldest one that may decrypt."""
         return await (await self._source()).epochs.state()
+
+    async def uses(self, *, log: str | None = None, ca: str | os.PathLike[str] | None = None) -> tuple[EpochUse, ...]:
+        """How often anyone has asked for slots of each epoch of the key, from the whole verified ledger.
+
+        ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
+        """
+        return await find_slot_uses(self._session.profile.roster, self._scope.key_id, log, Path(ca) if ca else None)
 
     async def set_oldest(self, epoch: int) -> None:
         """Make the custodians refuse ciphertexts of earlier epochs. A lower number allows them again.

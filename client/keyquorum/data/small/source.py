@@ -8,7 +8,7 @@ import os
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Final, TypeVar
 
 from keyquorum.cluster.asking import gather
 from keyquorum.cluster.keys import KeyRecord
@@ -30,11 +30,33 @@ from keyquorum_core.release.slots import SLOT_BYTES, Scope, most_slots, new_slot
 
 __all__ = ["Source"]
 
-_PAUSE: Final = 30.0
-"""Seconds without new slots after some could not be confirmed. Each attempt counts in the owner's quota."""
+_FIRST_PAUSE: Final = 5.0
+_LONGEST_PAUSE: Final = 60.0
+_EMPTY: Final = ", and the stock is empty"
 _SHORT_GRACE: Final = 1.0
 """Seconds to wait for the last custodians if the stock can replace them."""
 _LOG = logging.getLogger("keyquorum")
+
+
+_Error = TypeVar("_Error", bound=KeyquorumError)
+
+
+class _Failures:
+    """The last failure to get new slots. The pause after it grows with each one."""
+
+    def __init__(self) -> None:
+        self.error: KeyquorumError | None = None
+        self._pause = _FIRST_PAUSE
+        self._until = 0.0
+
+    def pauses(self) -> bool:
+        return time.monotonic() < self._until
+
+    def note(self, error: _Error) -> _Error:
+        self.error = error
+        if not self.pauses():
+            self._until, self._pause = time.monotonic() + self._pause, min(2 * self._pause, _LONGEST_PAUSE)
+        return error
 
 
 class Source:
@@ -50,8 +72,8 @@ class Source:
         self._present: tuple[KeyRecord, Stock] | None = None
         self._changing = asyncio.Lock()
         self._filling = False
-        self._new_from = 0.0
-        self._fill_from = 0.0
+        self._doubt = False  # whether the last new slots were not certain
+        self._failed = _Failures()
 
     # -- new data ------------------------------------------------------------------------------------------------------
 
@@ -76,7 +98,7 @@ class Source:
                 parts = self.digest, record.certificate_sha256.encode(), self._keys.identity.public.to_bytes()
                 path = self._session.profile.state_dir / "slots" / self.digest.hex()[:32]
                 self._present = record, await asyncio.to_thread(Stock, path, H("keyquorum/v1/stock", *parts))
-                self._new_from = self._fill_from = 0.0
+                self._failed = _Failures()
             return self._present
 
     async def for_new_data(self, count: int) -> list[SlotKey]:
@@ -97,17 +119,33 @@ class Source:
                     raise
 
     async def _under(self, record: KeyRecord, stock: Stock, count: int) -> list[SlotKey]:
-        if not stock.entries or time.monotonic() >= self._new_from:
+        if not (stock.entries and self._doubt and self._failed.pauses()):
             grace = min(self._session.grace, _SHORT_GRACE) if stock.entries else self._session.grace
-            answers, found = await self._ask(record, _tickets(count), new_data=True, grace=grace)
-            if (keys := answers.new_keys(found)) is not None:
+            keys = await self._new(record, _tickets(count), grace)
+            if isinstance(keys, list):
                 await self._top_up(record, stock)
                 return keys
             if not stock.entries:
-                raise _not_confirmed(record, found)
-            self._new_from = time.monotonic() + _PAUSE
-            _LOG.warning("key %s: no new slot can be confirmed (%s). The stock is used.", record.key_id, found.doubt)
+                raise keys
+            _LOG.warning("warning: %s. The stock is used.", keys.message.removesuffix(_EMPTY))
         return await self._from_stock(record, stock, count)
+
+    async def _new(self, record: KeyRecord, tickets: Sequence[bytes], grace: float) -> list[SlotKey] | UnavailableError:
+        """The keys of new slots, or why they are not certain."""
+        # Each slot counts in the owner's quota, also if it cannot be used. So after a failure, one is tried first.
+        if (
+            self._doubt
+            and len(tickets) > 1
+            and not isinstance(tried := await self._new(record, _tickets(1), grace), list)
+        ):
+            return tried
+        answers, found = await self._ask(record, tickets, new_data=True, grace=grace)
+        if (keys := answers.new_keys(found)) is None:
+            self._doubt = True
+            return self._failed.note(_not_confirmed(record, found))
+        if self._doubt:
+            self._doubt, self._failed = False, _Failures()
+        return keys
 
     async def _from_stock(self, record: KeyRecord, stock: Stock, count: int) -> list[SlotKey]:
         tickets, checks = zip(*stock.take(count), strict=True)
@@ -122,14 +160,13 @@ class Source:
 
     async def _top_up(self, record: KeyRecord, stock: Stock) -> None:
         """The caller has its keys, so a failure is only a warning."""
-        if self._filling or time.monotonic() < self._fill_from:
+        if self._filling or self._failed.pauses():
             return
         self._filling = True
         try:
             await self._fill(record, stock)
         except KeyquorumError as error:
-            self._fill_from = time.monotonic() + _PAUSE
-            _LOG.warning("key %s: the stock of slots can't be filled (%s).", record.key_id, error.reason)
+            _LOG.warning("warning: the stock of slots for key %s can't be filled (%s).", record.key_id, error.reason)
         finally:
             self._filling = False
 
@@ -137,12 +174,17 @@ class Source:
         size = min(self._stock_size, most_slots(record.quorum))
         if len(stock.entries) >= size and not (size and stock.taken):
             return
+        if self._failed.error is not None and self._failed.pauses():
+            raise self._failed.error.with_traceback(None)
         tickets = _tickets(size)
-        answers, found = await self._ask(record, tickets, new_data=True)
-        if (keys := answers.new_keys(found)) is None:
-            raise _not_confirmed(record, found)
+        try:
+            keys = await self._new(record, tickets, self._session.grace)
+        except KeyquorumError as error:
+            self._failed.note(error)
+            raise
+        if not isinstance(keys, list):
+            raise keys
         stock.fill([(ticket, key.key_check) for ticket, key in zip(tickets, keys, strict=True)])
-        self._new_from = 0.0
         await asyncio.to_thread(stock.save)
 
     # -- stored data ---------------------------------------------------------------------------------------------------
@@ -232,7 +274,7 @@ def _not_confirmed(record: KeyRecord, found: Combination) -> UnavailableError:
     rotated = f" The rotation to epoch {record.epoch} retired the earlier stock." if record.epoch > 1 else ""
     return UnavailableError(
         Reason.NO_QUORUM,
-        f"no new slot of key {record.key_id} can be confirmed without {', '.join(away)}, and the stock is empty",
+        f"no new slot of key {record.key_id} can be confirmed without {', '.join(away)}{_EMPTY}",
         expected="enough matching answers to prove that a ciphertext will open again",
         actual=f"matching answers of {', '.join(found.used)}",
         next_step=f"Try again when these custodians answer. Decrypting works meanwhile.{rotated}",
