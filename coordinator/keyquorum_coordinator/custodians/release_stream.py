@@ -23,8 +23,8 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 __all__ = ["Lane", "framed"]
 
 _RELEASE: Final = "/keyquorum.v1.Custodian/Release"
-_MAX_GROUP: Final = 8
-"""Larger groups make callers wait for each other: all wait for the custodians, which then answer all of them."""
+_MAX_GROUP: Final = 16
+"""A larger group needs less processor time for each release, but its first request waits for its last."""
 _MAX_GROUP_BYTES: Final = 1 << 20
 _GROUP_TAG: Final = bytes([pb.ReleaseRequest.GROUP_FIELD_NUMBER << 3 | 2])
 

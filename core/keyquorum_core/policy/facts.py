@@ -70,9 +70,12 @@ _LEFT_OUT: Final[Mapping[str, object]] = {
 """An entity's text leaves out these attributes if they have these values. Earlier decisions so keep their digests."""
 
 
+_ENCODER: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False, check_circular=False)
+
+
 def encode(value: object) -> str:
     """Write compact JSON with sorted members, so that equal values give the same text."""
-    return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+    return _ENCODER.encode(value)
 
 
 @dataclass(frozen=True, slots=True)

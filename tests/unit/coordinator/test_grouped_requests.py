@@ -63,7 +63,7 @@ async def test_each_release_has_its_answers_however_requests_travelled(
     assert committee.custodians["ch-1"].groups == []
     assert committee.custodians["de-1"].groups
     assert max(committee.custodians["de-1"].groups) <= 3
-    assert max(committee.custodians["de-2"].groups) <= 8
+    assert max(committee.custodians["de-2"].groups) <= 16
 
 
 async def test_one_alone_goes_as_it_is(committee: FakeCommittee, fanout: Fanout) -> None:
