@@ -62,5 +62,19 @@ ROLES = {
         _healthz("HTTPSConnection('127.0.0.1', 8443, context=ssl._create_unverified_context())"),
         (8443,),
     ),
+    "gateway": Role(
+        "client",
+        "keyquorum",
+        (
+            "gateway",
+            "serve",
+            f"--config={DATA}/gateway.toml",
+            f"--profile={DATA}/profile.toml",
+            "--metrics-listen=0.0.0.0:9464",
+        ),
+        _healthz("HTTPConnection('127.0.0.1', 9464)"),
+        (8200, 9464),
+        ("client/gateway",),
+    ),
     "client": Role("client", "keyquorum", ("--help",), extras=("runtime/tracing",)),
 }

@@ -43,6 +43,8 @@ CASES = [  # series, when healthy, with the fault, alert
     (CU + 'bulletin_expires{kind="policy"}', FAR, SOON, "DocumentExpires"),
     (CU + 'bulletin_expires{kind="revocations"}', ZERO, SOON, "DocumentExpires"),
     (CU + "certificate_expires", FAR, SOON, "CustodianCertificateExpires"),
+    ('keyquorum_gateway_key_works{key="k"}', ONE, ZERO, "GatewayKey"),
+    ("keyquorum_gateway_config_refused", ZERO, ONE, "GatewayConfiguration"),
     ("keyquorum_admission_certificate_expires", FAR, SOON, "WebhookCertificate"),
     ("keyquorum_admission_certificate_refused", ZERO, ONE, "WebhookCertificate"),
 ]

@@ -45,6 +45,7 @@ def helm(role, *arguments, fails=False):
     [
         (["keyquorum-coordinator.service"], 2.5),
         (["keyquorum-custodian.service"], 2.5),
+        (["keyquorum-gateway.service"], 2.5),
         (["keyquorum-worker.service"], 3.7),  # it may give jobs namespaces
     ],
 )

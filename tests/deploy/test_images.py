@@ -110,8 +110,20 @@ def test_a_cluster_of_images_runs_a_job(images, tmp_path):
         client("keyquorum", "key", "create", "first")
         job = json.loads(client("keyquorum", "job", "submit", f"{DATA}/job", "--key", "first", "--json"))["job_id"]
         assert "the sum is 45" in client("keyquorum", "job", "logs", "--follow", job)
-        for check in checks.values():
-            tool(*check)
+        gateway = images["gateway"]
+        allow = "gateway", "allow", "a", "--key=first", "--classification=research", f"--config={DATA}/gateway.toml"
+        tool(*gateway.command(layout.root, "keyquorum", *allow))
+        start = gateway.command(layout.root, *gateway.start, f"--passphrase-file={DATA}/owner.passphrase")
+        process = Process("gateway", start, tmp_path / "gateway.log", dict(os.environ))
+        checks["gateway"] = gateway.command(layout.root, *gateway.health)
+        process.launch()
+        try:
+            process.wait_ready()
+            assert "a key works" in process.log.read_text()
+            for check in checks.values():
+                tool(*check)
+        finally:
+            process.stop()
     for check in checks.values():
         tool(*check, fails=True)
 

@@ -15,6 +15,7 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
 import keyquorum
+from keyquorum.gateway.calls import Metrics as GatewayMetrics
 from keyquorum_admission.metrics import Metrics as WebhookMetrics
 from keyquorum_coordinator.metrics import Metrics
 from keyquorum_core.drill_report import NAMES
@@ -150,7 +151,7 @@ async def test_a_port_for_probes_that_is_in_use_is_refused(scene):
 
 @pytest.fixture(scope="module")
 def samples(scene):
-    """What the processes serve, and what the code of the webhook and of drills would serve."""
+    """What the processes serve, and what the code of the webhook, the gateway and drills would serve."""
 
     def scrape(file):
         address = tomllib.loads(file.read_text())["metrics_listen"]
@@ -162,6 +163,9 @@ def samples(scene):
     record = SimpleNamespace(last_passed=1, passed=True, detect_ms=1, recover_ms=1, duration_ms=1)
     drilled.track_drills(lambda: dict.fromkeys(NAMES, record), lambda: 2)
     texts = [*map(scrape, files), WebhookMetrics().text().decode(), generate_latest(drilled.registry).decode()]
+    gateway = GatewayMetrics()
+    gateway.key_works.labels(KEY).set(1)
+    texts.append(generate_latest(gateway.registry).decode())
     return [each for text in texts for family in text_string_to_metric_families(text) for each in family.samples]
 
 

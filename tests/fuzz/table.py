@@ -9,6 +9,7 @@ from tests.fuzz.collateral import COLLATERAL
 from tests.fuzz.data_sets import DATA_SETS
 from tests.fuzz.documents import DOCUMENTS
 from tests.fuzz.evidence import EVIDENCE
+from tests.fuzz.gateway import GATEWAY
 from tests.fuzz.guest import GUEST
 from tests.fuzz.inputs import INPUTS
 from tests.fuzz.job_environment import JOB_ENVIRONMENT
@@ -30,6 +31,7 @@ TARGETS: Mapping[str, Target] = {
         *DATA_SETS,
         *REVIEWS,
         *CHANGES,
+        *GATEWAY,
         *GUEST,
         *INPUTS,
         *JOB_ENVIRONMENT,

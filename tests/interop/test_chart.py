@@ -36,6 +36,7 @@ VALUES = {
     "custodian": {"custodian": {"sealing": "pkcs11", "token": "vault", "module": "/opt/vendor/a.so", "backup": BACKUP}},
     "worker": {"worker": {"evidence": "development", "poolSecret": "pool"}, "link": "", "words": ""},
     "webhook": {"webhook": {"tlsSecret": "own", "caBundle": "PEM"}},
+    "gateway": {"gateway": {"replicas": 1}},
 }
 
 

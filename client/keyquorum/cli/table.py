@@ -89,6 +89,14 @@ _APPROVAL = CommandGroup(
         "list": Command("keyquorum.cli.owners.approval:list_requests"),
     },
 )
+_GATEWAY = CommandGroup(
+    "Serve keys to Vault's clients, such as SOPS, and to Kubernetes.",
+    {
+        "allow": Command("keyquorum.cli.owners.gateway:allow"),
+        "revoke": Command("keyquorum.cli.owners.gateway:revoke"),
+        "serve": Command("keyquorum.cli.owners.gateway:serve"),
+    },
+)
 _PREPARE = CommandGroup(
     "Remove or protect sensitive data before a job uses it.",
     {
@@ -287,6 +295,7 @@ PROGRAM = Program(
                 ),
                 "grant": _GRANT,
                 "service": _SERVICE,
+                "gateway": _GATEWAY,
                 "prepare": _PREPARE,
                 "worker": _WORKER,
                 "console": Command(

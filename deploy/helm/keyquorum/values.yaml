@@ -1,5 +1,5 @@
 # One release runs one role. ../examples has the least that each role needs, and docs/helm.md explains the rest.
-role: "" # coordinator, custodian, worker or webhook
+role: "" # coordinator, custodian, worker, webhook or gateway
 image: "" # NAME@sha256:DIGEST
 imagePullSecrets: []
 
@@ -57,6 +57,12 @@ webhook: # the members of admission.toml
     runAsUser: 0
     namespaces: false
     limits: {cpu: "8", memory: 16Gi}
+gateway:
+  replicas: 2
+  config: "" # the text of gateway.toml: --set-file gateway.config=gateway.toml
+  profileSecret: keyquorum-profile # an existing Secret with the keys "profile.tgz" and "passphrase"
+  tlsSecret: "" # an existing Secret with a certificate for RELEASE.NAMESPACE.svc
+  callers: [{podSelector: {}}] # NetworkPolicy peers that may connect; by default the pods of this namespace
 
 storage: # fixed
   size: 10Gi

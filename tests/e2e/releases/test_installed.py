@@ -30,6 +30,7 @@ ROLES = {
 """The package of each role, its command, and how many distributions it may need at most."""
 OPTIONAL = {
     "cupy",
+    "httptools",
     "jinja2",
     "numpy",
     "opendp",
@@ -86,7 +87,8 @@ def install(role: str, wheels: Path, folder: Path) -> Path:
     site = next((folder / "lib").glob("python*/site-packages"))
     assert len([*site.glob("*.dist-info")]) <= most
     missing = run(python, "-c", IMPORT_ALL, site / package, package).split()
-    assert {each.partition(".")[0] for each in missing} <= OPTIONAL
+    of_the_gateway = {"prometheus_client", "structlog", "tomlkit"} if role == "client" else set()
+    assert {each.partition(".")[0] for each in missing} <= OPTIONAL | of_the_gateway
     return folder / "bin" / command
 
 

@@ -716,6 +716,7 @@ NO_SCENE = {
         " prepare detokenize, prepare run, revoke hardware, revoke job, revoke measurement, revoke owner,"
         " revoke policy, revoke roster"
     ),
+    "It only calls the methods of a cipher.": "gateway serve",
     "It reads the ledger over HTTP (test_lying_log.py).": (
         "grant_uses, audit exposure, audit report, audit watch, grant uses, ledger checkpoint, ledger export,"
         " ledger prove, ledger verify"

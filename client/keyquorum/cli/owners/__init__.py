@@ -15,5 +15,6 @@
 - ``prepare``: runs pipelines that prepare data
 - ``identity``: creates key files
 - ``console``: serves the web console
+- ``gateway``: serves keys to programs for Vault and Kubernetes
 - ``worker``: shows the cluster's workers
 """

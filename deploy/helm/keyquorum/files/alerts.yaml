@@ -187,3 +187,19 @@ groups:
         annotations:
           summary: The webhook's certificate ends within a week, or its new one is unusable.
           manual: docs/kubernetes.md
+  - name: keyquorum-gateway
+    rules:
+      - alert: KeyquorumGatewayKey
+        expr: keyquorum_gateway_key_works == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The gateway cannot encrypt with {{ $labels.key }}. Its log says why.
+          manual: docs/gateway.md
+      - alert: KeyquorumGatewayConfiguration
+        expr: keyquorum_gateway_config_refused > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The gateway's configuration is unusable, so it admits no caller.
+          manual: docs/gateway.md

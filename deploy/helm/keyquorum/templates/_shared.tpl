@@ -76,7 +76,7 @@ securityContext: {{ include "keyquorum.podSecurity" . }}
 
 {{/* The ports that other organisations reach, by name. */}}
 {{- define "keyquorum.ports" -}}
-{{- if eq .Values.role "coordinator" }}{api: 7443, board: 7444, ledger: 7480}{{ else }}{api: 7443}{{ end }}
+{{- if eq .Values.role "coordinator" }}{api: 7443, board: 7444, ledger: 7480}{{ else if eq .Values.role "gateway" }}{https: 8200}{{ else }}{api: 7443}{{ end }}
 {{- end }}
 
 {{/* The command that creates the role's folder. It ends at once if that was done before. */}}

@@ -13,9 +13,9 @@ spec:
   ingress:
     - from:
         - podSelector: {matchLabels: {app.kubernetes.io/name: keyquorum-task, app.kubernetes.io/instance: {{ quote .Release.Name }}}}
-      ports: {{ get (dict "coordinator" "[{port: 9464}]" "custodian" "[{port: 9464}, {port: 7445}]" "worker" "[{port: 8080}]") .Values.role }}
+      ports: {{ get (dict "coordinator" "[{port: 9464}]" "custodian" "[{port: 9464}, {port: 7445}]" "worker" "[{port: 8080}]" "gateway" "[{port: 9464}]") .Values.role }}
   {{- if ne .Values.role "worker" }}
-    - from: {{ toJson $network.peers }}
+    - from: {{ eq .Values.role "gateway" | ternary .Values.gateway.callers $network.peers | toJson }}
       ports:
         {{- range include "keyquorum.ports" . | fromYaml }}
         - port: {{ . }}

@@ -9,6 +9,9 @@
 {{- if and (eq .role "worker") (or .storage.existingClaim .monitoring.serviceMonitor .monitoring.prometheusRule) }}
 {{- fail "workers have no metrics, and each needs its own volume: unset monitoring and storage.existingClaim" }}
 {{- end }}
+{{- if and (eq .role "gateway") .storage.existingClaim }}
+{{- fail "each gateway needs its own volume: unset storage.existingClaim" }}
+{{- end }}
 {{- if and (eq .role "custodian") (eq .custodian.sealing "passphrase") (or .custodian.token .custodian.module) }}
 {{- fail "custodian.token and custodian.module need custodian.sealing: pkcs11 or pkcs11-seeds" }}
 {{- end }}
@@ -22,6 +25,7 @@
 {{- if ne (get .spec.selector.matchLabels "app.kubernetes.io/name") (print "keyquorum-" $.Values.role) }}
 {{- fail "role cannot change. Install another release" }}
 {{- end }}
+{{- if ne $.Values.role "gateway" }}
 {{- $before := dict }}
 {{- range .spec.template.spec.initContainers }}
 {{- if eq .name "join" }}
@@ -38,6 +42,7 @@
 {{- $was := get $before (print "--" $name) }}
 {{- if and (ne $was (get $now (print "--" $name))) (not (has $name $.Values.allowChange)) }}
 {{- fail (printf "%s is stored on the volume as %q, so a new value would not take effect. Keep it, or see allowChange in docs/helm.md" $name $was) }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}

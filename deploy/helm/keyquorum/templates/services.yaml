@@ -10,6 +10,8 @@ spec:
 {{- if ne .Values.role "worker" }}
   ports:
     - {name: metrics, port: 9464}
+{{- end }}
+{{- if has .Values.role (list "coordinator" "custodian") }}
 ---
 apiVersion: v1
 kind: Service

@@ -1,4 +1,4 @@
-{{- if ne .Values.role "webhook" }}
+{{- if not (has .Values.role (list "webhook" "gateway")) }}
 {{- $role := .Values.role }}
 {{- $worker := eq $role "worker" }}
 {{- $several := and (eq $role "coordinator") (gt (int .Values.coordinator.replicas) 1) }}

@@ -2,6 +2,7 @@
 {{- $asked := dict
   "coordinator" (list (print $pods ":9464/metrics") "keyquorum_coordinator_")
   "custodian" (list (print $pods ":9464/metrics") "keyquorum_custodian_serving 1")
+  "gateway" (list (print $pods ":9464/readyz") "ok")
   "worker" (list (print $pods ":8080/healthz") "")
   "webhook" (list (printf "https://%s.%s.svc/metrics" .Release.Name .Release.Namespace) "keyquorum_admission_certificate_refused 0") }}
 apiVersion: v1

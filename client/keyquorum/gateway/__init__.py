@@ -1,0 +1,16 @@
+"""``keyquorum gateway``: lets programs that were written for Vault or Kubernetes use a quorum's keys (docs/gateway.md).
+
+The gateway is an owner's process. It sees plaintext, and keeps nothing that a ciphertext needs.
+
+- ``process``: starts and stops the listeners
+- ``transit``: Vault's transit API
+- ``transit_bodies``: reads the bodies of its requests
+- ``kubernetes``: the KMS v2 plugin for Kubernetes
+- ``probes``: the health check and the metrics, over HTTP
+- ``keys``: the keys in use, and whether each of them works
+- ``calls``: the status of an error, the log of calls, and the metrics
+- ``http``: an HTTP server with limited memory
+- ``sockets``: where the gateway may listen
+- ``config``: gateway.toml
+- ``callers``: adds callers to that file, and removes them
+"""

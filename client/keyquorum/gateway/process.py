@@ -1,0 +1,112 @@
+"""Puts a gateway together, and runs it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from keyquorum.aio import AsyncClient
+from keyquorum.data.small.cipher import AsyncCipher
+from keyquorum.gateway import sockets
+from keyquorum.gateway.calls import CallLog, Metrics
+from keyquorum.gateway.config import KeySettings
+from keyquorum.gateway.http import Application, HttpServer
+from keyquorum.gateway.keys import Keyring
+from keyquorum.gateway.kubernetes import KmsPlugin, serving_kubernetes
+from keyquorum.gateway.probes import Probes
+from keyquorum.gateway.transit import Transit
+from keyquorum_core.errors import MalformedError, Reason
+
+__all__ = ["Options", "serving"]
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The options of ``keyquorum gateway serve``. A listener with an empty address is not started."""
+
+    config: Path
+    listen: str = ""
+    tls: tuple[Path, Path] | None = None
+    metrics_listen: str = ""
+    kubernetes_socket: Path | None = None
+    kubernetes_key: str = ""
+    timeout: float = 15.0
+    check_every: float = 60.0
+
+
+@asynccontextmanager
+async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[str, str]]:
+    """Serves until the block ends, and yields the URL of each listener. It also starts while the cluster is away."""
+
+    def open_cipher(settings: KeySettings) -> AsyncCipher:
+        return client.cipher(
+            settings.key,
+            name=settings.name,
+            classification=settings.classification,
+            export_control=settings.export_control,
+            reuse=settings.reuse,
+        )
+
+    tls = None if options.tls is None else sockets.ServerTls(*options.tls)
+    if options.listen and tls is None:
+        sockets.check_private(options.listen)
+    metrics = Metrics()
+    log = CallLog(metrics)
+    keyring = Keyring(
+        options.config,
+        open_cipher,
+        metrics,
+        timeout=options.timeout,
+        check_every=options.check_every,
+        probed=options.kubernetes_key,
+    )
+    addresses = {}
+    async with AsyncExitStack() as stack:
+        stack.callback(keyring.close)
+
+        async def listen(address: str, application: Application, tls: sockets.ServerTls | None = None) -> str:
+            listening, actual = sockets.listen(address)
+            server = HttpServer(application, None if tls is None else tls.context)
+            await server.start(listening)
+            stack.push_async_callback(server.stop)
+            if actual.startswith(sockets.UNIX):
+                return f"unix://{actual.removeprefix(sockets.UNIX)}"
+            return f"{'http' if tls is None else 'https'}://{actual}"
+
+        if options.metrics_listen:
+            addresses["metrics"] = await listen(options.metrics_listen, Probes(keyring, metrics))
+        if options.listen:
+            addresses["transit"] = await listen(options.listen, Transit(keyring, log), tls)
+        if options.kubernetes_socket is not None:
+            if options.kubernetes_key not in keyring.keys:
+                raise MalformedError(
+                    Reason.UNKNOWN_KEY, f"{options.config} has no section [keys.{options.kubernetes_key}]"
+                )
+            plugin = KmsPlugin(keyring, options.kubernetes_key, log)
+            await stack.enter_async_context(serving_kubernetes(options.kubernetes_socket, plugin))
+            addresses["kubernetes"] = f"unix://{options.kubernetes_socket}"
+        # Two tasks, so that a slow check does not delay the removal of a caller.
+        stack.push_async_callback(_end, asyncio.create_task(_follow_file(keyring)))
+        await keyring.check_due()
+        stack.push_async_callback(_end, asyncio.create_task(_check_keys(keyring)))
+        yield addresses
+
+
+async def _follow_file(keyring: Keyring) -> None:
+    while True:
+        await asyncio.sleep(1)
+        keyring.reload()
+
+
+async def _check_keys(keyring: Keyring) -> None:
+    while True:
+        await asyncio.sleep(1)
+        await keyring.check_due()
+
+
+async def _end(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.wait([task])

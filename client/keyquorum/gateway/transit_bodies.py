@@ -1,0 +1,177 @@
+"""Reads the bodies of transit requests, and writes ciphertexts as Vault does. Errors never repeat a caller's value."""
+
+from __future__ import annotations
+
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from keyquorum_core.release.ciphertext import epoch_of
+
+from keyquorum_core.encoding.strict_json import loads
+from keyquorum_core.encoding.transcript import transcript
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
+
+__all__ = ["MAX_BATCH", "Item", "TransitRequest", "ciphertext_members", "read_request"]
+
+MAX_BATCH: Final = 1000
+_MAX_CONTAINERS: Final = 20 * MAX_BATCH
+_CIPHERTEXT: Final = re.compile(r"vault:v([0-9]{1,10}):(.*)", re.DOTALL)
+_CONTEXT_LABEL: Final = "keyquorum/v1/gateway-context"
+_UNSUPPORTED: Final = ("nonce", "convergent_encryption", "padding_scheme")
+"""Members that would change a ciphertext in Vault. To ignore them would be a silent fallback."""
+_COMMON: Final = frozenset({"context", "associated_data", "key_version", "reference", *_UNSUPPORTED})
+_KNOWN: Final = {
+    "encrypt": _COMMON | {"plaintext", "type"},
+    "decrypt": _COMMON | {"ciphertext"},
+    "rewrap": _COMMON | {"ciphertext"},
+    "datakey": _COMMON | {"bits"},
+}
+_BATCH: Final = frozenset({"batch_input", "partial_failure_response_code"})
+
+
+@dataclass(slots=True)
+class Item:
+    """One plaintext or ciphertext, or the size of a data key. ``epoch`` is the one that the caller demands, or 0."""
+
+    data: bytes = b""
+    associated: bytes = b""
+    bits: int = 256
+    epoch: int = 0
+    reference: str = ""
+    error: KeyquorumError | None = None
+
+
+@dataclass(slots=True)
+class TransitRequest:
+    """``partial_status`` is for a batch in which only some items fail; 0 means the status of their errors."""
+
+    items: list[Item]
+    batch: bool
+    partial_status: int
+    warnings: list[str]
+
+
+def ciphertext_members(ciphertext: bytes) -> dict[str, object]:
+    epoch = epoch_of(ciphertext)
+    return {"ciphertext": f"vault:v{epoch}:{b64encode(ciphertext).decode()}", "key_version": epoch}
+
+
+def read_request(operation: str, body: bytes, *, derived: bool) -> TransitRequest:
+    """Raises :class:`MalformedError` if the whole request is wrong. A wrong item only has an ``error``."""
+    # A megabyte of "{}," would take 25 MB as Python objects.
+    if len(body) > _MAX_CONTAINERS and sum(map(body.count, (b"{", b"[", b","))) > _MAX_CONTAINERS:
+        raise MalformedError(Reason.TOO_LARGE, f"the body has too many values; a batch has at most {MAX_BATCH} items")
+    parsed = loads(body or b"null", "the body", max_depth=4)
+    members = {} if parsed is None else _object(parsed, "the body")
+    batch = members.get("batch_input")
+    if batch is None or operation == "datakey":
+        ignored = _ignored(operation, members, derived) - (frozenset() if operation == "datakey" else _BATCH)
+        return TransitRequest([_item(operation, members, derived)], False, 0, _warnings(ignored))
+    if not isinstance(batch, list) or not 1 <= len(batch) <= MAX_BATCH:
+        raise MalformedError(Reason.MALFORMED, f"batch_input must be a list of 1 to {MAX_BATCH} items")
+    # Vault ignores these beside a batch. The caller would believe that its ciphertexts are bound to them.
+    for name in ("associated_data", "context", "key_version", *_UNSUPPORTED):
+        if members.get(name):
+            raise MalformedError(Reason.MALFORMED, f"{name} belongs into each item of batch_input")
+    entries = [_object(each, "an item of batch_input") for each in batch]
+    ignored = _ignored(operation, members, derived) - _BATCH
+    ignored = ignored.union(*(_ignored(operation, each, derived) for each in entries))
+    status = _integer(members, "partial_failure_response_code", 0)
+    if status and (not 200 <= status <= 599 or status in (204, 304)):
+        raise MalformedError(Reason.MALFORMED, "partial_failure_response_code must be an HTTP status with a body")
+    return TransitRequest([_item(operation, each, derived) for each in entries], True, status, _warnings(ignored))
+
+
+def _object(value: object, what: str) -> Mapping[str, object]:
+    if not isinstance(value, dict):
+        raise MalformedError(Reason.MALFORMED, f"{what} is not a JSON object")
+    return value
+
+
+def _ignored(operation: str, members: Mapping[str, object], derived: bool) -> set[str]:
+    ignored = members.keys() - _KNOWN[operation]
+    if members.get("context") and not derived:
+        ignored.add("context")
+    return ignored
+
+
+def _warnings(ignored: set[str]) -> list[str]:
+    if not ignored:
+        return []
+    return [f"the gateway ignored these members: {', '.join(sorted(ignored))[:200]}"]
+
+
+def _item(operation: str, members: Mapping[str, object], derived: bool) -> Item:
+    item = Item()
+    try:
+        item.reference = _text(members, "reference") or ""
+        for name in _UNSUPPORTED:
+            if members.get(name) not in (None, "", False, "false"):
+                raise MalformedError(Reason.UNSUPPORTED, f"the gateway does not support {name}")
+        item.associated = _associated(members, derived)
+        if operation != "decrypt":
+            item.epoch = _integer(members, "key_version", 0)
+        if operation == "encrypt":
+            item.data = _base64(_required(members, "plaintext"), "plaintext")
+        elif operation == "datakey":
+            item.bits = _integer(members, "bits", 256)
+        else:
+            item.data = _ciphertext(_required(members, "ciphertext"))
+    except MalformedError as error:
+        item.error = error.with_traceback(None)
+    return item
+
+
+def _associated(members: Mapping[str, object], derived: bool) -> bytes:
+    associated = _base64(_text(members, "associated_data") or "", "associated_data")
+    context = _base64(_text(members, "context") or "", "context")
+    if not derived:
+        return associated
+    if not context:
+        raise MalformedError(Reason.MALFORMED, "context is missing, and this key is derived")
+    return transcript(_CONTEXT_LABEL, context, associated)
+
+
+def _ciphertext(text: str) -> bytes:
+    match = _CIPHERTEXT.fullmatch(text)
+    if match is None:
+        raise MalformedError(Reason.MALFORMED, "the ciphertext does not begin with vault:vN:")
+    ciphertext = _base64(match[2], "the ciphertext")
+    # Tools read the prefix to decide what to rewrap. It must not claim a newer epoch than the real one.
+    if str(epoch_of(ciphertext)) != match[1]:
+        raise MalformedError(Reason.MALFORMED, "the version in the ciphertext's prefix is not its epoch")
+    return ciphertext
+
+
+def _text(members: Mapping[str, object], name: str) -> str | None:
+    value = members.get(name)
+    if value is not None and not isinstance(value, str):
+        raise MalformedError(Reason.MALFORMED, f"{name} is not a string")
+    return value
+
+
+def _required(members: Mapping[str, object], name: str) -> str:
+    value = _text(members, name)
+    if value is None:
+        raise MalformedError(Reason.MALFORMED, f"{name} is missing")
+    return value
+
+
+def _base64(text: str, what: str) -> bytes:
+    try:  # the command base64 breaks its lines, and Vault accepts that
+        return b64decode(text.replace("\n", "").replace("\r", ""), validate=True)
+    except ValueError:
+        raise MalformedError(Reason.MALFORMED, f"{what} is not padded base64") from None
+
+
+def _integer(members: Mapping[str, object], name: str, default: int) -> int:
+    """The command vault sends numbers as strings."""
+    value = members.get(name)
+    if value is None:
+        return default
+    if not re.fullmatch(r"[0-9]{1,10}", str(value)):
+        raise MalformedError(Reason.MALFORMED, f"{name} is not a whole number")
+    return int(str(value))

@@ -1,0 +1,349 @@
+"""Real gateways in front of a real "3 of 5" cluster. tests/interop has the tests with other people's programs."""
+
+import os
+import re
+import signal
+import threading
+from base64 import b64decode
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+import grpc
+import httpx
+import pytest
+
+from keyquorum.gateway.callers import remove_caller
+from keyquorum_protos.v1 import kubernetes_kms_pb2 as pb
+from keyquorum_protos.v1.kubernetes_kms_pb2_grpc import KeyManagementServiceStub
+from tests.support.cluster import deciding, eventually, operator_of
+from tests.support.processes.gateway import Gateway, allow, b64, command, key_service
+
+SECRET = b"a secret of the application 4711"
+PLAIN = b64(SECRET)
+FORBID = '@id("none") forbid(principal, action, resource);'
+MORE_KEYS = "".join(
+    f'[keys.{name}]\nkey = "app"\nclassification = "research"\n{more}\n'
+    for name, more in {"other": "", "fast": 'reuse = "1h"', "brief": 'reuse = "2s"', "rows": "derived = true"}.items()
+)
+
+
+@pytest.fixture(scope="module")
+def scene(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("gateway")
+    config = folder / "gateway.toml"
+    config.write_text(MORE_KEYS)
+    allow(config, "first", "app", "rotated")
+    token = allow(config, "all", "app", "rotated", "other", "fast", "brief", "rows")
+    with key_service(folder, "app", "rotated") as running, Gateway(running, config, "--timeout=60s") as gateway:
+        yield SimpleNamespace(running=running, config=config, gateway=gateway, token=token)
+
+
+def encrypt(scene, key="app", gateway=None, **more):
+    return (gateway or scene.gateway).data(scene.token, f"encrypt/{key}", plaintext=PLAIN, **more)["ciphertext"]
+
+
+def decrypt(scene, ciphertext, key="app", gateway=None, **more):
+    return (gateway or scene.gateway).call(scene.token, f"decrypt/{key}", ciphertext=ciphertext, **more)
+
+
+def plaintext_of(answer):
+    assert answer.status_code == 200, answer.text
+    return answer.json()["data"]["plaintext"]
+
+
+def refused(answer, status, reason):
+    assert (answer.status_code, answer.json()["errors"][0].partition(":")[0]) == (status, reason), answer.text
+    return answer.json()["errors"][0]
+
+
+def admitted(scene, name, *keys, **options):
+    token = allow(scene.config, name, *keys, **options)
+    eventually(lambda: "unknown" not in scene.gateway.call(token, "keys", "LIST").text, "the gateway reads its file")
+    return token
+
+
+def own_gateway(scene, tmp_path, *options, key="app", **settings):
+    """Another gateway, which has only one key, and the same token."""
+    digest = re.search(r"\[callers.all\]\n(token_sha256.*)", scene.config.read_text())[1]
+    members = "".join(f'{name} = "{value}"\n' for name, value in {"classification": "research", **settings}.items())
+    text = f'[keys.{key}]\n{members}[callers.all]\n{digest}\nkeys = ["{key}"]\nactions = ["encrypt", "decrypt"]\n'
+    (tmp_path / "gateway.toml").write_text(text)
+    return Gateway(scene.running, tmp_path / "gateway.toml", *options)
+
+
+@contextmanager
+def paused(*processes):
+    for each in processes:
+        os.kill(each.pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for each in processes:
+            os.kill(each.pid, signal.SIGCONT)
+
+
+def test_the_library_opens_what_the_gateway_encrypted(scene):
+    ciphertext = encrypt(scene, associated_data=b64(b"row 1"))
+    assert plaintext_of(decrypt(scene, ciphertext, associated_data=b64(b"row 1"))) == PLAIN
+    made = scene.gateway.data(scene.token, "datakey/plaintext/app", bits="512")
+    assert len(b64decode(made["plaintext"])) == 64
+    assert set(scene.gateway.data(scene.token, "datakey/wrapped/app")) == {"ciphertext", "key_version"}
+    with scene.running.connect() as client, client.cipher("app", name="app", classification="research") as cipher:
+        assert cipher.decrypt(b64decode(ciphertext.removeprefix("vault:v1:")), b"row 1") == SECRET
+        assert b64(cipher.decrypt(b64decode(made["ciphertext"].removeprefix("vault:v1:")))) == made["plaintext"]
+
+
+def test_a_changed_cut_or_foreign_ciphertext_is_the_callers_error(scene):
+    ciphertext = encrypt(scene)
+    raw = b64decode(ciphertext.removeprefix("vault:v1:"))
+    for place in range(0, len(raw), 7):
+        changed = raw[:place] + bytes([raw[place] ^ 1]) + raw[place + 1 :]
+        assert decrypt(scene, f"vault:v1:{b64(changed)}").status_code == 400, place
+    refused(decrypt(scene, f"vault:v1:{b64(raw[:-1])}"), 400, "UNSEAL")
+    refused(decrypt(scene, f"vault:v1:{b64(raw[:20])}"), 400, "MALFORMED")
+    refused(decrypt(scene, f"vault:v2:{b64(raw)}"), 400, "MALFORMED")
+    refused(decrypt(scene, ciphertext, associated_data=b64(b"a")), 400, "UNSEAL")
+    refused(decrypt(scene, ciphertext, "other"), 400, "UNKNOWN_KEY")  # although the cluster's key is the same
+
+
+def test_only_a_derived_key_binds_the_context(scene):
+    one, two = b64(b"one"), b64(b"two")
+    ignored = decrypt(scene, encrypt(scene, context=one), context=two)
+    assert (plaintext_of(ignored), ignored.json()["warnings"]) == (
+        PLAIN,
+        ["the gateway ignored these members: context"],
+    )
+    ciphertext = encrypt(scene, "rows", context=one)
+    assert plaintext_of(decrypt(scene, ciphertext, "rows", context=one)) == PLAIN
+    refused(decrypt(scene, ciphertext, "rows", context=two), 400, "UNSEAL")
+    refused(decrypt(scene, ciphertext, "rows", context=b64(b"o"), associated_data=b64(b"ne")), 400, "UNSEAL")
+    refused(decrypt(scene, ciphertext, "rows"), 400, "MALFORMED")
+
+
+def test_a_batch_keeps_its_order_and_reports_each_failure(scene):
+    items = [{"plaintext": b64(b"%d" % each), "reference": str(each)} for each in range(1000)]
+    made = scene.gateway.data(scene.token, "encrypt/app", batch_input=items)["batch_results"]
+    asked = [{"ciphertext": each["ciphertext"], "reference": each["reference"]} for each in made]
+    assert scene.gateway.data(scene.token, "decrypt/app", batch_input=asked)["batch_results"] == items
+    mixed = [{"ciphertext": "a"}, asked[1], asked[2] | {"associated_data": PLAIN}]
+    for status, more in ((400, {}), (207, {"partial_failure_response_code": 207})):
+        answer = scene.gateway.call(scene.token, "decrypt/app", batch_input=mixed, **more)
+        results = [(each["plaintext"], each.get("error", "")[:6]) for each in answer.json()["data"]["batch_results"]]
+        assert (answer.status_code, results) == (status, [("", "MALFOR"), (b64(b"1"), ""), ("", "UNSEAL")])
+    refused(scene.gateway.call(scene.token, "encrypt/app", batch_input=[*items, items[0]]), 400, "MALFORMED")
+
+
+@pytest.mark.parametrize(
+    ("method", "route", "body", "status", "said"),
+    [
+        ("PUT", "encrypt/app", {"plaintext": b64(bytes(1 << 20))}, 413, "larger than 1048576 bytes"),
+        ("PUT", "encrypt/app", {"batch_input": [{}] * 100_000}, 400, "too many values"),
+        ("PUT", "encrypt/app", {"batch_input": [{"plaintext": ""}], "associated_data": PLAIN}, 400, "each item"),
+        ("PUT", "encrypt/app", {"plaintext": "", "convergent_encryption": True}, 400, "does not support"),
+        ("PUT", "encrypt/app", {"plaintext": "", "key_version": 2}, 400, "only the newest"),
+        ("PUT", "encrypt/app", {"plaintext": SECRET.decode()}, 400, "base64"),
+        ("PUT", "sign/app", {}, 404, "does not have this route"),
+        ("PUT", "keys/app/rotate", {}, 404, "keyquorum key"),
+        ("GET", "export/encryption-key/app", {}, 404, "does not have this route"),
+        ("DELETE", "keys/app", {}, 405, "keyquorum key"),
+        ("GET", "decrypt/app", {}, 405, "PUT or POST"),
+    ],
+)
+def test_what_the_gateway_cannot_do_gets_a_clear_error(scene, method, route, body, status, said):
+    answer = scene.gateway.call(scene.token, route, method, **body)
+    assert (answer.status_code, said in answer.json()["errors"][0]) == (status, True), answer.text
+    assert SECRET.decode() not in answer.text
+
+
+def test_each_caller_needs_its_token_and_has_only_its_keys_and_actions(scene):
+    gateway, ciphertext = scene.gateway, encrypt(scene)
+    url = f"{gateway.url}/v1/transit/decrypt/app"
+
+    def ask(*headers):
+        return gateway.http.put(url, headers=headers, json={"ciphertext": ciphertext})
+
+    stored = re.search(r'token_sha256 = "(.*)"', scene.config.read_text())[1]
+    for token in ("", "wrong", scene.token[:-1], stored):
+        refused(ask(("X-Vault-Token", token)), 403, "ROLE")
+    refused(ask(("X-Vault-Token", scene.token), ("X-Vault-Token", "second")), 403, "ROLE")
+    refused(gateway.http.get(f"{gateway.url}/v1/sys/health"), 403, "ROLE")
+    refused(ask(("X-Vault-Token", scene.token), ("X-Vault-Wrap-TTL", "60")), 400, "UNSUPPORTED")
+    assert plaintext_of(ask(("Authorization", f"Bearer {scene.token}"))) == PLAIN
+
+    ended = allow(scene.config, "ended", "app", until=1)
+    writer = admitted(scene, "writer", "other", actions=["encrypt"])
+    refused(ask(("X-Vault-Token", ended)), 403, "EXPIRED")
+    own = gateway.data(writer, "encrypt/other", plaintext=PLAIN)["ciphertext"]
+    for route in ("decrypt/other", "rewrap/other"):
+        assert "may not" in refused(gateway.call(writer, route, ciphertext=own), 403, "ROLE")
+    for key in ("app", "missing"):
+        assert "may use only other" in refused(gateway.call(writer, f"encrypt/{key}", plaintext=""), 403, "ROLE")
+    refused(gateway.call(writer, "keys/app", "GET"), 403, "ROLE")
+    assert gateway.data(writer, "keys", "LIST") == {"keys": ["other"]}
+    remove_caller(scene.config, "writer")
+    eventually(lambda: gateway.call(writer, "keys", "LIST").status_code == 403, "the token ends")
+
+
+def test_an_unusable_file_admits_nobody_until_it_is_corrected(scene):
+    text = scene.config.read_text()
+    scene.config.write_text(f"{text}\nhalf an edit")
+    try:
+        eventually(lambda: scene.gateway.probe("/readyz").status_code == 503, "the gateway reads its file")
+        refused(scene.gateway.call(scene.token, "encrypt/fast", plaintext=""), 503, "UNAVAILABLE")
+        assert "keyquorum_gateway_config_refused 1" in scene.gateway.probe("/metrics").text
+    finally:
+        scene.config.write_text(text)
+    eventually(lambda: scene.gateway.probe("/readyz").status_code == 200, "the gateway reads its file again")
+    encrypt(scene, "fast")
+
+
+def test_each_call_has_a_line_and_a_metric_without_secrets(scene):
+    gateway = scene.gateway
+    before = len(gateway.calls())
+    ciphertext = encrypt(scene, associated_data=PLAIN)
+    answer = decrypt(scene, ciphertext, associated_data=PLAIN)
+    gateway.call(scene.token, f"encrypt/{PLAIN}", plaintext=PLAIN)
+    gateway.call(scene.token, f"{PLAIN}?token={scene.token}")
+    gateway.call(PLAIN, "encrypt/app", plaintext=PLAIN)
+    lines = gateway.calls()[before:]
+    assert [tuple(map(each.get, ("caller", "operation", "key", "status", "reason"))) for each in lines] == [
+        ("all", "encrypt", "app", 200, ""),
+        ("all", "decrypt", "app", 200, ""),
+        ("all", "encrypt", "", 403, "ROLE"),
+        ("all", "unknown", "", 404, "UNSUPPORTED"),
+        ("", "unknown", "", 403, "ROLE"),
+    ]
+    assert lines[1]["id"] == answer.json()["request_id"]
+    metrics, log = gateway.probe("/metrics").text, gateway.process.log.read_text()
+    assert 'keyquorum_gateway_calls_total{key="app",operation="decrypt",status="200"}' in metrics
+    for secret in (SECRET.decode(), PLAIN, scene.token, ciphertext, scene.running.layout.owner_passphrase.read_text()):
+        assert secret not in metrics + log
+    assert "unexpected error" not in log
+
+
+def test_a_call_that_cannot_be_logged_gets_no_plaintext(scene, tmp_path):
+    (tmp_path / "gateway.log").symlink_to("/dev/full")
+    with own_gateway(scene, tmp_path) as gateway:
+        assert "cannot write its log" in refused(decrypt(scene, encrypt(scene), gateway=gateway), 503, "STORAGE")
+
+
+def test_after_a_rotation_old_ciphertexts_open_and_rewrap(scene):
+    old = encrypt(scene, "rotated")
+    with scene.running.connect() as client:
+        client.key_rotate("rotated")
+        assert encrypt(scene, "rotated").startswith("vault:v2:")
+        new = scene.gateway.data(scene.token, "rewrap/rotated", ciphertext=old)
+        assert (new["key_version"], plaintext_of(decrypt(scene, old, "rotated"))) == (2, PLAIN)
+        with client.cipher("rotated", name="rotated", classification="research") as cipher:
+            cipher.set_oldest(2)
+    key = scene.gateway.data(scene.token, "keys/rotated", "GET")
+    assert (key["latest_version"], key["min_decryption_version"], list(key["keys"])) == (2, 2, ["2"])
+    refused(decrypt(scene, old, "rotated"), 400, "EPOCH")
+    assert plaintext_of(decrypt(scene, new["ciphertext"], "rotated")) == PLAIN
+
+
+def test_a_refusal_is_403_and_ends_reuse_only_when_its_time_is_over(scene):
+    running = scene.running
+    made = {key: encrypt(scene, key) for key in ("app", "fast", "brief")}
+    with deciding(running, operator_of(running), FORBID, *running.cluster.custodians):
+        eventually(lambda: decrypt(scene, made["brief"], "brief").status_code == 403, "the reused key ends")
+        refused(decrypt(scene, made["app"]), 403, "POLICY")
+        refused(scene.gateway.call(scene.token, "encrypt/app", batch_input=[{"plaintext": ""}] * 2), 403, "POLICY")
+        assert plaintext_of(decrypt(scene, made["fast"], "fast")) == PLAIN
+    eventually(lambda: decrypt(scene, made["app"]).status_code == 200, "the custodians read their policy")
+
+
+def test_two_gateways_share_a_key_and_a_kill_loses_no_ciphertext(scene, tmp_path):
+    handed_out, stop = {}, threading.Event()
+    socket = tmp_path / "transit.sock"
+
+    def write(number):
+        headers = {"X-Vault-Token": scene.token}
+        with httpx.Client(transport=httpx.HTTPTransport(uds=str(socket)), headers=headers, timeout=60) as client:
+            while not stop.wait(0.02):
+                plaintext = b64(os.urandom(8))
+                try:
+                    answer = client.put("http://gateway/v1/transit/encrypt/app", json={"plaintext": plaintext})
+                except httpx.TransportError:
+                    continue
+                handed_out[answer.json()["data"]["ciphertext"]] = plaintext
+
+    writers = [threading.Thread(target=write, args=[each]) for each in range(3)]
+    with own_gateway(scene, tmp_path, f"--listen=unix:{socket}") as gateway:
+        for each in writers:
+            each.start()
+        try:
+            for more in (1, 4, 7):
+                enough = len(handed_out) + more
+                eventually(lambda enough=enough: len(handed_out) >= enough, "more ciphertexts", 120)
+                gateway.process.kill()
+                gateway.process.launch()  # this one is killed while it starts
+                stop.wait(more / 20)
+                gateway.process.kill()
+                gateway.start()
+        finally:
+            stop.set()
+            for each in writers:
+                each.join()
+    batch = [{"ciphertext": each} for each in handed_out]
+    opened = scene.gateway.data(scene.token, "decrypt/app", batch_input=batch)["batch_results"]
+    assert [each["plaintext"] for each in opened] == list(handed_out.values())
+
+
+def test_the_kubernetes_plugin_fails_its_status_when_custodians_refuse(scene, tmp_path):
+    socket, running = tmp_path / "kms.sock", scene.running
+    options = f"--kubernetes-socket={socket}", "--kubernetes-key=app", "--check-every=1s"
+
+    def code(method, request):
+        try:
+            method(request, timeout=60)
+        except grpc.RpcError as error:
+            return error.code().name
+        return "OK"
+
+    with own_gateway(scene, tmp_path, *options) as gateway, grpc.insecure_channel(f"unix:{socket}") as channel:
+        assert socket.stat().st_mode & 0o077 == 0
+        plugin = KeyManagementServiceStub(channel)
+        assert plugin.Status(pb.StatusRequest()) == pb.StatusResponse(version="v2", healthz="ok", key_id="app:v1")
+        made = plugin.Encrypt(pb.EncryptRequest(plaintext=SECRET))
+        request = pb.DecryptRequest(ciphertext=made.ciphertext, key_id=made.key_id)
+        assert plugin.Decrypt(request).plaintext == SECRET
+        for ciphertext, key_id in ((made.ciphertext, "app:v2"), (made.ciphertext[:-1], "app:v1"), (b"", "")):
+            assert code(plugin.Decrypt, pb.DecryptRequest(ciphertext=ciphertext, key_id=key_id)) == "INVALID_ARGUMENT"
+        assert code(plugin.Encrypt, pb.EncryptRequest(plaintext=bytes(1000))) == "INVALID_ARGUMENT"
+        with deciding(running, operator_of(running), FORBID, *running.cluster.custodians):
+            eventually(lambda: code(plugin.Status, pb.StatusRequest()) == "PERMISSION_DENIED", "a failed check")
+            assert code(plugin.Decrypt, request) == "PERMISSION_DENIED"
+            assert (gateway.probe("/readyz").text, gateway.probe("/healthz").text) == ("key app: POLICY\n", "ok\n")
+        eventually(lambda: code(plugin.Status, pb.StatusRequest()) == "OK", "a good check")
+        seen = {(each["operation"], each["status"]) for each in gateway.calls()}
+        assert {("kms-encrypt", 200), ("kms-decrypt", 200), ("kms-decrypt", 403), ("kms-status", 403)} <= seen
+
+
+def test_a_start_that_cannot_work_ends_with_its_reason(scene, tmp_path):
+    def start(*options):
+        done = command(scene.running, "gateway", "serve", f"--config={scene.config}", *options)
+        assert (done.returncode, done.stdout) == (1, "")
+        return done.stderr
+
+    (tmp_path / "wrong").write_text("wrong")
+    assert "without TLS" in start("--listen=192.0.2.1:8200")
+    assert "cannot listen" in start(f"--listen={scene.gateway.url.removeprefix('http://')}")
+    assert "PASSPHRASE" in start("--listen=127.0.0.1:0", f"--passphrase-file={tmp_path}/wrong")
+    assert "no section [keys.none]" in start(f"--kubernetes-socket={tmp_path}/s", "--kubernetes-key=none")
+
+
+def test_a_missing_quorum_is_503_and_one_custodian_is_not_missed(scene, tmp_path):
+    cluster, ciphertext = scene.running.cluster, encrypt(scene)
+    first, *others = list(cluster.custodians.values())[:3]
+    first.kill()
+    assert plaintext_of(decrypt(scene, encrypt(scene))) == PLAIN
+    for each in others:
+        each.kill()
+    assert decrypt(scene, ciphertext).status_code == 503
+    assert scene.gateway.call(scene.token, "encrypt/app", batch_input=[{"plaintext": ""}]).status_code == 503
+    with paused(cluster.coordinator), own_gateway(scene, tmp_path, "--timeout=1s") as gateway:
+        refused(decrypt(scene, ciphertext, gateway=gateway), 503, "TIMEOUT")
+        assert gateway.probe("/readyz").status_code == 503
+    cluster.start([first, *others])
+    eventually(lambda: decrypt(scene, ciphertext).status_code == 200, "the quorum is back", 120)
