@@ -12,6 +12,8 @@ import yaml
 
 import keyquorum
 from deploy.images.roles import ROLES, STATE, USER
+from keyquorum.cli import build
+from keyquorum.gateway.config import parse_config
 from tests.support.outside.deployment import DEPLOY, tool
 
 SERVICES = "coordinator", "custodian", "worker"
@@ -162,3 +164,52 @@ def test_optional_values_reach_valid_objects(tmp_path):
 )
 def test_the_chart_refuses_wrong_values(value, named):
     assert named in helm("custodian", "--set", value, fails=True)
+
+
+def gateway_options(arguments):
+    serve = typer.main.get_command(build()).commands["gateway"].commands["serve"]
+    assert list(arguments[:2]) == ["gateway", "serve"]
+    return serve.make_context("serve", list(arguments[2:])).params
+
+
+def test_the_gateways_unit_and_image_keep_its_profile_in_their_state_folder():
+    unit = dict(re.findall(r"^(\w+)=(.*)", (DEPLOY / "systemd" / "keyquorum-gateway.service").read_text(), re.M))
+    options = gateway_options(unit["ExecStart"].removesuffix("$OPTIONS").split()[1:])
+    assert str(options["profile"]) == f"/var/lib/{unit['StateDirectory']}/data/profile.toml"
+    assert str(options["passphrase_file"]) == f"%d/{unit['LoadCredentialEncrypted'].partition(':')[0]}"
+    assert f"\nu {unit['User']} " in (DEPLOY / "systemd" / "sysusers.conf").read_text()
+    options = gateway_options(ROLES["gateway"].arguments)
+    assert str(options["profile"]).startswith(f"{STATE}/")
+    assert options["metrics_listen"].rpartition(":")[2] in ROLES["gateway"].health[-1]
+
+
+def test_the_gateways_objects_fit_together(tmp_path):
+    objects = helm("gateway")
+    for each in objects:
+        kubernetes_validate.validate(each, "1.30", strict=True)
+    (pods,), (policy,) = specs(objects, "StatefulSet"), specs(objects, "NetworkPolicy")
+    (first,), (main,) = (pods["template"]["spec"][kind] for kind in ("initContainers", "containers"))
+    options = gateway_options(main["args"])
+    mounted = tuple(each["mountPath"] + "/" for each in main["volumeMounts"])
+    for name in ("config", "profile", "passphrase_file", "tls_certificate", "tls_key"):
+        assert str(options[name]).startswith(mounted)
+    listening = {int(options[name].rpartition(":")[2]) for name in ("listen", "metrics_listen")}
+    offered = {port["port"] for each in specs(objects, "Service") for port in each["ports"]}
+    admitted = {port["port"] for each in policy["ingress"][1:] for port in each["ports"]}
+    assert listening == offered == admitted == set(ROLES["gateway"].ports)
+    assert {each.get("type", "ClusterIP") for each in specs(objects, "Service")} == {"ClusterIP"}
+    assert policy["ingress"][1]["from"] == [{"podSelector": {}}]
+    (text,) = (each["data"]["gateway.toml"] for each in objects if each["kind"] == "ConfigMap")
+    assert list(parse_config(text.encode()).keys) == ["app"]
+    assert "tlsSecret" in helm("gateway", "--set=gateway.tlsSecret=", fails=True)
+
+    def unpack(profile=None):
+        if profile is not None:
+            (tmp_path / "profile.toml").write_text(profile)
+            tool("tar", "-C", tmp_path, "-czf", tmp_path / "profile.tgz", "profile.toml")
+        tool(*first["command"], tmp_path / "profile.tgz", tmp_path / "data")
+        return (tmp_path / "data" / "profile.toml").read_text()
+
+    assert unpack("first") == "first"
+    (tmp_path / "data" / "profile.toml").write_text("renewed")
+    assert (unpack(), unpack("second")) == ("renewed", "second")

@@ -4,7 +4,7 @@ import base64
 import re
 import ssl
 import subprocess
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 import httpx
 import yaml
@@ -59,6 +59,12 @@ class Kubernetes:
             return None
         return yaml.safe_load(answer.text) if answer.is_success else None
 
+    def api_server(self, *more):
+        """A block in which the API server runs, with more options."""
+        return running(
+            "kube-apiserver", *self.api_options, *more, folder=self.folder, ready=lambda: self.get("/readyz")
+        )
+
     def namespace(self, name, **labels):
         self.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name, "labels": labels}})
         until(lambda: self.get(f"/api/v1/namespaces/{name}/serviceaccounts/default"), "the service account")
@@ -94,7 +100,8 @@ class Kubernetes:
 
 
 @contextmanager
-def control_plane(folder):
+def etcd_alone(folder):
+    """Only etcd runs. :meth:`Kubernetes.api_server` starts the API server."""
     for name in ("etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "openssl"):
         program(name)
     cluster = Kubernetes(folder)
@@ -122,14 +129,19 @@ def control_plane(folder):
         " --service-account-issuer=https://kubernetes.default.svc --service-account-key-file=tls.key"
         " --service-account-signing-key-file=tls.key"
     )
+    cluster.store, cluster.api_options = store, api.split()
+    with running("etcd", *etcd.split(), folder=folder):
+        yield cluster
+
+
+@contextmanager
+def control_plane(folder):
     controllers = f"--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --controllers={CONTROLLERS}"
     account = "/api/v1/namespaces/default/serviceaccounts/default"
-    with ExitStack() as stack:
-        for name, options, ready in (
-            ("etcd", etcd, None),
-            ("kube-apiserver", api, lambda: cluster.get("/readyz")),
-            ("kube-controller-manager", controllers, lambda: cluster.get(account)),
-        ):
-            stack.enter_context(running(name, *options.split(), folder=folder, ready=ready))
+    with (
+        etcd_alone(folder) as cluster,
+        cluster.api_server(),
+        running("kube-controller-manager", *controllers.split(), folder=folder, ready=lambda: cluster.get(account)),
+    ):
         cluster.kubectl("apply -f", MANIFESTS / "70-runtime-class.yaml")
         yield cluster

@@ -1,0 +1,146 @@
+"""Measures the gateway beside a real Vault with a file audit device. Both write each call to a file.
+
+The same callers send the same requests to both, in alternating rounds: 32 bytes, on connections that stay open. Vault
+keeps its keys in memory, and the gateway asks a "3 of 5" cluster on the same machine. Memory is the gateway's peak since
+its start, and includes a flood of large requests.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import subprocess
+import time
+from collections import Counter
+from pathlib import Path
+from statistics import median
+from typing import Any
+from urllib.parse import urlsplit
+
+from keyquorum.gateway.http import MAX_BODY, MAX_CONNECTIONS
+from keyquorum_local.layout import create
+from tests.support.outside.programs import PATH
+from tests.support.outside.vault import limited_token, real_vault
+from tests.support.processes.gateway import Gateway, allow, b64, key_service
+
+CALLERS = 16
+BATCH = 1000
+PLAINTEXT = {"plaintext": b64(os.urandom(32))}
+
+
+class Call:
+    """One request as bytes, so that the callers take little of the machine."""
+
+    def __init__(self, url: str, token: str, route: str, body: object) -> None:
+        self._place = urlsplit(url)
+        data = json.dumps(body).encode()
+        head = f"PUT /v1/transit/{route} HTTP/1.1\r\nHost: {self._place.netloc}\r\nX-Vault-Token: {token}\r\n"
+        self._request = f"{head}Content-Length: {len(data)}\r\n\r\n".encode() + data
+        self.answer = b""
+
+    async def repeat(self, seconds: float) -> list[float]:
+        """Makes the call at least once, and returns the time of each. Raises unless all succeed."""
+        reader, writer = await asyncio.open_connection(self._place.hostname, self._place.port)
+        times: list[float] = []
+        end = time.perf_counter() + seconds
+        try:
+            while (began := time.perf_counter()) < end or not times:
+                writer.write(self._request)
+                head = await reader.readuntil(b"\r\n\r\n")
+                self.answer = await reader.readexactly(int(head.partition(b"Content-Length: ")[2].split()[0]))
+                times.append(time.perf_counter() - began)
+                if not head.startswith(b"HTTP/1.1 200"):
+                    raise ConnectionError(head[9:12].decode(), self.answer[:500])
+        finally:
+            writer.close()
+        return times
+
+    async def rate(self, callers: int, seconds: float) -> float:
+        began = time.perf_counter()
+        times = await asyncio.gather(*(self.repeat(seconds) for _ in range(callers)))
+        return sum(map(len, times)) / (time.perf_counter() - began)
+
+    async def data(self) -> Any:
+        await self.repeat(0)
+        return json.loads(self.answer)["data"]
+
+
+async def _compare(operation: str, vault: tuple[str, str], gateway: tuple[str, str], rounds: int) -> dict[str, float]:
+    async def call(server: tuple[str, str], key: str, count: int = 0) -> Call:
+        body: object = {"batch_input": [PLAINTEXT] * count} if count else PLAINTEXT
+        made = await Call(*server, f"encrypt/{key}", body).data()
+        if operation == "decrypt":
+            items = [{"ciphertext": each["ciphertext"]} for each in made.get("batch_results", [made])]
+            body = {"batch_input": items} if count else items[0]
+        return Call(*server, f"{operation}/{key}", body)
+
+    single = {
+        "vault": await call(vault, "app"),
+        "reuse": await call(gateway, "reused"),
+        "quorum": await call(gateway, "app"),
+    }
+    batch = await call(gateway, "app", BATCH)
+    samples: dict[str, list[float]] = {}
+    for _ in range(rounds):
+        for name, each in single.items():
+            samples.setdefault(f"{name}_median_ms", []).append(1000 * median(await each.repeat(0.5)))
+            samples.setdefault(f"{name}_per_second", []).append(await each.rate(CALLERS, 1))
+        samples.setdefault("batch_keys_per_second", []).append(BATCH * await batch.rate(1, 1))
+    found = {name: median(values) for name, values in samples.items()}
+    return found | {
+        "latency_ratio": found["reuse_median_ms"] / found["vault_median_ms"],
+        "rate_ratio": found["reuse_per_second"] / found["vault_per_second"],
+        "batch_ratio": found["batch_keys_per_second"] / found["vault_per_second"],
+    }
+
+
+async def _flood(gateway: tuple[str, str]) -> dict[str, int]:
+    """As many callers as fit send the largest requests at once. Returns how often each status came."""
+    large = {"plaintext": b64(bytes(MAX_BODY * 3 // 4 - 100))}
+    bodies = large, {"batch_input": [PLAINTEXT] * BATCH}, PLAINTEXT
+    calls = [Call(*gateway, "encrypt/app", body) for body in bodies]
+    statuses: Counter[str] = Counter()
+
+    async def one(call: Call) -> None:
+        status = "200"
+        try:
+            await call.repeat(0)
+        except (ConnectionError, EOFError) as error:
+            status = error.args[0] if len(str(error.args[0])) == 3 else "closed"
+        statuses[str(status)] += 1
+
+    for call in calls:
+        await asyncio.gather(*(one(call) for _ in range(MAX_CONNECTIONS - 12)))
+    await asyncio.gather(*(one(calls[each % 3]) for each in range(MAX_CONNECTIONS - 12)))
+    return dict(statuses)
+
+
+def _mib(pid: int, name: str) -> float:
+    return int(Path(f"/proc/{pid}/status").read_text().partition(f"{name}:")[2].split()[0]) / 1024
+
+
+def measure(scratch: Path, rounds: int = 5) -> dict[str, object]:
+    if shutil.which("vault", path=PATH) is None:
+        return {"skipped": "needs Vault: scripts/interop_programs.sh vault"}
+    config = scratch / "gateway.toml"
+    config.write_text('[keys.reused]\nkey = "app"\nclassification = "research"\nreuse = "1h"\n')
+    token = allow(config, "bench", "app", "reused")
+    found: dict[str, object] = {
+        "target": "latency_ratio at most 1; rate_ratio and batch_ratio at least 1; peak_mib under 150"
+    }
+    with (
+        key_service(scratch, "app", spawn=subprocess.Popen, make=create) as running,
+        Gateway(running, config, "--timeout=60s", spawn=subprocess.Popen) as gateway,
+        real_vault(scratch, "app") as root,
+    ):
+        own, real = (gateway.url, token), (str(root.base_url), limited_token(root, "app"))
+        pid = gateway.process.pid
+        memory = {"idle_mib": _mib(pid, "VmRSS"), "peak_of_start_mib": _mib(pid, "VmHWM")}
+        for operation in ("encrypt", "decrypt"):
+            found[operation] = asyncio.run(_compare(operation, real, own, rounds))
+        memory |= {"after_rounds_mib": _mib(pid, "VmRSS"), "vault_mib": _mib(root.pid, "VmRSS")}
+        found["flood"] = asyncio.run(_flood(own))
+        found["memory"] = memory | {"peak_mib": _mib(pid, "VmHWM")}
+    return found
