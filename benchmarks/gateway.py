@@ -1,8 +1,8 @@
 """Measures the gateway beside a real Vault with a file audit device. Both write each call to a file.
 
 The same callers send the same requests to both, in alternating rounds: 32 bytes, on connections that stay open. Vault
-keeps its keys in memory, and the gateway asks a "3 of 5" cluster on the same machine. Memory is the gateway's peak since
-its start, and includes a flood of large requests.
+keeps its keys in memory, and the gateway asks a "3 of 5" cluster on the same machine. Memory is the peak since the
+start, and includes a flood of large requests.
 """
 
 from __future__ import annotations

@@ -8,7 +8,9 @@ from types import SimpleNamespace
 import httpx
 import hvac
 import pytest
+import tink
 import yaml
+from tink import aead
 from tink.integration import hcvault
 
 from keyquorum_local.cluster import Process
@@ -213,9 +215,6 @@ def test_hvac(scene, python_client):
 
 
 def test_tink_wraps_its_data_keys(python_client):
-    import tink
-    from tink import aead
-
     aead.register()
     remote = hcvault.new_aead("transit/keys/app", python_client)
     envelope = aead.KmsEnvelopeAead(aead.aead_key_templates.AES256_GCM, remote)
@@ -304,5 +303,6 @@ def test_a_real_vault_answers_with_the_same_statuses_and_shapes(scene, tmp_path)
     with real_vault(tmp_path, "app") as root:
         real = answers(str(root.base_url).rstrip("/"), limited_token(root, "app", "missing"))
     own = answers(scene.gateway.url, scene.token)
+    assert (own.pop("no JSON")[0], real.pop("no JSON")[0]) == (400, 500)  # clients would repeat a 500
     assert {name: (own[name], real[name]) for name in real if own[name] != real[name]} == {}
     assert {status for status, _ in real.values()} == {200, 207, 400, 403, 404}

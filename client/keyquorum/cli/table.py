@@ -295,7 +295,6 @@ PROGRAM = Program(
                 ),
                 "grant": _GRANT,
                 "service": _SERVICE,
-                "gateway": _GATEWAY,
                 "prepare": _PREPARE,
                 "worker": _WORKER,
                 "console": Command(
@@ -310,6 +309,7 @@ PROGRAM = Program(
             {
                 "secret": _SECRET,
                 "approval": _APPROVAL,
+                "gateway": _GATEWAY,
             },
             folded=True,
         ),

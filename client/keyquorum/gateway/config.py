@@ -8,13 +8,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.release.slots import Scope
-
 from keyquorum.cluster.arguments import seconds, unix_time
 from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.release.slots import Scope
 
 __all__ = ["ACTIONS", "MAX_CONFIG", "Caller", "GatewayConfig", "KeySettings", "parse_config", "token_digest"]
 

@@ -9,12 +9,11 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from keyquorum_core.release.ciphertext import epoch_of
-
 from keyquorum.data.small.cipher import AsyncCipher
 from keyquorum.gateway.calls import Metrics, typed
 from keyquorum.gateway.config import MAX_CONFIG, GatewayConfig, KeySettings, parse_config
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 

@@ -14,12 +14,12 @@ from typing import Any, Final
 
 import grpc
 import grpc.aio
-from keyquorum_core.release.ciphertext import OVERHEAD, epoch_of
 
 from keyquorum.gateway.calls import Call, CallLog, status_of, typed
 from keyquorum.gateway.keys import Keyring, ServedKey
 from keyquorum.gateway.sockets import clear_socket
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+from keyquorum_core.release.ciphertext import OVERHEAD, epoch_of
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as pb
 from keyquorum_protos.v1 import kubernetes_kms_pb2_grpc as rpc
 

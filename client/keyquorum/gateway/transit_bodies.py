@@ -8,11 +8,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.release.ciphertext import epoch_of
-
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
+from keyquorum_core.release.ciphertext import epoch_of
 
 __all__ = ["MAX_BATCH", "Item", "TransitRequest", "ciphertext_members", "read_request"]
 

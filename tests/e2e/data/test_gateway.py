@@ -1,15 +1,17 @@
 """Real gateways in front of a real "3 of 5" cluster. tests/interop has the tests with other people's programs."""
 
+import json
 import os
 import re
 import signal
+import socket as sockets
 import threading
 from base64 import b64decode
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
 from types import SimpleNamespace
 
 import grpc
-import httpx
 import pytest
 
 from keyquorum.gateway.callers import remove_caller
@@ -257,18 +259,20 @@ def test_two_gateways_share_a_key_and_a_kill_loses_no_ciphertext(scene, tmp_path
     handed_out, stop = {}, threading.Event()
     socket = tmp_path / "transit.sock"
 
-    def write(number):
-        headers = {"X-Vault-Token": scene.token}
-        with httpx.Client(transport=httpx.HTTPTransport(uds=str(socket)), headers=headers, timeout=60) as client:
-            while not stop.wait(0.02):
-                plaintext = b64(os.urandom(8))
-                try:
-                    answer = client.put("http://gateway/v1/transit/encrypt/app", json={"plaintext": plaintext})
-                except httpx.TransportError:
-                    continue
-                handed_out[answer.json()["data"]["ciphertext"]] = plaintext
+    def write():
+        while not stop.wait(0.02):
+            plaintext, body = b64(os.urandom(8)), None
+            with suppress(OSError, HTTPException), closing(HTTPConnection("gateway")) as connection:
+                connection.sock = sockets.socket(sockets.AF_UNIX)
+                connection.sock.connect(str(socket))
+                request = json.dumps({"plaintext": plaintext})
+                connection.request("PUT", "/v1/transit/encrypt/app", request, {"X-Vault-Token": scene.token})
+                with connection.getresponse() as answer:
+                    body = answer.read()
+            if body is not None:
+                handed_out[json.loads(body)["data"]["ciphertext"]] = plaintext
 
-    writers = [threading.Thread(target=write, args=[each]) for each in range(3)]
+    writers = [threading.Thread(target=write) for _ in range(3)]
     with own_gateway(scene, tmp_path, f"--listen=unix:{socket}") as gateway:
         for each in writers:
             each.start()

@@ -13,7 +13,7 @@ ROOT_TOKEN = "dummy"
 
 
 def run(folder, name, *arguments, fails=False, **variables):
-    """Runs vault, sops or tofu in ``folder``. Returns its output, or its errors if it must fail."""
+    """Runs vault, sops or tofu in ``folder``. Returns its output, with its errors if it must fail."""
     done = subprocess.run(
         [program(name), *map(str, arguments)],
         cwd=folder,
@@ -24,7 +24,7 @@ def run(folder, name, *arguments, fails=False, **variables):
         check=False,
     )
     assert bool(done.returncode) == fails, done.stdout + done.stderr
-    return done.stderr if fails else done.stdout
+    return done.stdout + done.stderr if fails else done.stdout
 
 
 def seal_status(url):

@@ -2,7 +2,6 @@
 
 import json
 import os
-import re
 import subprocess
 from base64 import b64encode
 from contextlib import contextmanager
@@ -23,12 +22,8 @@ def b64(data):
 
 @contextmanager
 def key_service(folder, *keys, spawn=forked.Popen, make=lay_out):
-    """A "3 of 5" cluster with these keys, and a quota that is no obstacle."""
+    """A "3 of 5" cluster with these keys."""
     layout = make(folder / "cluster")
-    for name, _ in layout.custodians:
-        config = layout.custodian(name) / "custodian.toml"
-        text = re.sub(r"(?m)^releases_per_owner_per_hour.*\n", "", config.read_text())
-        config.write_text(f"releases_per_owner_per_hour = 1000000000\n{text}")
     cluster = Cluster(layout, spawn=spawn)
     cluster.start([*cluster.custodians.values(), cluster.coordinator])
     try:
