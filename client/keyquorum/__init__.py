@@ -16,6 +16,7 @@ docs/client.md explains them.
 
 - ``cli``: the ``keyquorum`` command
 - ``console``: the web console
+- ``gateway``: serves keys to programs for Vault and Kubernetes
 - ``functions``: runs Python functions as jobs
 - ``prepare``: removes or protects sensitive data before a job uses it
 - ``sync``: the synchronous client
