@@ -145,7 +145,7 @@ class AsyncMethods:
 
     async def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
-        ``after``."""
+        ``after``. Jobs of an earlier identity with the owner's name are left out."""
         return await self._jobs.jobs(limit=limit, after=after)
 
     async def logs(

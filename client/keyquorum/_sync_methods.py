@@ -149,7 +149,7 @@ class SyncMethods(ABC):
 
     def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
-        ``after``."""
+        ``after``. Jobs of an earlier identity with the owner's name are left out."""
         return self._run(self._async.jobs(limit=limit, after=after))
 
     def logs(

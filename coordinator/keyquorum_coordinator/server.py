@@ -24,6 +24,7 @@ from grpc_reflection.v1alpha import reflection
 
 from keyquorum_coordinator import __version__, migrations
 from keyquorum_coordinator.api.access import JobRequests
+from keyquorum_coordinator.api.acting import Acting
 from keyquorum_coordinator.api.agents import AGENT_ROLES, AgentsService
 from keyquorum_coordinator.api.call_limits import CallLimits
 from keyquorum_coordinator.api.certificate_watch import CertificateWatch
@@ -335,6 +336,7 @@ class CoordinatorServer:
             observe=self.metrics.observe_call,
             report=report,
             admit=self.callers.admit,
+            acting=Acting(self.withdrawals.heirs),
         )
         limits = CallLimits(
             _MAX_CALLS,
@@ -350,7 +352,7 @@ class CoordinatorServer:
                 self.fanout,
                 self.database,
                 self._clock,
-                self.job_requests.withdrawals.check_owner,
+                self.job_requests.withdrawals.check_signer,
                 self.tending.notices.changed,
             ),
             server,

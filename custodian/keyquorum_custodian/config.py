@@ -41,6 +41,7 @@ class CustodianConfig:
     - ``max_cosignature_age``: how long a quorum's cosignatures vouch for the ledger.
     - ``max_decision_age``: how long the cosignatures of a deciding set, or of enough independent witnesses, show that
       the ledger has no other history.
+    - ``waiting_period``: how long a transfer of an owner's name, or a release of epochs, waits in public.
     - ``pkcs11_module``: the absolute path of the library for the token that seals the keystore; empty without a token.
     - ``attestation_services``: the services whose tokens a worker needs in addition to its evidence.
     """
@@ -67,6 +68,7 @@ class CustodianConfig:
     shutdown_grace: int = 10
     pkcs11_module: str = ""
     attestation_services: tuple[Service, ...] = ()
+    waiting_period: int = 7 * 86400
 
     def path(self, name: str) -> Path:
         """The path of a file in the custodian's folder."""
@@ -124,6 +126,7 @@ def parse_config(data: bytes, directory: Path) -> CustodianConfig:
         ("releases_per_owner_per_hour", 1, 10**9),
         ("max_cosignature_age", 30, 86400),
         ("max_decision_age", 60, 30 * 86400),
+        ("waiting_period", 1, 366 * 86400),
         ("shutdown_grace", 0, 600),
     ):
         if name in fields:
@@ -172,6 +175,7 @@ def render_config(config: CustodianConfig) -> str:
         f"releases_per_owner_per_hour = {config.releases_per_owner_per_hour}\n"
         f"max_cosignature_age = {config.max_cosignature_age}\n"
         f"max_decision_age = {config.max_decision_age}\n"
+        f"waiting_period = {config.waiting_period}\n"
         f"shutdown_grace = {config.shutdown_grace}\n"
         f'pkcs11_module = "{check_module(config.pkcs11_module)}"\n'
     ) + "".join(map(_render_service, config.attestation_services))

@@ -17,12 +17,15 @@ from functools import cache, partial
 from pathlib import Path
 
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.changes import transfers
+from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.collateral.bundle import Signers
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.ledger.witness_keys import witness_name
+from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_core.policy.facts import QuorumFacts, Seat
@@ -45,6 +48,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore
+from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
 from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.legacy.upgrade import served_before
@@ -67,6 +71,7 @@ from keyquorum_custodian.transitions.rosters import Rosters, keep_handover
 from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
+from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.data_notices import DataNotices
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.members import require_member
@@ -107,6 +112,8 @@ class Node:
     withdrawn: Withdrawn
     gate: Gate
     owners: Owners
+    control: Control
+    waiting: WaitingPeriods
     data_notices: DataNotices
     ceremonies: Ceremonies
     consents: OpenConsents
@@ -214,8 +221,8 @@ class Node:
         return out + self.bulletins.warnings() + self.ledger_documents.warnings() + self.collateral.warnings()
 
     def ledger_warnings(self) -> list[str]:
-        """The warnings about erasures, rosters, new ledgers and an older disk. The operators see them too."""
-        found = self.consents.warnings() + self.witness.warnings() + self.rosters.warnings()
+        """Warnings about waiting changes, erasures, rosters, new ledgers and an older disk. Operators see them."""
+        found = self.waiting.warnings() + self.consents.warnings() + self.witness.warnings() + self.rosters.warnings()
         return found + (self.decisions.warnings() if self.decisions else [])
 
     def close(self) -> None:
@@ -325,11 +332,15 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     withdrawn = Withdrawn(bulletins, leases, store, older_list.require_known)
     canary = Canary()
     owners = Owners(config.path(config.owners), partial(require_member, bulletins))
+    control = Control(owners, reader.changes)
+    waiting = WaitingPeriods(store, reader, steady, config.waiting_period)
+    _vouch_for_transfers(waiting, control, withdrawn)
     gate = Gate(
         config.id,
         roster_expires_at=roster.expires_at,
         owners=owners,
-        delegates=Delegates(config.id, reader.changes, owners, bulletins, cache(store.recipient)),
+        delegates=Delegates(config.id, reader.changes, control, bulletins, cache(store.recipient)),
+        control=control,
         epochs=epochs,
         canary=canary,
         leases=leases,
@@ -367,7 +378,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     ceremonies = Ceremonies(ceremony_seat, policy, config.auto_approve)
     notices = DataNotices(
         store,
-        owners,
+        control,
         withdrawn.current,
         cluster=config.cluster,
         ledger_decides=bool(roster.cluster_id),
@@ -415,6 +426,8 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         withdrawn=withdrawn,
         gate=gate,
         owners=owners,
+        control=control,
+        waiting=waiting,
         data_notices=notices,
         ceremonies=ceremonies,
         consents=consents,
@@ -428,6 +441,19 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         clock=clock,
         started_at=now,
     )
+
+
+def _vouch_for_transfers(waiting: WaitingPeriods, control: Control, withdrawn: Withdrawn) -> None:
+    def require_standing(change: Bulletin) -> None:
+        found, revocations = Transfer.read(change), withdrawn.current()
+        # The coordinator could keep a revocation out of the ledger. This custodian's admin can install it by hand.
+        revocations.require_standing("owner", found.heir_fingerprint)
+        if not found.by_operators:
+            revocations.require_standing("owner", found.identity.fingerprint)
+
+    waiting.to_begin[transfers.KIND] = lambda change: control.require_credible(Transfer.read(change))
+    waiting.to_end[transfers.KIND] = require_standing
+    waiting.words[transfers.KIND] = lambda change: Transfer.read(change).words()
 
 
 def _say(alarm: Alarm) -> None:

@@ -11,4 +11,5 @@
 - ``arguments``: converts the arguments of the client's methods
 - ``opened``: coroutines that are also context managers
 - ``progress``: progress reports of long operations
+- ``heirs``: what the caller has inherited
 """

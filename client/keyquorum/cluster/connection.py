@@ -31,6 +31,7 @@ from keyquorum_protos.v1 import sealing_pb2_grpc as sealing_rpc
 from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.claimed import Claimed
 from keyquorum_runtime.rpc.errors import busy
+from keyquorum_runtime.rpc.guard import ACTS_FOR_KEY
 from keyquorum_runtime.rpc.retry import BROKEN, Backoff, may_pass
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.connections import dns_name
@@ -120,6 +121,8 @@ class Connection(CoordinatorConnection):
         )
         super().__init__(tls)
         channel = self.channel
+        if profile.owner is not None and profile.owner.actor and files is profile.owner.tls:
+            channel.metadata = ((ACTS_FOR_KEY, profile.owner.name),)
         self.cluster = rpc.ClusterStub(channel)
         self.keys = rpc.KeysStub(channel)
         self.sealing = sealing_rpc.SealingStub(channel)

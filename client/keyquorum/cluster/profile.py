@@ -19,6 +19,8 @@ earlier rosters, which verify the keys that were made under them::
     tls_certificate = "alice-cert.pem"
     tls_key = "alice-key.pem"
 
+With ``acts_for = "NAME"`` in that section, or the variable ``KEYQUORUM_FOR``, the owner acts for another name.
+
 An operator has a section ``[operator]`` with the same members. A profile needs at least one of the two sections. To run
 drills, add ``drill = "drill.pub.json"``: the coordinator's drill identity, which must have signed each drill report.
 """
@@ -38,6 +40,7 @@ from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.files.profiles import find_profile
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import (
@@ -57,6 +60,7 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 
 __all__ = ["Principal", "Profile", "follow_profile", "load_profile", "pins_of"]
 
+ACTS_FOR_VARIABLE = "KEYQUORUM_FOR"
 ROSTERS = "rosters"
 """The folder with earlier versions of the roster, next to the current one."""
 
@@ -69,6 +73,8 @@ class Principal:
     name: str
     key_file: Path
     tls: TlsFiles
+    actor: str = ""
+    """The name in the key file and the certificate, if the caller acts for the owner ``name``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -270,7 +276,12 @@ def _principal(fields: Fields, role: str, base: Path) -> Principal | None:
     name = section.text("name", max_length=64)
     key_file = base / section.text("key", max_length=4096)
     paths = [base / section.text(member, max_length=4096) for member in ("tls_certificate", "tls_key")]
+    acts_for = section.text("acts_for", max_length=64) if role == "owner" and "acts_for" in section else ""
     section.done()
     files = TlsFiles([(paths[0], paths[1])], f"{role} {name}")
     files.look()
-    return Principal(role, name, key_file, files)
+    acts_for = os.environ.get(ACTS_FOR_VARIABLE, acts_for) if role == "owner" else ""
+    if acts_for in ("", name):
+        return Principal(role, name, key_file, files)
+    check(PRINCIPAL, acts_for, f"name to act for ({ACTS_FOR_VARIABLE}, or acts_for in the profile)")
+    return Principal(role, acts_for, key_file, files, name)

@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
 from typing import Self
@@ -18,6 +19,7 @@ from keyquorum.cluster.keys import KeyRecord, MadeFor
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.candidates import Candidate
 from keyquorum_core.release.answers import Answers
@@ -51,6 +53,7 @@ class Session:
         self._unlocked: dict[str, LoadedKeys] = {}
         self._unlocking = asyncio.Lock()  # simultaneous calls ask for the passphrase once
         self.certificates: dict[str, KeyRecord] = {}  # verified epochs, by the digest of their certificate
+        self.inherited: set[PublicIdentity] = set()  # retired identities whose heir the owner is
 
     async def __aenter__(self) -> Self:
         return self
@@ -95,9 +98,9 @@ class Session:
         async with self._unlocking:
             if role not in self._unlocked:
                 principal = self.profile.principal(role)
-                self._unlocked[role] = await asyncio.to_thread(
-                    unlock, principal.key_file, role, principal.name, self._passphrase
-                )
+                holder = principal.actor or principal.name
+                keys = await asyncio.to_thread(unlock, principal.key_file, role, holder, self._passphrase)
+                self._unlocked[role] = replace(keys, name=principal.name)
         return self._unlocked[role]
 
     async def other_operator(self, key_file: Path) -> LoadedKeys:

@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final, TypeVar
 
 from keyquorum.cluster.changes import Changes, Reading, in_words
+from keyquorum.cluster.heirs import earlier_identities, is_own
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.changes.owner_value import PATIENCE
@@ -27,6 +28,7 @@ from keyquorum_core.changes.owners import (
 )
 from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
@@ -97,7 +99,7 @@ class Listing:
     async def grant(self, header: DataSetHeader, grant: Grant) -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids
         of those that it replaced."""
-        new, mark, replaced = ListedGrant.of(grant), ended(self._owner.identity.public, grant.id), list[str]()
+        new, mark, replaced = ListedGrant.of(grant), ended(header.description.owner_identity, grant.id), list[str]()
 
         def change(value: DataSetValue, reading: Reading) -> DataSetValue:
             # Approving a request again gives the same grant.
@@ -116,6 +118,8 @@ class Listing:
         """Withdraw one grant or service. Raises ``NO_QUORUM`` unless every custodian states it."""
         value = Withdrawal(owner=self._owner.name, identity=self._owner.identity.public, ends=(listed_id,))
         await self._withdraw(value, int(self._session.clock()), what)
+        for identity in await self._inherited():
+            await self._withdraw(replace(value, identity=identity), int(self._session.clock()), what)
 
     # -- services ------------------------------------------------------------------------------------------------------
 
@@ -135,11 +139,18 @@ class Listing:
 
     async def services(self, name: str) -> tuple[ListedService, ...]:
         """The services of this name that are listed and not withdrawn, also those whose date has passed."""
-        empty, identity = self._services(name), self._owner.identity.public
+        found = list[ListedService]()
+        for identity in (self._owner.identity.public, *await self._inherited()):
+            found += await self._services_in(replace(self._services(name), identity=identity))
+        return tuple(found)
+
+    async def _services_in(self, empty: ServiceValue) -> tuple[ListedService, ...]:
+        name, identity = empty.name, empty.identity
         reading = await self._changes.read([empty.topic, withdrawn(identity, name)], contents=True)
         until = int(reading.statements.newest(withdrawn(identity, name)).means or 0)
-        listed = [each for each in self._value(empty, reading).services if each.issued_at > until]
-        if not listed:
+        value = self._value(empty, reading)
+        listed = [each for each in value.services if each.issued_at > until]
+        if not listed or value.owner != empty.owner:
             return ()
         marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
         return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
@@ -150,9 +161,11 @@ class Listing:
         Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
         what, now = f"the end of the earlier versions of service {name}", int(self._session.clock())
         value = Withdrawal(owner=self._owner.name, identity=self._owner.identity.public, ends=tuple(sorted(ids)))
-        found = await self._changes.enter(await self._sign(value, now, "", 0), restricts=True)
-        if found.outcome not in (Outcome.IN_FORCE, Outcome.DECIDED):
-            raise _unconfirmed(what, found, "The new version is in force. Repeat the command to end the others.")
+        for identity in (value.identity, *await self._inherited()):
+            content = await self._sign(replace(value, identity=identity), now, "", 0)
+            found = await self._changes.enter(content, restricts=True)
+            if found.outcome not in (Outcome.IN_FORCE, Outcome.DECIDED):
+                raise _unconfirmed(what, found, "The new version is in force. Repeat the command to end the others.")
 
         def change(value: ServiceValue, _: Reading) -> ServiceValue | None:
             kept = tuple(each for each in value.services if each.id not in ids)
@@ -162,8 +175,23 @@ class Listing:
 
     async def end_services(self, name: str) -> bool:
         """Withdraw all services of this name, as :meth:`end`. Returns whether the ledger ever listed one."""
-        empty, what = self._services(name), f"service {name}"
-        value = Withdrawal(owner=self._owner.name, identity=self._owner.identity.public, service=name)
+        own, listed = self._services(name), False
+        # An heir has one list for each service's name, whichever owner's name it acts under.
+        if not self._session.profile.principal("owner").actor or await self._has_list(own):
+            listed = await self._end_services(own)
+        for identity in await self._inherited():
+            listed |= await self._end_services(replace(own, identity=identity))
+        return listed
+
+    async def _has_list(self, empty: ServiceValue) -> bool:
+        value = self._value(empty, await self._changes.read([empty.topic], contents=True))
+        return value.owner == empty.owner and bool(value.services)
+
+    async def _end_services(self, empty: ServiceValue) -> bool:
+        value, what = (
+            Withdrawal(owner=empty.owner, identity=empty.identity, service=empty.name),
+            f"service {empty.name}",
+        )
         now = int(self._session.clock())
         # This comes first, because it needs nothing from the coordinator.
         await self._withdraw(value, now, what)
@@ -185,8 +213,15 @@ class Listing:
     # -- inside --------------------------------------------------------------------------------------------------------
 
     def _data_set(self, header: DataSetHeader) -> DataSetValue:
-        owner = self._owner
-        return DataSetValue(owner=owner.name, identity=owner.identity.public, name=header.description.name, digest="")
+        about = header.description
+        return DataSetValue(owner=self._owner.name, identity=about.owner_identity, name=about.name, digest="")
+
+    async def _inherited(self) -> list[PublicIdentity]:
+        return [
+            each
+            for each in await earlier_identities(self._changes, self._owner.name)
+            if await is_own(self._session, each)
+        ]
 
     def _services(self, name: str) -> ServiceValue:
         return ServiceValue(owner=self._owner.name, identity=self._owner.identity.public, name=name)
@@ -227,6 +262,8 @@ class Listing:
                 if found is not None and newest == replaces:
                     break
                 before = self._value(empty, reading)
+                if before.owner != empty.owner:
+                    before = _for_other_name(before, empty, reading)
                 if (value := change(before, reading)) is None:
                     # The command may be repeated because the end of some grants was not confirmed.
                     if self._fork_could_keep_grants(empty, before, reading):
@@ -257,6 +294,19 @@ class Listing:
     async def _sign(self, value: OwnerValue, now: int, replaces: str, last_moment: int) -> bytes:
         roster = self._session.profile.roster
         return await asyncio.to_thread(value.signed, self._owner.identity, roster, now, replaces, last_moment)
+
+
+def _for_other_name(before: _Value, empty: _Value, reading: Reading) -> _Value:
+    """An heir has one topic for each name of a data set or service, whichever owner's name it acts under."""
+    if isinstance(before, DataSetValue):
+        in_use = bool(before.digest)
+    else:
+        until = int(reading.statements.newest(withdrawn(before.identity, before.name)).means or 0)
+        in_use = any(each.issued_at > until for each in before.services)
+    if in_use:
+        message = f"you already use the name {before.name} as {before.owner}"
+        raise StateError(Reason.EXISTS, message, next_step="Choose another name.")
+    return empty
 
 
 def _ends_grants(before: OwnerValue, after: OwnerValue) -> bool:

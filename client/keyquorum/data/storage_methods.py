@@ -81,10 +81,11 @@ class StorageMethods:
         is false, a grant in force is such a reason too.
         """
         store = Store(self._session)
-        entry = await store.get(name)
+        entry = await store.get(name, earlier=True)
         if not force:
             await require_unused(store.connection, entry.header, also_grants=not end_grants)
-        if (listing := await Listing.of(self._session)) is not None:
+        # Custodians open nothing of an earlier identity, and only that identity could change its list.
+        if not entry.facts.earlier_identity and (listing := await Listing.of(self._session)) is not None:
             await listing.remove(entry.header, by_name=name == entry.facts.name)
         await store.remove(entry.header)
         return entry.facts

@@ -7,9 +7,11 @@ from collections.abc import AsyncGenerator, Collection
 from dataclasses import asdict, dataclass
 from typing import Final
 
+from keyquorum.cluster.heirs import is_own, order_deletion, require_own
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing, require_meant
 from keyquorum.data.notices import notify, track
+from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -40,6 +42,9 @@ class DataSet:
     purposes: tuple[str, ...]
     complete: bool
     created_at: int
+    earlier_identity: str = ""
+    """The fingerprint of an earlier identity with the owner's name, if that one has sealed the data and has not
+    transferred it. The owner can then only remove it."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
@@ -62,10 +67,13 @@ class Store:
         self.connection = session.connection("owner")
         self._stub = DataStoreStub(self.connection.channel)
 
-    async def get(self, name: str) -> Entry:
-        """The data set with this name or digest. Raises ``NOT_FOUND``."""
+    async def get(self, name: str, *, earlier: bool = False) -> Entry:
+        """The data set with this name or digest. With ``earlier``, it can be of an earlier identity with the owner's
+        name. Raises ``NOT_FOUND``."""
         name = name.removeprefix("sha256:")
-        return await self._open(await self.connection.unary(self._stub.Get, pb.DataSetName(name=name)), name)
+        return await self._open(
+            await self.connection.unary(self._stub.Get, pb.DataSetName(name=name)), name, earlier=earlier
+        )
 
     async def meant(self, name: str) -> Entry:
         """As :meth:`get`, but a quorum must confirm what a name means."""
@@ -75,13 +83,13 @@ class Store:
         return entry
 
     async def entries(self) -> AsyncGenerator[Entry]:
-        """All data sets, by name."""
+        """All data sets, by name. Those of earlier identities with the owner's name are among them."""
         request, seen = pb.ListDataSetsRequest(), set()
         while True:
             page = await self.connection.unary(self._stub.List, request)
             for message in parts(page, lambda each: each.data_sets):
-                entry = await self._open(message)
-                request.after = entry.facts.name
+                entry = await self._open(message, earlier=True)
+                request.after = entry.facts.digest if hint(message).listed_as else entry.facts.name
                 if request.after in seen:
                     raise RefusedError(Reason.STATE, "the coordinator repeats a page of the list of data sets")
                 seen.add(request.after)
@@ -95,7 +103,9 @@ class Store:
         A header that was ``rewrapped`` may be the only one. If the ledger decides, it is stored only after a quorum has
         confirmed that its epoch is needed. Raises as :func:`notify` then."""
         await self._check_own(header)
-        confirmed = set[int]()
+        confirmed, own = set[int](), (await self._session.unlocked("owner")).identity
+        if header.signer in self._session.inherited:
+            header = await asyncio.to_thread(header.signed_by, own)  # a retired identity can store nothing
         if rewrapped and self._session.changes("owner") is not None:
             await notify(self._session, header.key_id, header.epoch, REGISTER, [_file_id(header)])
             confirmed.add(header.epoch)
@@ -129,7 +139,7 @@ class Store:
         return entry
 
     async def remove(self, header: DataSetHeader) -> None:
-        name = pb.DataSetName(name=header.digest)
+        name = pb.DataSetName(name=header.digest, deletion=await order_deletion(self._session, DATA_SET, header.digest))
         try:
             ignored(await self.connection.unary(self._stub.Remove, name, timeout=_LISTING_SECONDS))
         except StateError as error:
@@ -142,19 +152,29 @@ class Store:
 
     async def _check_own(self, header: DataSetHeader) -> None:
         about, owner = header.description, await self._session.unlocked("owner")
-        if about.owner_identity != owner.identity.public:
+        if not await is_own(self._session, about.owner_identity):
+            who = f"an earlier identity of {owner.name}" if about.owner == owner.name else "another owner"
+            step = f"Seal the data again. `keyquorum data remove {header.digest}` deletes a stored copy."
             raise RefusedError(
                 Reason.UNKNOWN_OWNER,
-                f"another owner has sealed the data set {about.name}",
+                f"{who} has sealed the data set {about.name}",
                 expected=f"{owner.name} ({owner.identity.public.fingerprint[:16]})",
                 actual=f"{about.owner} ({about.owner_identity.fingerprint[:16]})",
+                next_step=step
+                if about.owner == owner.name
+                else f"An heir acts for it with KEYQUORUM_FOR={about.owner}.",
             )
+        await require_own(self._session, header)
 
-    async def _open(self, claimed: Claimed[pb.StoredDataSet], wanted: str | None = None) -> Entry:
+    async def _open(
+        self, claimed: Claimed[pb.StoredDataSet], wanted: str | None = None, *, earlier: bool = False
+    ) -> Entry:
         message = to_verify(claimed)
         header = await asyncio.to_thread(DataSetHeader.open, message.header)
-        await self._check_own(header)
-        about = header.description
+        about, own_name = header.description, (await self._session.unlocked("owner")).name
+        is_earlier = earlier and about.owner == own_name and not await is_own(self._session, about.owner_identity)
+        if not is_earlier:
+            await self._check_own(header)
         if wanted not in (None, header.digest, about.name):
             raise RefusedError(
                 Reason.DIGEST, "the coordinator sent another data set", expected=wanted, actual=about.name
@@ -171,6 +191,7 @@ class Store:
             purposes=about.purposes,
             complete=message.complete,
             created_at=min(message.created_at, LAST_SECOND),
+            earlier_identity=about.owner_identity.fingerprint if is_earlier else "",
         )
         return Entry(header, facts)
 

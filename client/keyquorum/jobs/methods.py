@@ -16,6 +16,7 @@ from typing import Any
 from keyquorum.cluster.arguments import Duration, JobId, Time, command, job_id_of, seconds, unix_time, words
 from keyquorum.cluster.asking import gather
 from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.heirs import order_deletion
 from keyquorum.cluster.keys import KeyRecord, MadeFor
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
@@ -48,6 +49,7 @@ from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
 from keyquorum.jobs.watching import events_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.datasets.deletion import JOB
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.derivation import Combination, DerivedKey
@@ -242,8 +244,8 @@ class JobMethods:
 
     async def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
-        ``after``."""
-        owner = (await self._session.unlocked("owner")).identity.public
+        ``after``. Jobs of an earlier identity with the owner's name are left out."""
+        owner = await self._session.unlocked("owner")
         return await list_jobs(self._session.connection("owner"), owner, limit, job_id_of(after) if after else "")
 
     async def logs(
@@ -282,7 +284,8 @@ class JobMethods:
         """
         job_id = job_id_of(job_id)
         connection = self._session.connection("owner")
-        answer = await connection.unary(connection.jobs.Delete, pb.GetJobRequest(job_id=job_id), timeout=120.0)
+        request = pb.GetJobRequest(job_id=job_id, deletion=await order_deletion(self._session, JOB, job_id))
+        answer = await connection.unary(connection.jobs.Delete, request, timeout=120.0)
         await asyncio.to_thread(self._cache.forget, job_id)
         return shown(answer).deleted
 

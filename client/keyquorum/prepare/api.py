@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterable
+from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -93,7 +94,9 @@ def prepare(
 
 def _owner(profile: Profile, passphrase: PassphraseSource) -> LoadedKeys:
     principal = profile.principal("owner")
-    return unlock(principal.key_file, "owner", principal.name, passphrase)
+    return replace(
+        unlock(principal.key_file, "owner", principal.actor or principal.name, passphrase), name=principal.name
+    )
 
 
 def _keys(

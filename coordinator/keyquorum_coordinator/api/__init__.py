@@ -15,4 +15,5 @@
 - ``cluster_status``: the answer to `keyquorum cluster status`
 - ``reviews``: requests for grants, held results and decisions
 - ``changes``: entering changes in the ledger, and statements about them
+- ``acting``: under which owner's name a caller acts
 """

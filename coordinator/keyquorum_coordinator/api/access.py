@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
 from typing import TypeVar
@@ -46,6 +46,7 @@ from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
+from keyquorum_core.datasets import deletion
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.attachments import SHARED_KIND
@@ -193,10 +194,13 @@ class JobRequests:
             raise StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26])
         return job
 
-    async def delete(self, peer: Peer, job_id: str) -> bool:
-        """As :meth:`Retention.delete`. Raises ``REVOKED`` if the operators have revoked the job's owner."""
-        with suppress(StateError):  # the job may be deleted already
-            await self.withdrawals.check_owner(facts_of(await self.owned(peer, job_id)).manifest.owner_identity)
+    async def delete(self, peer: Peer, job_id: str, order: bytes) -> bool:
+        """As :meth:`Retention.delete`. Also raises the errors of :meth:`Withdrawals.check_deletion`."""
+        try:
+            owner = facts_of(await self.owned(peer, job_id)).manifest.owner_identity
+        except StateError:  # the job may be deleted already
+            return False
+        await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer.name, owner)
         return await self.retention.delete(peer.name, job_id)
 
     def waits_for(self, jobs: Sequence[StoredJob]) -> dict[str, str]:

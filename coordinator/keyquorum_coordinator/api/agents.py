@@ -15,11 +15,13 @@ from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, check, within
 from keyquorum_core.errors import KeyquorumError, RefusedError, StateError
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.service import MAX_BUNDLE
 from keyquorum_core.leaves.types import JobSubmitted
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.release.answers import by_custodian, in_words
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1 import services_pb2_grpc as rpc
@@ -70,10 +72,14 @@ class AgentsService(rpc.ServicesServicer):
         return await self._database.read(partial(services.page, peer_of(context).name, request.after, self._now()))
 
     async def Scale(self, request: pb.ScaleServiceRequest, context: _Context) -> pb.StoredService:
+        await self._job_requests.withdrawals.check_owner(await self._owner_of(request.service_id, context))
         change = partial(services.scale, peer_of(context).name, request.service_id, request.replicas, self._now())
         return await self._database.write(change)
 
     async def Revoke(self, request: pb.RevokeServiceRequest, context: _Context) -> RevokeGrantResponse:
+        owner = await self._owner_of(request.service_id, context)
+        GrantRevocation.open(request.signed.revocation, owner)
+        await self._job_requests.withdrawals.check_signer(owner)
         await self._database.write(partial(services.revoke, peer_of(context).name, request.service_id))
         return await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request.signed)
 
@@ -139,6 +145,9 @@ class AgentsService(rpc.ServicesServicer):
         agent = _agent(request.instance, context)
         await self._database.write(partial(places.leave, request.service_id, agent, why=request.why, now=self._now()))
         return pb.LeaveServiceResponse()
+
+    async def _owner_of(self, service_id: str, context: _Context) -> PublicIdentity:
+        return await self._database.read(partial(services.owner_of, peer_of(context).name, service_id))
 
     async def _job(self, reference: str, context: _Context) -> StoredJob:
         return await self._database.read(partial(services.as_job, reference, peer_of(context).name, self._now()))

@@ -14,7 +14,7 @@ from keyquorum_coordinator.ledger.approval_requests import approval_requests
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_core.changes import cancellations
+from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.owners import DataSetValue, Notice, Withdrawal, open_owners
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import ROSTER
@@ -33,14 +33,15 @@ CHANGE_ROLES: Final = {
     "/keyquorum.v1.Changes/Enter": frozenset({"owner", "operator"}),
     "/keyquorum.v1.Changes/State": frozenset({"owner", "operator", "worker"}),
 }
-_PUBLIC: Final = frozenset({ROSTER.kind})
+_PUBLIC: Final = frozenset({ROSTER.kind, transfers.KIND})
 """The kinds of changes that every caller may read."""
 _MAX_CONTENTS: Final = 32 << 20
 _Context = Any
 
 
 class ChangesService(rpc.ChangesServicer):
-    """``clock`` returns unix seconds. ``check_owner`` refuses a revoked owner. ``noticed`` follows each data notice."""
+    """``clock`` returns unix seconds. ``check_signer`` gets an owner and a signer, and refuses one that is revoked or
+    retired. ``noticed`` follows each data notice."""
 
     def __init__(
         self,
@@ -48,10 +49,10 @@ class ChangesService(rpc.ChangesServicer):
         fanout: Fanout,
         database: Database,
         clock: Callable[[], float],
-        check_owner: Callable[[PublicIdentity], Awaitable[None]],
+        check_signer: Callable[[PublicIdentity, PublicIdentity | None], Awaitable[None]],
         noticed: Callable[[], None] = lambda: None,
     ) -> None:
-        self._check_owner = check_owner
+        self._check_signer = check_signer
         self._noticed = noticed
         self._changes = changes
         self._fanout = fanout
@@ -61,6 +62,9 @@ class ChangesService(rpc.ChangesServicer):
     async def Enter(self, request: pb.EnterChangeRequest, context: _Context) -> pb.StateResponse:
         self._changes.require_deciding()
         peer, question = peer_of(context), read_question(request.question)
+        if (await asyncio.to_thread(peek_bulletin, request.content)).kind == transfers.KIND:
+            await self._enter_transfer(peer, request)
+            return await self._changes.ask(question)
         if peer.role == "owner":
             return await self._enter_owners(peer, request, question)
         # Every custodian stores even a void change permanently.
@@ -73,10 +77,9 @@ class ChangesService(rpc.ChangesServicer):
         self._require_cluster(change)
         if value.owner != peer.name:
             raise RefusedError(Reason.UNKNOWN_OWNER, "the change is another owner's", expected=peer.name)
-        if isinstance(value, Withdrawal):  # it is always valid
+        await self._check_signer(value.identity, value.signer)
+        if isinstance(value, Withdrawal):  # it needs no predecessor, so it is valid
             await self._database.write(partial(ended.withdraw, value, change.issued_at))
-        else:
-            await self._check_owner(value.identity)
         await self._changes.enter(request.content, restricts=request.restricts)
         answer = await self._changes.ask(question)
         if isinstance(value, Notice):
@@ -88,6 +91,15 @@ class ChangesService(rpc.ChangesServicer):
                 before = None if row is None else DataSetValue.of(row.content)
                 await self._database.write(partial(ended.replace_grants, before, value, int(self._clock())))
         return answer
+
+    async def _enter_transfer(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
+        change, found = await asyncio.to_thread(transfers.open_transfer, request.content, self._fanout.roster)
+        self._require_cluster(change)
+        if not found.by_operators:
+            if (peer.role, peer.name, peer.actor) != ("owner", found.owner, ""):
+                raise RefusedError(Reason.UNKNOWN_OWNER, "the transfer is another owner's", expected=found.owner)
+            await self._check_signer(found.identity, None)
+        await self._changes.enter(request.content, restricts=request.restricts)
 
     def _require_cluster(self, change: Bulletin) -> None:
         own = self._fanout.roster.cluster_id
@@ -132,6 +144,6 @@ def _open_operators(content: bytes, roster: Roster) -> Bulletin:
 
 def _may_read(peer: Peer, row: ChangeRow) -> bool:
     """A grantee can name another owner's topic, but must not learn who else has a grant."""
-    if row.owner:
+    if row.owner and row.kind not in _PUBLIC:
         return (peer.role, peer.name) == ("owner", row.owner)
     return peer.role == "operator" or row.kind in _PUBLIC

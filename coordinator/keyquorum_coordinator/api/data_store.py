@@ -17,8 +17,9 @@ from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.storage.objects import ObjectStorage
+from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
 from keyquorum_runtime.blocks.layout import Layout
@@ -60,10 +61,25 @@ class DataStoreService(rpc.DataStoreServicer):
         ):
             if own != named:
                 raise RefusedError(reason, f"the data set belongs to another {what}", expected=own, actual=named)
-        await self._withdrawals.check_owner(about.owner_identity)
+        await self._withdrawals.check_signer(about.owner_identity, header.signer)
         Layout(header.digest, about.body_size)  # checks the size
+        await self._free_name(header)
         quota = self._config.max_data_gib_per_owner << 30
         return await self._database.write(partial(catalogue.announce, header, quota, int(self._clock())))
+
+    async def _free_name(self, header: DataSetHeader) -> None:
+        """If an earlier identity of the owner has a data set with this name, that one keeps only its digest."""
+        about, heirs = header.description, self._withdrawals.heirs
+        try:
+            other = await self._header(about.owner, about.name)
+        except StateError:
+            return
+        earlier, own = other.description.owner_identity.fingerprint, about.owner_identity.fingerprint
+        if earlier == own or any(each.heir_fingerprint == own for each in await heirs.steps(earlier)):
+            return
+        # Anyone who has the owner's TLS key can make an identity.
+        if await heirs.has_name(about.owner, own):
+            await self._database.write(partial(catalogue.unname, other.digest))
 
     async def Get(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
         return await self._database.read(partial(catalogue.find, peer_of(context).name, request.name))
@@ -78,12 +94,15 @@ class DataStoreService(rpc.DataStoreServicer):
     async def Locate(self, request: pb.LocateBlockRequest, context: Context) -> pb.LocateBlockResponse:
         block = request.block
         blocks = await (self._own(block.data_set, context) if request.write else self._readable(block, context))
+        if request.write and await self._writable(block, blocks, context):
+            return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
         return pb.LocateBlockResponse(url=await blocks.url(block.index, block.digest, write=request.write))
 
     async def Write(self, request_iterator: AsyncIterator[pb.BlockPiece], context: Context) -> pb.WriteBlockResponse:
         messages = aiter(request_iterator)
         block = (await anext(messages, pb.BlockPiece())).block
         blocks = await self._own(block.data_set, context)
+        await self._writable(block, blocks, context)
         async with self._writing.setdefault(peer_of(context).name, asyncio.Semaphore(_WRITES)):
             pieces, left = [], blocks.layout.size(block.index)
             async for message in messages:
@@ -102,6 +121,7 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def Complete(self, request: pb.DataSetName, context: Context) -> pb.StoredDataSet:
         header = await asyncio.to_thread(DataSetHeader.open, (await self.Get(request, context)).header)
+        await self._withdrawals.check_owner(header.description.owner_identity)
         blocks = await self._own(header.digest, context)
         await blocks.check_complete(bytes.fromhex(header.description.body_sha256))
         await self._database.write(partial(catalogue.mark, header.digest, True))
@@ -109,13 +129,30 @@ class DataStoreService(rpc.DataStoreServicer):
 
     async def Remove(self, request: pb.DataSetName, context: Context) -> pb.RemoveDataSetResponse:
         blocks = await self._own(request.name, context)
-        header = await asyncio.to_thread(DataSetHeader.open, (await self.Get(request, context)).header)
-        await self._withdrawals.check_owner(header.description.owner_identity)
+        header = await self._header(peer_of(context).name, request.name)
+        about = header.description
+        await self._withdrawals.check_deletion(
+            request.deletion, DATA_SET, header.digest, about.owner, about.owner_identity
+        )
         # The entry goes last, so that an interrupted removal can be repeated.
         await self._database.write(partial(catalogue.mark, blocks.layout.data_set, False))
         await blocks.remove()
         await self._database.write(partial(catalogue.forget, blocks.layout.data_set))
         return pb.RemoveDataSetResponse()
+
+    async def _header(self, owner: str, name: str) -> DataSetHeader:
+        stored = await self._database.read(partial(catalogue.find, owner, name))
+        return await asyncio.to_thread(DataSetHeader.open, stored.header)
+
+    async def _writable(self, block: pb.BlockName, blocks: Blocks, context: Context) -> bool:
+        """Check that the caller may write this block. Returns whether its data set is complete."""
+        stored = await self.Get(pb.DataSetName(name=block.data_set), context)
+        about = (await asyncio.to_thread(DataSetHeader.open, stored.header)).description
+        await self._withdrawals.check_owner(about.owner_identity)
+        if stored.complete:
+            # Replacing a block with other bytes would delete the data without the owner's signature.
+            await blocks.require_listed(block.index, block.digest, bytes.fromhex(about.body_sha256))
+        return stored.complete
 
     async def _own(self, name: str, context: Context) -> Blocks:
         peer = peer_of(context)

@@ -61,7 +61,8 @@ class ReviewsService(rpc.ReviewsServicer):
         self._database = job_requests.jobs.database
 
     async def PutMailbox(self, request: pb.ReviewDocument, context: _Context) -> pb.ReviewDone:
-        await asyncio.to_thread(Mailbox.open, request.envelope)
+        mailbox = await asyncio.to_thread(Mailbox.open, request.envelope)
+        await self._job_requests.withdrawals.check_signer(mailbox.identity)
         row = MailboxRow(owner=peer_of(context).name, envelope=request.envelope)
         await self._database.write(lambda session: session.merge(row))
         return pb.ReviewDone()
@@ -81,6 +82,7 @@ class ReviewsService(rpc.ReviewsServicer):
         asked, now = await asyncio.to_thread(GrantRequest.open, request.envelope), int(self._clock())
         if asked.sender != peer_of(context).name:
             raise RefusedError(Reason.UNKNOWN_OWNER, "the request names another sender", actual=asked.sender)
+        await self._job_requests.withdrawals.check_signer(asked.sender_identity)
         ended = select(RequestRow.request_id).where(RequestRow.not_after <= now).limit(MAX_KEPT)
         for request_id in await self._database.read(lambda session: list(session.scalars(ended))):
             await self._remove(request_id)
@@ -118,8 +120,11 @@ class ReviewsService(rpc.ReviewsServicer):
         return pb.ReviewDone()
 
     async def Withdraw(self, request: pb.ReviewId, context: _Context) -> pb.ReviewDone:
-        if await self._request(request.id, sender=peer_of(context).name) is None:
+        row = await self._request(request.id, sender=peer_of(context).name)
+        if row is None:
             raise _missing()
+        asked = await asyncio.to_thread(GrantRequest.open, row.envelope)
+        await self._job_requests.withdrawals.check_owner(asked.sender_identity)
         await self._remove(request.id)
         return pb.ReviewDone()
 
@@ -182,6 +187,7 @@ class ReviewsService(rpc.ReviewsServicer):
             subject, table = asked.digest, update(RequestRow).filter_by(request_id=request.id)
         if me not in await asyncio.to_thread(Decision.among, [envelope], subject, claimed.to, signers):
             raise RefusedError(Reason.SIGNATURE_MISSING, "this is not your decision about this item")
+        await self._job_requests.withdrawals.check_signer(signers[me])
         if not claimed.approved and any(each.owner == me and each.approved for each in map(Decision.peek, before)):
             raise StateError(
                 Reason.STATE,

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 from typing import Any
-
-import grpc.aio
 
 from keyquorum_coordinator.api.access import JobRequests
 from keyquorum_coordinator.jobs.admission import facts_of
@@ -25,7 +21,8 @@ _S = "/keyquorum.v1.Sealing/"
 SEALING_ROLES = {
     f"{_S}GetKey": frozenset({"owner", "operator"}),
     f"{_S}GetJobData": frozenset({"worker"}),
-    **{_S + name: frozenset({"owner"}) for name in ("FindData", "FindOwner", "AddGrant", "ListGrants", "RevokeGrant")},
+    f"{_S}FindOwner": frozenset({"owner", "operator"}),
+    **{_S + name: frozenset({"owner"}) for name in ("FindData", "AddGrant", "ListGrants", "RevokeGrant")},
 }
 _Context = Any
 
@@ -52,17 +49,10 @@ class SealingService(rpc.SealingServicer):
 
     async def FindOwner(self, request: DescribeOwnerRequest, context: _Context) -> pb.FindOwnerResponse:
         check(PRINCIPAL, request.name, "owner name")
-        answer, links = pb.FindOwnerResponse(), self._job_requests.fanout.links
-
-        async def ask(name: str) -> None:
-            with contextlib.suppress(grpc.aio.AioRpcError):
-                answer.statements[name] = (await links[name].stub.DescribeOwner(request, timeout=5)).statement
-
-        await asyncio.gather(*map(ask, links))
-        return answer
+        return pb.FindOwnerResponse(statements=await self._job_requests.withdrawals.heirs.statements(request))
 
     async def AddGrant(self, request: pb.AddGrantRequest, context: _Context) -> pb.AddGrantResponse:
-        await self._grants.add(peer_of(context).name, request.grant)
+        await self._grants.add(peer_of(context).name, request.grant, self._job_requests.withdrawals.check_signer)
         return pb.AddGrantResponse()
 
     async def ListGrants(self, request: pb.ListGrantsRequest, context: _Context) -> pb.ListGrantsResponse:
@@ -72,5 +62,9 @@ class SealingService(rpc.SealingServicer):
         return answer
 
     async def RevokeGrant(self, request: RevokeGrantRequest, context: _Context) -> pb.RevokeGrantResponse:
-        await self._grants.revoke(peer_of(context).name, GrantRevocation.peek(request.revocation).grant_id)
+        caller, grant_id = peer_of(context).name, GrantRevocation.peek(request.revocation).grant_id
+        if (owner := await self._grants.owner_of(caller, grant_id)) is not None:
+            GrantRevocation.open(request.revocation, owner)
+            await self._job_requests.withdrawals.check_signer(owner)
+        await self._grants.revoke(caller, grant_id)
         return await tell_custodians(self._job_requests.fanout, self._job_requests.changes, request)

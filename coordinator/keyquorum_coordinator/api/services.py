@@ -259,7 +259,9 @@ class JobsService(rpc.JobsServicer):
         return job_message(await self._job_requests.jobs.cancel(job.job_id, request.why))
 
     async def Delete(self, request: pb.GetJobRequest, context: Context) -> pb.DeleteJobResponse:
-        return pb.DeleteJobResponse(deleted=await self._job_requests.delete(peer_of(context), request.job_id))
+        return pb.DeleteJobResponse(
+            deleted=await self._job_requests.delete(peer_of(context), request.job_id, request.deletion)
+        )
 
     async def GetOutcome(self, request: pb.GetOutcomeRequest, context: Context) -> pb.Outcome:
         peer = peer_of(context)

@@ -83,6 +83,21 @@ class Blocks:
 
         await stored(work)
 
+    async def require_listed(self, index: int, digest: bytes, root: bytes) -> None:
+        """Raises ``DIGEST`` if the list with the digest ``root`` names another block for this index. If the store has
+        lost or damaged that list, any block passes, so that the owner can repair the data set."""
+        layout, expected = self.layout, root
+        layout.size(index)  # checks the index
+        if index != layout.count:
+            try:
+                listed = b"".join([piece async for piece in self.read(layout.count, root)])
+                self._check(layout.count, root, listed)
+            except (StateError, RefusedError):
+                return
+            expected = split_digests(listed)[index]
+        if digest != expected:
+            raise RefusedError(Reason.DIGEST, f"the data set has another block {index}", expected=expected.hex())
+
     async def remove(self) -> None:
         await stored(self._objects.clear, self.layout.prefix)
 

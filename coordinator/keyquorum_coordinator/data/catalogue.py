@@ -17,7 +17,7 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_runtime.blocks.layout import Layout
 
-__all__ = ["announce", "find", "forget", "layout_of", "mark", "page", "services_under_epochs", "under_epochs"]
+__all__ = ["announce", "find", "forget", "layout_of", "mark", "page", "services_under_epochs", "under_epochs", "unname"]
 
 _MAX_SETS: Final = 10_000  # of one owner
 _PAGE: Final = 64  # 16 MiB with the largest headers
@@ -119,6 +119,11 @@ def mark(digest: str, complete: bool, session: Session) -> None:
     session.execute(update(DataSetRow).filter_by(digest=digest).values(complete=complete))
 
 
+def unname(digest: str, session: Session) -> None:
+    """Free a data set's name. Its digest takes the name's place."""
+    session.execute(update(DataSetRow).filter_by(digest=digest).values(name=digest))
+
+
 def forget(digest: str, session: Session) -> None:
     session.execute(delete(DataSetRow).filter_by(digest=digest))
     session.execute(delete(ServiceHeaderRow).filter_by(digest=digest))
@@ -156,4 +161,5 @@ def _missing(name: str) -> StateError:
 
 
 def _message(row: DataSetRow) -> pb.StoredDataSet:
-    return pb.StoredDataSet(header=row.header, complete=row.complete, created_at=row.created_at)
+    listed_as = row.name if row.name == row.digest else ""
+    return pb.StoredDataSet(header=row.header, complete=row.complete, created_at=row.created_at, listed_as=listed_as)

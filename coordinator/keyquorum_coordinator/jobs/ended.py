@@ -5,14 +5,16 @@ Custodians refuse them whatever these marks say. Each function is one transactio
 
 from __future__ import annotations
 
-from sqlalchemy import select, update
+from sqlalchemy import select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs import services
+from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.changes.owners import DataSetValue, Withdrawal
 from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.release.key_request import peek_request
 
@@ -20,10 +22,16 @@ __all__ = ["replace_grants", "withdraw"]
 
 
 def withdraw(value: Withdrawal, issued_at: int, session: Session) -> None:
-    own = GrantRow.owner == value.owner
-    session.execute(update(GrantRow).where(own, GrantRow.grant_id.in_(value.ends)).values(revoked=True))
+    """Anyone who has the owner's TLS key can sign a withdrawal, so it ends only what its identity has made."""
+    for grant in session.scalars(
+        select(GrantRow).filter_by(owner=value.owner).where(GrantRow.grant_id.in_(value.ends))
+    ):
+        data = session.get(DataSetRow, grant.data_sha256)
+        grant.revoked |= data is None or DataSetHeader.open(data.header).description.owner_identity == value.identity
     for row in session.scalars(select(ServiceRow).filter_by(owner=value.owner, revoked=False)).all():
         asked = peek_request(row.manifest)
+        if asked.document.owner_identity != value.identity:
+            continue
         by_name = row.name == value.service and asked.document.issued_at <= issued_at
         if by_name or revocation_id(asked.binding().subject) in value.ends:
             services.revoke(row.owner, row.service_id, session)

@@ -7,18 +7,20 @@ from typing import Final
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.places import describe, leased, leave, refused, take_place
+from keyquorum_coordinator.jobs.places import describe
 from keyquorum_coordinator.jobs.stored.moves import check_quarantine
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import NewJob
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_runtime.timestamps import moment
 
-__all__ = ["add", "as_job", "exists", "fetch", "leased", "leave", "page", "refused", "revoke", "scale", "take_place"]
+__all__ = ["add", "as_job", "exists", "fetch", "owner_of", "page", "revoke", "scale"]
 
 _MAX_SERVICES: Final = 1000  # of each owner, without those that are revoked
 _KEPT_SECONDS: Final = 30 * 86400  # after a revoked service's end date
@@ -69,6 +71,11 @@ def revoke(owner: str, service_id: str, session: Session) -> None:
     row = _owned(owner, service_id, session)
     row.revoked, row.bundle = True, b""
     session.execute(delete(ServiceHeaderRow).filter_by(service_id=service_id))
+
+
+def owner_of(owner: str, service_id: str, session: Session) -> PublicIdentity:
+    """The identity that has signed this owner's service. Raises ``NOT_FOUND``."""
+    return peek_manifest(_owned(owner, service_id, session).manifest).owner_identity
 
 
 def exists(service_id: str, session: Session) -> bool:

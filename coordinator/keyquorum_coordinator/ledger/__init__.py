@@ -16,4 +16,5 @@
 - ``restoring``: finds out that leaves were lost, and fetches them
 
 docs/adr/0012-order-of-writes-in-the-ledger.md explains the order of writes.
+- ``heirs``: who acts for an owner, after a transfer
 """

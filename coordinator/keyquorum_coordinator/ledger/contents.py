@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
-from keyquorum_core.changes import owners
+from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
@@ -153,11 +153,18 @@ def _row(content: bytes, now: int) -> ChangeRow:
         content_sha256=hashlib.sha256(content).hexdigest(),
         digest=named.digest,
         kind=kind,
-        owner=owners.KINDS[kind].read(peek_bulletin(content)).owner if kind in owners.KINDS else "",
+        owner=_owner_of(kind, content),
         size=len(content),
         stored_at=now,
         content=content,
     )
+
+
+def _owner_of(kind: str, content: bytes) -> str:
+    if kind == transfers.KIND:
+        found = transfers.Transfer.read(peek_bulletin(content))
+        return "" if found.by_operators else found.owner
+    return owners.KINDS[kind].read(peek_bulletin(content)).owner if kind in owners.KINDS else ""
 
 
 def _check_quota(session: Session, row: ChangeRow) -> None:

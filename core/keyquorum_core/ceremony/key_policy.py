@@ -9,10 +9,11 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
+from dataclasses import fields as fields_of
 from typing import Annotated, Final
 
-from keyquorum_core.encoding.members import Bool, check_members, integer, read_members
+from keyquorum_core.encoding.members import TRUE, Bool, check_members, integer, optional, read_members, write_members
 from keyquorum_core.encoding.names import within
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
@@ -40,6 +41,7 @@ STRICTER: Final[Mapping[str, Callable[[int, int], bool]]] = {
     "rotate_after_seconds": _rotates_sooner,
     "retain_seconds": operator.gt,
     "absent_at_most": operator.lt,
+    "recoverable": operator.lt,
 }
 """Whether a member's new value protects the key better than its old one. For other members, no change does."""
 
@@ -61,6 +63,8 @@ class KeyPolicy:
     quorum."""
     canary: Bool = False
     """Whether the key is only for drills. Faults can be injected for such keys only."""
+    recoverable: Annotated[bool, optional(TRUE, False)] = False
+    """Whether the operators' threshold may pass on what an owner has under this epoch (docs/spec/transfer.md)."""
 
     def __post_init__(self) -> None:
         check_members(self, "key policy")
@@ -75,14 +79,14 @@ class KeyPolicy:
 
     def as_dict(self) -> dict[str, int | bool]:
         """The member ``policy`` of a ceremony plan, as JSON values."""
-        return asdict(self)
+        return write_members(self)
 
     def weakened_by(self, other: KeyPolicy) -> tuple[str, ...]:
         """The members of ``other`` that differ from this policy, and are not proven to protect the key better. Such a
         change needs as many operators as a new roster."""
         found = []
-        for name, old in self.as_dict().items():
-            new = getattr(other, name)
+        for name in (each.name for each in fields_of(self)):
+            old, new = getattr(self, name), getattr(other, name)
             is_stricter = STRICTER.get(name)
             if new != old and (is_stricter is None or not is_stricter(new, old)):
                 found.append(name)

@@ -10,6 +10,9 @@
 - ``epochs``: the changes about keys: certificates and erasures
 - ``cancellations``: how a ceremony is cancelled for good
 - ``handover``: how a custodian's renewed keys take the place of its old ones
+- ``standing``: which owners the operators have revoked, and which names they gave again
+- ``waiting``: changes that take effect only after a waiting period
+- ``transfers``: how an owner's name passes to an heir
 - ``voters``: who decides the next roster
 - ``statement``: what a custodian signs about its state
 - ``agreement``: what follows from the statements of several custodians

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final, Self, cast
 
@@ -13,6 +13,7 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity
 from keyquorum_core.encoding.members import (
     check_members,
+    optional,
     read_members,
     text,
     write_members,
@@ -42,6 +43,8 @@ class OwnerValue:
 
     owner: Annotated[str, text(PRINCIPAL)]
     identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
+    signer: Annotated[PublicIdentity | None, optional(IDENTITY_MEMBER)] = None
+    """The heir that signs in place of ``identity`` (:mod:`keyquorum_core.changes.transfers`)."""
 
     def __post_init__(self) -> None:
         check_members(self, self.KIND)
@@ -66,7 +69,7 @@ class OwnerValue:
             version=1,
             issued_at=now,
             expires_at=now + PATIENCE,
-            body=self.body(),
+            body=replace(self, signer=None if signer.public == self.identity or self.acting else signer.public).body(),
             cluster_id=roster.cluster_id,
             replaces=replaces,
             last_moment=last_moment if last_moment < 2**53 else 0,

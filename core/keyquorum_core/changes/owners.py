@@ -14,6 +14,7 @@ from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.state import Effect, State, require_in_time
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.transfers import require_in_control
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.code import is_complete
@@ -305,13 +306,16 @@ def _read(change: Bulletin) -> OwnerValue:
 
 
 def open_owners(content: bytes) -> tuple[Bulletin, OwnerValue]:
-    """An owner's change, verified with the identity in it, or with its delegate's. Only :func:`judge_owners` checks
-    the delegation. Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    """An owner's change, verified with the identity in it, or with its heir's or delegate's. Only :func:`judge_owners`
+    checks their rights. Raises :class:`MalformedError` and ``SIGNATURE…``."""
     if len(content) > MAX_CHANGE:
         raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"at most {MAX_CHANGE} bytes")
     claimed = peek_bulletin(content)
     value = _read(claimed)
-    signer = value.identity if value.acting is None else value.acting.identity
+    # Only one of them has signed.
+    if value.acting is not None and value.signer is not None:
+        raise MalformedError(Reason.MALFORMED, "a change cannot name both an heir and a delegate")
+    signer = value.signer or (value.identity if value.acting is None else value.acting.identity)
     change = verify_bulletin(content, claimed.kind, {value.owner: signer}, 1, cluster=claimed.cluster)
     return change, value
 
@@ -319,4 +323,7 @@ def open_owners(content: bytes) -> tuple[Bulletin, OwnerValue]:
 def judge_owners(content: bytes, state: State) -> Effect:
     """The rule for owners' changes."""
     change, value = open_owners(content)
+    require_in_control(value.identity, value.signer or value.identity, state)
+    if value.acting is not None:
+        require_in_control(value.acting.identity, value.acting.identity, state)
     return value.effect(change, state)

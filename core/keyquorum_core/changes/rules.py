@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
-from keyquorum_core.changes import cancellations, epochs, handover, owners
+from keyquorum_core.changes import cancellations, epochs, handover, owners, standing, transfers, waiting
 from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import peek_type
@@ -29,11 +29,26 @@ from keyquorum_core.operators.bulletin import (
 from keyquorum_core.operators.roster import ROSTER_TYPE_3, peek_roster
 from keyquorum_core.operators.succession import open_successor
 
-__all__ = ["MAX_CONTENT", "NO_HISTORY", "Named", "judge", "leaf_of", "name_of", "next_history", "operators_topic"]
+__all__ = [
+    "MAX_CONTENT",
+    "NO_HISTORY",
+    "WAITING_KINDS",
+    "WHEN_OVER",
+    "Named",
+    "judge",
+    "leaf_of",
+    "name_of",
+    "next_history",
+    "operators_topic",
+]
 
 MAX_CONTENT: Final = MAX_BULLETIN_ENVELOPE
 NO_HISTORY: Final = H("keyquorum/v1/change-history").hex()
 """The history of a ledger without changes."""
+WAITING_KINDS: Final = frozenset({transfers.KIND})
+"""The kinds of the leaves whose changes can have a waiting period."""
+WHEN_OVER: Final[dict[str, waiting.Ending]] = {transfers.KIND: transfers.take_effect}
+"""By a change's kind: what it does at the end of its waiting period."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +129,10 @@ def _name_bulletin(content: bytes) -> Named:
         return Named(cancellations.Cancellation.read(change).topic, change.digest)
     if change.kind == handover.KIND:
         return Named(handover.topic_of(change), change.digest)
+    if change.kind == transfers.KIND:
+        return Named(transfers.Transfer.read(change).topic, change.digest)
+    if change.kind == waiting.KIND:
+        return Named(waiting.Waited.read(change).topic, change.digest)
     return Named(operators_topic(change), change.digest)
 
 
@@ -134,6 +153,10 @@ def _judge_bulletin(content: bytes, state: State) -> Effect:
         return cancellations.judge_cancellation(content, state)
     if change.kind == handover.KIND:
         return handover.judge_handover(content)
+    if change.kind == transfers.KIND:
+        return transfers.judge_transfer(content, state)
+    if change.kind == waiting.KIND:
+        return waiting.judge_waited(content, state, WHEN_OVER)
     return _judge_operators(content, change, state)
 
 
@@ -148,7 +171,7 @@ def _judge_operators(content: bytes, change: Bulletin, state: State) -> Effect:
     )
     require_predecessor(change, state.newest(topic))
     require_in_time(change, state)
-    return Effect(topic, change.digest, str(change.version))
+    return Effect(topic, change.digest, str(change.version), standing.marks_of(change, state))
 
 
 # -- the table ---------------------------------------------------------------------------------------------------------

@@ -14,6 +14,7 @@ from keyquorum_core.encoding.members import (
     Sha256,
     Time,
     check_members,
+    integer,
     optional,
     records,
     string,
@@ -112,6 +113,10 @@ class Statement(JsonRecord, SignedRecord):
     )
     """For each key in the question that has no certificate in the ledger: the custodian's newest epoch of it, as
     ``NUMBER/DIGEST`` of its certificate. Empty if it never had the key."""
+    waiting: Annotated[Mapping[str, int], optional(table(text(SHA256_HEX), integer(), MAX_ASKED), {})] = field(
+        default_factory=dict
+    )
+    """For each change in the question that waits: when this custodian's count ends, or 0 if it has not begun."""
     description: Annotated[str, optional(text(SHA256_HEX), "")] = ""
     """If the status was asked for: the digest of the custodian's description. ``epochs`` is that of its list."""
     epochs: Annotated[str, optional(text(SHA256_HEX), "")] = ""

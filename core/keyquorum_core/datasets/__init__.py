@@ -10,4 +10,5 @@
 - ``grant``: the owner's permission for another owner's jobs, and its revocation
 - ``request``: a request for a grant
 - ``review``: results that the data's owners see first, and their decisions
+- ``deletion``: an owner's order to delete
 """

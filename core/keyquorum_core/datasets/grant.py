@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
 from keyquorum_core.crypto.signed_record import SignedRecord
+from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
 from keyquorum_core.datasets.code import NOT_COVERED_BY_V1, JobCode, code_digest, is_complete
 from keyquorum_core.datasets.header import REGIONS, DataSetHeader
 from keyquorum_core.encoding.members import (
@@ -118,6 +120,8 @@ class Grant(JsonRecord, SignedRecord):
     """Whether the grant counts only while the ledger lists it (:mod:`keyquorum_core.changes.owners`)."""
     decrypt: Annotated[bool, optional(TRUE, False)] = False
     """Whether the grantee itself may get the key, outside any worker."""
+    signer: Annotated[PublicIdentity | None, optional(IDENTITY_MEMBER)] = None
+    """The heir that has signed in the owner's place. Only custodians know whether it may."""
 
     def __post_init__(self) -> None:
         JsonRecord.__post_init__(self)
@@ -130,6 +134,9 @@ class Grant(JsonRecord, SignedRecord):
                 "a grant to decrypt can have no limit except its end, because the grantee gets the plaintext",
                 expected="no code, regions, outputs, images, runs or review, and a roster with a cluster id",
             )
+        # Only its entry in the ledger shows that the heir had the right to sign.
+        if self.signer is not None and not self.listed:
+            raise MalformedError(Reason.MALFORMED, "an heir's grant must be listed")
         if self.review_outputs and "+" not in suite_of(self.review_outputs):  # a reader may lack liboqs
             check_public(self.review_outputs)
 
@@ -161,11 +168,15 @@ class Grant(JsonRecord, SignedRecord):
     @staticmethod
     @lru_cache(maxsize=32)
     def open(envelope: bytes, header: DataSetHeader) -> Grant:
-        """Verifies that the owner of this data set signed the grant for it. Raises ``SIGNATURE…`` and ``GRANT``."""
+        """Verifies that the grant is for this data set, and that its ``signer`` or else the data's owner signed it.
+        Raises ``SIGNATURE…`` and ``GRANT``."""
         about = header.description
         if not envelope:
             raise no_grant(header)
-        grant = Grant.verify(envelope, about.owner_identity)
+        signer = about.owner_identity
+        with suppress(MalformedError):  # verifying gives the exact error
+            signer = Grant.peek(envelope).signer or signer
+        grant = Grant.verify(envelope, signer)
         if grant.data_sha256 != header.digest:
             raise grant._refusal(Reason.GRANT, "is for another data set", header.digest, grant.data_sha256)
         return grant

@@ -11,7 +11,7 @@ import hashlib
 import hmac
 import secrets
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, ClassVar, Final
 
@@ -148,6 +148,12 @@ class DataSetHeader:
         return DataSetHeader(
             about, about.digest, signed.key_id, signed.epoch, entries, signed.wrapped_key, encoded, signed.signed_by
         )
+
+    def signed_by(self, heir: Identity) -> DataSetHeader:
+        """The same header with the signature of the owner's heir."""
+        end = 4 + int.from_bytes(self.encoded[:4], "big")
+        envelope = replace(_Signed.peek(self.encoded[4:end]), signer=heir.public).sign(heir)
+        return DataSetHeader.open(len(envelope).to_bytes(4, "big") + envelope + self.encoded[end:])
 
     def is_part(self, index: int, part: bytes) -> bool:
         """Whether ``part`` is the right one for this seed."""

@@ -33,6 +33,13 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
             actual=plan.suite,
             next_step="Choose another suite, or install the library that it needs on every custodian.",
         )
+    # Nodes of release 0.2 could not read the certificate.
+    if plan.policy.recoverable and not seat.roster.cluster_id:
+        raise RefusedError(
+            Reason.ROSTER,
+            "a recoverable key needs a roster that names an oldest release",
+            next_step="Raise the oldest release first; see docs/rosters.md.",
+        )
     _check_number(seat, plan)
     newest = seat.keystore.newest_epoch(plan.key_id)
     entered = seat.changes.newest(key_topic(plan.key_id))

@@ -6,5 +6,6 @@
 - ``reader``: reads every leaf
 - ``changes``: what is in force by the changes among them
 - ``runs``: counts the runs of grants
+- ``waiting``: counts waiting periods
 - ``copies``: the newest leaves, for a coordinator that lost them
 """

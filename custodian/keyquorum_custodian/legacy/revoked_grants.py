@@ -20,7 +20,7 @@ from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
-from keyquorum_custodian.trust.owners import Owners
+from keyquorum_custodian.trust.control import Control
 
 __all__ = ["RevokedGrants"]
 
@@ -32,9 +32,9 @@ _FIND: Final = "SELECT stored_at FROM revoked_grants WHERE owner = ? AND grant_i
 class RevokedGrants:
     """The list in the keystore. It begins at ``now`` if there is none yet."""
 
-    def __init__(self, keystore: Keystore, owners: Owners, now: int) -> None:
+    def __init__(self, keystore: Keystore, control: Control, now: int) -> None:
         self._keystore = keystore
-        self._owners = owners
+        self._control = control
         if not keystore.select(_FIND, "", ""):
             with keystore.transaction():
                 keystore.change(_ADD, "", "", now)
@@ -44,7 +44,7 @@ class RevokedGrants:
 
     def add(self, envelope: bytes, now: int) -> GrantRevocation:
         """Verify and store a revocation. Raises ``UNKNOWN_OWNER``, ``SIGNATURE…``, ``QUOTA`` and ``STORAGE``."""
-        revocation = GrantRevocation.open(envelope, self._owners.identity(GrantRevocation.peek(envelope).owner))
+        revocation = GrantRevocation.open(envelope, self._control.identity(GrantRevocation.peek(envelope).owner))
         ((count,),) = self._keystore.select("SELECT count(*) FROM revoked_grants WHERE owner = ?", revocation.owner)
         if number(count) >= _MAX_REVOKED:
             raise RefusedError(Reason.QUOTA, "the owner has revoked too many grants", expected=f"under {_MAX_REVOKED}")

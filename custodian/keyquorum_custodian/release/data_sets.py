@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.cache import Cache
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput, encode_parts, inputs_digest, job_inputs
@@ -23,7 +24,7 @@ from keyquorum_custodian.keys.from_token import Computed
 from keyquorum_custodian.keys.sealing_keys import open_parts
 from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.release.rights import Rights
-from keyquorum_custodian.trust.owners import Owners
+from keyquorum_custodian.trust.control import Control
 
 __all__ = ["NO_DATA", "Data", "DataSets"]
 
@@ -44,7 +45,8 @@ NO_DATA: Final = Data(b"", ())
 def read_data(
     signed: Manifest | KeyRequest, inputs: Sequence[DataInput]
 ) -> tuple[tuple[DataSetHeader, Grant | None], ...]:
-    """Verify the headers and grants for an owner's key request, or for a job's worker."""
+    """Verify the headers and grants for an owner's key request, or for a job's worker. Data without a grant may still
+    be that of another identity with the same name; :meth:`DataSets.require_own` checks that."""
     if isinstance(signed, KeyRequest):
         return (_read_for_owner(signed, inputs),)
     sets: list[tuple[DataSetHeader, Grant | None]] = []
@@ -61,7 +63,7 @@ def _read_for_owner(signed: KeyRequest, inputs: Sequence[DataInput]) -> tuple[Da
         grant = Grant.open(inputs[0].grant, header)
         # A grantee could take data home that it may use only in jobs.
         grant.require_decrypting(signed.owner, signed.owner_identity.fingerprint)
-    else:
+    elif header.description.owner != signed.owner:
         # Anyone could ask for another owner's data under its own name.
         header.description.require_owner(signed.owner_identity)
     # The request and its leaf name one data set. A coordinator could add others, or exchange it.
@@ -99,7 +101,8 @@ def _read_for_job(signed: Manifest, digest: str, given: DataInput) -> tuple[Data
     _require(Reason.DIGEST, "data", expected=digest, actual=header.digest)
     # The job could take the data to a region, or to hardware, that the data's owner has excluded.
     require_usable(header, signed)
-    if header.description.owner_identity == signed.owner_identity and not given.grant:
+    about = header.description
+    if (about.owner == signed.owner or about.owner_identity == signed.owner_identity) and not given.grant:
         return header, None
     grant = Grant.open(given.grant, header)
     # Anyone could use a grant that is for another owner or another program.
@@ -123,8 +126,8 @@ def _require(reason: Reason, what: str, *, expected: object, actual: object) -> 
 class DataSets:
     """Checks and opens data sets for one gate. Use it from one thread only."""
 
-    def __init__(self, owners: Owners, epochs: Epochs, restore_state: RestoreState, rights: Rights) -> None:
-        self._owners = owners
+    def __init__(self, control: Control, epochs: Epochs, restore_state: RestoreState, rights: Rights) -> None:
+        self._control = control
         self._epochs = epochs
         self._restore_state = restore_state
         self._rights = rights
@@ -146,24 +149,43 @@ class DataSets:
         data = self._read.get(subject + digest)
         if data is None:
             data = self._read[subject + digest] = Data(digest, read_data(signed, inputs))
+        self.require_own(signed, data)
         return data
+
+    def require_own(self, signed: Manifest | KeyRequest, data: Data) -> None:
+        """The identity in ``signed`` has sealed or inherited each data set that comes without a grant."""
+        for header, grant in data.sets:
+            if grant is None and header.description.owner_identity != signed.owner_identity:
+                # A later owner can get the same name.
+                self._require_inherited(header, signed.owner_identity)
+
+    def _require_inherited(self, header: DataSetHeader, user: PublicIdentity) -> None:
+        about, epoch = header.description, self._epochs.active(header.key_id, header.epoch)
+        self._control.require_inherited(about.owner, about.owner_identity, user, epoch)
 
     def check(self, data: Data, revocations: Revocations, now: int) -> None:
         """Each data set is from a known owner who is not revoked, its epoch is in use, and its grant is in force."""
         for header, grant in data.sets:
             about = header.description
             # Anyone can make a header with its own keys and a known owner's name.
-            about.require_owner(self._owners.identity(about.owner))
-            if header.signer != about.owner_identity and about.layout != "job":
+            self._control.require_owner(about.owner, about.owner_identity, revocations)
+            if about.layout != "job" and not self._control.leads_to(about.owner_identity, header.signer):
                 # Anyone can sign a header in a team's name, and so give its members false data.
                 self._rights.require_sealer(header)
-            # A thief of the data owner's key could write grants.
-            revocations.require_standing("owner", about.owner_identity.fingerprint)
             # A restored custodian could open data whose epoch the others have destroyed.
             self._restore_state.require_served(header.key_id, header.epoch)
             # The data's epoch can differ from the job's. It must not be opened while it is being destroyed.
             self._epochs.active(header.key_id, header.epoch)  # check
             if grant is not None:
+                signer = grant.signer or about.owner_identity
+                # Anyone can sign a grant in its own name, and an heir could grant what it may not open.
+                self._require_inherited(header, signer)
+                # A thief of the data owner's key could write grants.
+                self._control.require_signature(about.owner, signer, revocations)
+                # The results would be encrypted to someone who has left.
+                if grant.review_outputs and self._control.is_retired(signer):
+                    message = f"grant {grant.id} has the results reviewed by an identity that is retired"
+                    raise RefusedError(Reason.GRANT, message, next_step=f"Ask {about.owner} to create it again.")
                 # A grantee could go on using a grant that has ended.
                 self._rights.require_grant(header, grant, now)
 

@@ -17,7 +17,7 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_core.workloads import ISSUERS, Issuers, audience, custodian_audience, read_token, sealing_info
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Bulletins
-from keyquorum_custodian.trust.owners import Owners
+from keyquorum_custodian.trust.control import Control
 
 __all__ = ["Delegates", "require_allowed"]
 
@@ -31,13 +31,13 @@ class Delegates:
         self,
         custodian_id: str,
         changes: Changes,
-        owners: Owners,
+        control: Control,
         bulletins: Bulletins,
         own_key: Callable[[], RecipientKey],
     ) -> None:
         self._id = custodian_id
         self._changes = changes
-        self._owners = owners
+        self._control = control
         self._bulletins = bulletins
         self._own_key = own_key
 
@@ -61,7 +61,7 @@ class Delegates:
         if delegate.issuer:
             self._require_token(found, delegate, _token_time(signed, now))
         # A team could admit a person whom the operators have removed, or give it another's name for policies.
-        elif self._owners.identity(delegate.name) != delegate.identity:
+        elif self._control.person(delegate.name) != delegate.identity:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"this custodian knows another identity as {delegate.name}")
         return found
 

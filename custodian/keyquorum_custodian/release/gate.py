@@ -73,6 +73,7 @@ from keyquorum_custodian.release.rights import Rights
 from keyquorum_custodian.release.services import check_service
 from keyquorum_custodian.release.slots import check_slots
 from keyquorum_custodian.release.windows import Windows
+from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.owners import Owners
 
 __all__ = ["CHECKS", "LEAF_SKEW", "Gate", "ReleaseRequest"]
@@ -166,6 +167,7 @@ class Gate:
         roster_expires_at: int,
         owners: Owners,
         delegates: Delegates,
+        control: Control,
         epochs: Epochs,
         appraisals: Appraisals,
         canary: Canary,
@@ -187,6 +189,7 @@ class Gate:
         self._roster_expires_at = roster_expires_at
         self._owners = owners
         self._delegates = delegates
+        self._control = control
         self._epochs = epochs
         self._appraisals = appraisals
         self._canary = canary
@@ -202,10 +205,10 @@ class Gate:
         self._keystore = keystore
         self._clock = clock
         self._manifests: Cache[bytes, _Verified] = Cache(_KEPT_MANIFESTS)
-        self.revoked_grants = RevokedGrants(keystore, owners, int(clock()))
+        self.revoked_grants = RevokedGrants(keystore, control, int(clock()))
         self.runs = reader.runs
         self._rights = Rights(reader.changes, self.revoked_grants)
-        self._data_sets = DataSets(owners, epochs, restore_state, self._rights)
+        self._data_sets = DataSets(control, epochs, restore_state, self._rights)
 
     def release(self, request: ReleaseRequest) -> Answer:
         """Check a request and return this custodian's share, sealed to the recipient and signed.
@@ -317,15 +320,21 @@ class Gate:
         digest = hashlib.sha256(case.request.manifest).digest()
         verified = self._manifests.get(digest)
         # A manifest that was verified before must not outlive its owner's keys.
-        if verified is not None and self._owners.identity(verified.manifest.owner) != verified.owner:  # check
+        if verified is not None and self._owner_of(verified.manifest) != verified.owner:  # check
             verified = None
         if verified is None:
             verified = self._verify_manifest(case.request.manifest)
             self._manifests[digest] = verified
         case.verified = verified
 
+    def _owner_of(self, claimed: Manifest | KeyRequest) -> PublicIdentity:
+        """The identity that controls the owner's name. Only a service outlasts the identity that has signed it."""
+        if _is_service(claimed) and self._control.has_held(claimed.owner, claimed.owner_identity):
+            return claimed.owner_identity
+        return self._control.identity(claimed.owner)
+
     def _verify_manifest(self, envelope: bytes) -> _Verified:
-        owner = self._owners.identity(peek_request(envelope).document.owner)
+        owner = self._owner_of(peek_request(envelope).document)
         asked = open_owned(envelope, owner)
         opened, binding = asked.document, asked.binding()
         return _Verified(
@@ -359,10 +368,13 @@ class Gate:
         """The operators have not revoked this custodian's roster, the owner or the job. Revoked workers and policies
         are checked later, when they are known."""
         case.revocations = self._withdrawn.current()
+        signed, owner = case.verified.manifest, case.verified.owner
+        if _is_service(signed):
+            # A service of a retired identity needs an heir that answers for it.
+            self._control.require_signature(signed.owner, owner, case.revocations)
+            owner = self._control.identity(signed.owner)
         # A thief could go on using an owner's key, or a job that was signed with it.
-        case.revocations.require_asker(
-            job_id=case.verified.job_id, owner=case.verified.owner.fingerprint, roster=self._roster_digest
-        )
+        case.revocations.require_asker(job_id=case.verified.job_id, owner=owner.fingerprint, roster=self._roster_digest)
 
     def _check_window(self, case: _Case) -> None:
         """The manifest is valid now, by this custodian's clock."""
@@ -490,7 +502,7 @@ class Gate:
         signed = case.verified.manifest
         return Approvers(
             changes=self._reader.changes,
-            identity_of=self._owners.identity,
+            identity_of=self._control.person,
             revocations=case.revocations,
             asker=Asker(signed.owner, case.verified.facts.delegate, signed.signer),
             owner_identity=signed.owner_identity,
@@ -505,6 +517,9 @@ class Gate:
         case.data = self._data_sets.read(
             verified.manifest, verified.subject, case.request.data, to_worker=worker is not None
         )
+        if isinstance(verified.manifest, KeyRequest) and not case.data.sets:
+            # Such a key depends on the owner's name alone, and a later identity can have the same name.
+            self._control.require_derivable(verified.manifest.owner, case.epoch)
         # What follows from signed bytes is cached. Owners, epochs and grants can end at any time.
         self._data_sets.check(case.data, case.revocations, case.now)
         for header, _ in case.data.sets:
@@ -619,6 +634,10 @@ class Gate:
                 )
                 self._leases.grant(lease, case.appraisal)
         return group, new
+
+
+def _is_service(signed: Manifest | KeyRequest) -> bool:
+    return isinstance(signed, Manifest) and signed.options.service is not None
 
 
 def _not_for_drills(owner: str, epoch: HeldEpoch) -> RefusedError:

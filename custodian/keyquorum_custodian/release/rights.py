@@ -9,6 +9,7 @@ from __future__ import annotations
 from keyquorum_core.changes.delegations import not_a_sealer, sealer
 from keyquorum_core.changes.owners import DataSetValue, ServiceValue, ended, granted, replaced, withdrawn
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.transfers import retired
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
@@ -44,6 +45,7 @@ class Rights:
         # The coordinator could use a grant whose change it reported as failed.
         if grant.listed:
             raise _not_listed(what, about.owner)
+        self._require_not_retired(about.owner, about.owner_identity, what)
         # Pushing the same data set again must not bring back the grants that its removal has ended.
         if self._changes.newest(replaced(about.owner_identity, about.name)) is not None:
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
@@ -72,6 +74,7 @@ class Rights:
         # The coordinator could run a service whose change it reported as failed.
         if signed.service.listed:
             raise _not_listed(what, signed.owner)
+        self._require_not_retired(signed.owner, signed.owner_identity, what)
         self._require_covered(signed.owner, what, signed.issued_at)
 
     def require_sealer(self, header: DataSetHeader) -> None:
@@ -80,6 +83,11 @@ class Rights:
         # Anyone can sign a header that names a team.
         if self._changes.decided(sealer(about.owner_identity, header.signer.fingerprint)) is None:
             raise not_a_sealer(about.owner, about.name, header.signer)
+
+    def _require_not_retired(self, owner: str, identity: PublicIdentity, what: str) -> None:
+        # Someone who has left could sign a new grant or service in the old format, with an old date.
+        if self._changes.newest(retired(identity.fingerprint)) is not None:
+            raise _revoked(what, owner, "is in no list, so it ended with the transfer of its owner's name")
 
     def _is_ended(self, owner: str, identity: PublicIdentity, own_id: str) -> bool:
         marks = ended(identity, own_id), revocation_lists.revoked(owner, own_id)

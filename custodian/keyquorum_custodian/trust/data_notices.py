@@ -22,7 +22,7 @@ from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
-from keyquorum_custodian.trust.owners import Owners
+from keyquorum_custodian.trust.control import Control
 from keyquorum_runtime.timestamps import utc
 
 __all__ = ["DataNotices", "RegisteredOwner", "dependents", "require_no_slots", "require_unneeded"]
@@ -61,7 +61,7 @@ class DataNotices:
     def __init__(
         self,
         keystore: Keystore,
-        owners: Owners,
+        control: Control,
         revocations: Callable[[], Revocations],
         *,
         cluster: str,
@@ -71,7 +71,7 @@ class DataNotices:
         clock: Callable[[], float],
     ) -> None:
         self._keystore = keystore
-        self._owners = owners
+        self._control = control
         self._revocations = revocations
         self._cluster = cluster
         self._ledger_decides = ledger_decides
@@ -90,7 +90,7 @@ class DataNotices:
         if self._ledger_decides:
             raise RefusedError(Reason.UNSUPPORTED, "data notices enter the ledger now", next_step="Upgrade the client.")
         unverified, notice = read_notice(envelope)
-        owner = self._owners.identity(notice.owner)
+        owner = self._control.identity(notice.owner)
         unverified.open(owner, DataNotice.NAME)
         self._revocations().require_standing("owner", owner.fingerprint)
         notice.check_time(int(self._clock()))
@@ -121,9 +121,12 @@ class DataNotices:
                 self._store(apart)
 
     def _is_owner(self, name: str, identity: PublicIdentity) -> bool:
+        # The ledger has no valid notice from after an identity's retirement.
+        if self._control.has_held(name, identity):
+            return True
         try:
             self._revocations().require_standing("owner", identity.fingerprint)
-            return self._owners.identity(name) == identity
+            return self._control.identity(name) == identity
         except KeyquorumError:
             return False
 

@@ -90,6 +90,11 @@ class Owners:
         self._refresh(tuple(self._stamps))
         return self._requests
 
+    def request_of(self, name: str) -> str:
+        """The digest of this owner's request, according to the last look at the files. Empty unless its file is from
+        the board."""
+        return self._requests.get(name, "")
+
     def _counts(self, name: str) -> bool:
         try:
             if name in self._requests:

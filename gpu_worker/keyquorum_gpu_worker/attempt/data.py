@@ -14,6 +14,7 @@ from keyquorum_core.datasets.parts import DataInput, Parts, job_inputs
 from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.attempt.outputs import Outputs
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.coordinator.data_download import read_body
@@ -67,7 +68,7 @@ class JobData:
         grants = [
             Grant.open(each.grant, header)
             for each, header in zip(inputs, parts.headers, strict=True)
-            if header.description.owner_identity != documents.manifest.owner_identity
+            if _needs_grant(header, each, documents.manifest)
         ]
         reviewers = _reviewers(grants, parts.headers)
         if reviewers and options.egress:  # a connection would carry the data past the review
@@ -165,6 +166,12 @@ class JobData:
         return Outputs(files, "", too_large=False)
 
 
+def _needs_grant(header: DataSetHeader, given: DataInput, manifest: Manifest) -> bool:
+    """An heir's job uses the data of its name without a grant. Custodians judge that, by the same inputs."""
+    about = header.description
+    return about.owner_identity != manifest.owner_identity and (about.owner != manifest.owner or bool(given.grant))
+
+
 def _limits(grants: Sequence[Grant]) -> dict[str, int] | None:
     """The outputs that every grant allows."""
     limits = [grant.outputs for grant in grants if grant.outputs]
@@ -180,7 +187,7 @@ def _reviewers(grants: Sequence[Grant], headers: Sequence[DataSetHeader]) -> tup
     for grant in grants:
         if grant.review_outputs:
             owner = about[grant.data_sha256]
-            reviewer = Reviewer(owner.owner, owner.owner_identity, grant.review_outputs)
+            reviewer = Reviewer(owner.owner, grant.signer or owner.owner_identity, grant.review_outputs)
             if found.setdefault(reviewer.name, reviewer) != reviewer:
                 raise RefusedError(Reason.GRANT, f"the grants of {reviewer.name} name different keys for the review")
     return tuple(found.values())

@@ -42,16 +42,20 @@ class DataSetName(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     NAME_FIELD_NUMBER: _builtins.int
+    DELETION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     """The data set's name, or its digest in hex."""
+    deletion: _builtins.bytes
+    """For Remove: the owner's signed order to delete, if the roster names an oldest release."""
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
+        deletion: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deletion", b"deletion", "name", b"name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -64,20 +68,24 @@ class StoredDataSet(_message.Message):
     HEADER_FIELD_NUMBER: _builtins.int
     COMPLETE_FIELD_NUMBER: _builtins.int
     CREATED_AT_FIELD_NUMBER: _builtins.int
+    LISTED_AS_FIELD_NUMBER: _builtins.int
     header: _builtins.bytes
     complete: _builtins.bool
     created_at: _builtins.int
     """In Unix seconds."""
+    listed_as: _builtins.str
+    """Its place in the list, if a later identity of the owner has taken its name."""
     def __init__(
         self,
         *,
         header: _builtins.bytes = ...,
         complete: _builtins.bool = ...,
         created_at: _builtins.int = ...,
+        listed_as: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "created_at", b"created_at", "header", b"header"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "created_at", b"created_at", "header", b"header", "listed_as", b"listed_as"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -11,6 +11,7 @@ import inspect
 import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, cast
 
@@ -21,9 +22,11 @@ from grpc_status import rpc_status
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_runtime.rpc.errors import NOW_KEY, to_status
 
-__all__ = ["ANY_ROLE", "Guard", "Peer", "peer_of"]
+__all__ = ["ACTS_FOR_KEY", "ANY_ROLE", "Guard", "Peer", "peer_of"]
 
 ANY_ROLE = frozenset({"*"})
+ACTS_FOR_KEY = "keyquorum-for"
+"""The metadata of a call that names the owner for which the caller acts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +38,20 @@ class Peer:
     name: str
     certificate: bytes = field(default=b"", repr=False, compare=False)
     """PEM."""
+    actor: str = ""
+    """The name in the certificate, if the caller acts for the owner ``name``."""
+
+
+_acting: ContextVar[tuple[object, Peer] | None] = ContextVar("acting", default=None)
 
 
 def peer_of(context: grpc.aio.ServicerContext[Any, Any]) -> Peer:
-    """Read the caller from its certificate.
+    """The caller as the guard has admitted it, or else as its certificate names it.
 
     Raises :class:`RefusedError` (``ROLE``) unless the certificate has exactly one valid SPIFFE URI.
     """
+    if (acting := _acting.get()) is not None and acting[0] is context:
+        return acting[1]
     auth = cast(Mapping[str, list[bytes]], context.auth_context())
     names = [san.decode("utf-8", "replace") for san in auth.get("x509_subject_alternative_name", [])]
     uris = [name for name in names if name.startswith("spiffe://")]
@@ -63,6 +73,7 @@ class Guard(grpc.aio.ServerInterceptor):
     A key of ``roles`` is ``/package.Service/Method``, or ``/package.Service/`` for all methods of a service.
     ``observe(method, reason)`` is called after each call, with an empty reason if it succeeded. ``report(method,
     reference, exception)`` is called for unexpected exceptions. ``admit`` can refuse a caller by raising an error.
+    ``acting(peer, name, method)`` returns the caller as services see it, if it wants to act for the owner ``name``.
     """
 
     def __init__(
@@ -73,12 +84,14 @@ class Guard(grpc.aio.ServerInterceptor):
         observe: Callable[[str, str], None] = lambda method, reason: None,
         report: Callable[[str, str, BaseException], None],
         admit: Callable[[Peer], None] = lambda peer: None,
+        acting: Callable[[Peer, str, str], Awaitable[Peer]] | None = None,
     ) -> None:
         self._cluster = cluster
         self._roles = dict(roles)
         self._observe = observe
         self._report = report
         self._admit = admit
+        self._acting = acting
 
     async def intercept_service(
         self,
@@ -111,7 +124,7 @@ class Guard(grpc.aio.ServerInterceptor):
             response_serializer=handler.response_serializer,
         )
 
-    def _check(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> None:
+    async def _check(self, method: str, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         service = method.rsplit("/", 1)[0] + "/"
         allowed = self._roles.get(method) or self._roles.get(service) or frozenset()
         peer = peer_of(context)
@@ -119,6 +132,11 @@ class Guard(grpc.aio.ServerInterceptor):
             raise RefusedError(
                 Reason.ROLE, "the caller belongs to another cluster", expected=self._cluster, actual=peer.cluster
             )
+        self._admit(peer)
+        if self._acting is not None:
+            name = next((str(value) for key, value in context.invocation_metadata() or () if key == ACTS_FOR_KEY), "")
+            peer = await self._acting(peer, name, method)
+            _acting.set((context, peer))
         if "*" not in allowed and peer.role not in allowed:
             raise RefusedError(
                 Reason.ROLE,
@@ -126,7 +144,6 @@ class Guard(grpc.aio.ServerInterceptor):
                 expected=" or ".join(sorted(allowed)) or "no role",
                 actual=peer.role,
             )
-        self._admit(peer)
 
     async def _fail(self, method: str, error: Exception, context: grpc.aio.ServicerContext[Any, Any]) -> None:
         if not isinstance(error, KeyquorumError):
@@ -141,7 +158,7 @@ class Guard(grpc.aio.ServerInterceptor):
     def _single(self, method: str, call: Callable[..., Any]) -> Callable[..., Any]:
         async def guarded(request: Any, context: grpc.aio.ServicerContext[Any, Any]) -> Any:
             try:
-                self._check(method, context)
+                await self._check(method, context)
                 response = await call(request, context)
             except (grpc.aio.AbortError, grpc.aio.BaseError):
                 raise
@@ -156,7 +173,7 @@ class Guard(grpc.aio.ServerInterceptor):
     def _streaming(self, method: str, call: Callable[..., Any]) -> Callable[..., Any]:
         async def guarded(request: Any, context: grpc.aio.ServicerContext[Any, Any]) -> AsyncIterator[Any]:
             try:
-                self._check(method, context)
+                await self._check(method, context)
                 if inspect.isasyncgenfunction(call):
                     async for response in call(request, context):
                         yield response

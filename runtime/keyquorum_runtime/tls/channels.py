@@ -40,6 +40,8 @@ class FollowingChannel(grpc.aio.Channel):
         self._used = identity.current(), present_roots(roots)
         self._channel = connect(*self._used)
         self._closing: dict[asyncio.Task[None], grpc.aio.Channel] = {}
+        self.metadata: tuple[tuple[str, str], ...] = ()
+        """What every call sends in addition to its own metadata."""
 
     def present(self) -> grpc.aio.Channel:
         """The channel for new calls."""
@@ -118,4 +120,6 @@ class _Method:
         if self._call is None or present is not self._made_for:
             self._made_for = present
             self._call = cast(Callable[..., Any], getattr(present, self._kind)(*self._given, **self._named))
+        if self._channel.metadata:
+            named["metadata"] = (*(named.get("metadata") or ()), *self._channel.metadata)
         return self._call(*given, **named)

@@ -85,12 +85,12 @@ def test_a_revoked_name_ends_the_services_that_the_coordinator_hides(running, cl
             other._async._session.clock = lambda: time.time() + 90
         first = other.service_create(describe(tmp_path / "a", name), key=running.key, until="1h")
     second = client.service_create(describe(tmp_path / "b", name), key=running.key, until="1h")
-    listed = ServiceMethods.services
+    listed = ServiceMethods._stored
 
     async def without(self):
         return tuple(each for each in await listed(self) if hidden == "one" and each.id != first.id)
 
-    monkeypatch.setattr(ServiceMethods, "services", without)
+    monkeypatch.setattr(ServiceMethods, "_stored", without)
     (bundle,) = sql(running, "SELECT bundle FROM services WHERE service_id = ?", first.id)[0]
     assert [each.id for each in client.service_revoke(name)] == ([second.id] if hidden == "one" else [])
     sql(running, "UPDATE services SET revoked = 0, bundle = ? WHERE service_id = ?", bundle, first.id)

@@ -8,6 +8,7 @@ import json
 import os
 import threading
 from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 from urllib.parse import urlsplit
@@ -18,6 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from obstore.store import AzureStore, GCSStore
 
 from keyquorum.data.store import Store
+from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -95,8 +97,9 @@ async def running(tmp_path, committee, bucket):
     await found.stop()
 
 
-async def test_blocks_go_directly_or_else_through_the_coordinator(alice, bucket):
+async def test_blocks_go_directly_or_else_through_the_coordinator(running, alice, bucket):
     assert bucket.signed == 3
+    await running.server.database.write(partial(catalogue.mark, HEADER.digest, False))
     said = []
 
     def waits(error):
@@ -113,6 +116,17 @@ async def test_blocks_go_directly_or_else_through_the_coordinator(alice, bucket)
         assert "Signature" not in str(said[0])
         assert await reason(blocks.write(1, DIGESTS[1], bytes(1000))) == "DIGEST"
         assert await reason(blocks.write(1, DIGESTS[1], bytes(1001))) == "TOO_LARGE"
+
+
+async def test_no_other_block_replaces_one_of_a_complete_data_set(alice, bucket):
+    other, before = bytes(1000), dict(bucket.objects)
+    async with transfer(alice) as blocks:
+        assert await reason(blocks.write(1, hashlib.sha256(other).digest(), other)) == "DIGEST"
+        assert await reason(blocks.write(1, DIGESTS[1], other)) == "DIGEST"
+        assert (bucket.objects, bucket.signed) == (before, 3)
+        del bucket.objects[blocks.layout.path(1, DIGESTS[1])]
+        await blocks.write(1, DIGESTS[1], BLOCKS[1])
+    assert bucket.objects == before
 
 
 async def test_a_store_that_refuses_changes_or_loses_a_block(alice, bucket):
@@ -164,7 +178,8 @@ async def test_an_owner_accepts_no_other_data_set_from_the_coordinator(lie, expe
     answer = pb.StoredDataSet(header=header_of(**lie).encoded)
     lying = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer))
     keys = AsyncMock(return_value=SimpleNamespace(name="alice", identity=ALICE))
-    assert await reason(Store(SimpleNamespace(connection=lambda role: lying, unlocked=keys)).get("cohort")) == expected
+    session = SimpleNamespace(connection=lambda role: lying, unlocked=keys, inherited=(), changes=lambda role: None)
+    assert await reason(Store(session).get("cohort")) == expected
 
 
 @pytest.mark.parametrize("signature", ["sig=", "X-Goog-Signature="])

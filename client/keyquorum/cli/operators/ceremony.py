@@ -67,6 +67,10 @@ def rotate(
         int | None,
         typer.Option(min=0, max=64, help="New value, as in `key create`. Default: no change.", show_default=False),
     ] = None,
+    recoverable: Annotated[
+        bool | None,
+        typer.Option(help="As in `key create`, for the new epoch only. Default: no change.", show_default=False),
+    ] = None,
     epoch: Annotated[int, typer.Option(min=0, help="With --out: the new epoch's number. 0 means the next one.")] = 0,
     out: _Out = None,
     inbox: _Inbox = False,
@@ -81,7 +85,7 @@ def rotate(
     them, provided that the others can decide and the policy allows it. They are repaired when they are back.
 
     The options also change the key's policy. Some changes need as many operators as a new roster: longer leases, rarer
-    rotation, shorter retention, and more absent custodians.
+    rotation, shorter retention, more absent custodians, and --recoverable.
     """
     from keyquorum_core.agreement import confirms
 
@@ -97,6 +101,8 @@ def rotate(
         given = {name: duration(text) for name, text in changes.items() if text is not None}
         if absent_at_most is not None:
             given["absent_at_most"] = absent_at_most
+        if recoverable is not None:
+            given["recoverable"] = recoverable
         before = client.key(key)
         policy = _changed(before.policy, given) if given else None
         if out is not None or inbox:

@@ -66,6 +66,13 @@ def create(
     canary: Annotated[
         bool, typer.Option("--canary", help="Make a key for drills only. Drills can inject faults into its use.")
     ] = False,
+    recoverable: Annotated[
+        bool,
+        typer.Option(
+            "--recoverable",
+            help="Let the operators' threshold transfer an owner's data under this key, if the owner is gone.",
+        ),
+    ] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
@@ -83,6 +90,7 @@ def create(
         retain_seconds=duration(retain),
         absent_at_most=absent_at_most,
         canary=canary,
+        recoverable=recoverable,
     )
     with output.client_of(profile, passphrase_file) as client, bars() as report:
         record = client.key_create(key, suite=suite, policy=policy, progress=report)
@@ -241,4 +249,6 @@ def policy_rows(policy: KeyPolicy) -> list[tuple[str, str]]:
         ),
         ("may miss a rotation", f"{policy.absent_at_most} custodian{'s' if policy.absent_at_most != 1 else ''}"),
     ]
+    if policy.recoverable:
+        rows.append(("recoverable", "yes: the operators can transfer an owner's data to another owner"))
     return [*rows, ("canary", "yes: for drills only")] if policy.canary else rows

@@ -108,7 +108,7 @@ def rewrap_stored(client: Client, key: str, epoch: int, to_epoch: int | None, as
     target = client.key(key, to_epoch).epoch
     done, failed = [], []
     for each in client.data_sets():
-        if each.key_id != key or each.epoch >= target or epoch not in (0, each.epoch):
+        if each.earlier_identity or each.key_id != key or each.epoch >= target or epoch not in (0, each.epoch):
             continue
         try:
             done.append(client.data_rewrap(each.digest, to_epoch=target).as_dict())
@@ -153,9 +153,16 @@ def _show_list(found: Sequence[DataSet], as_json: bool) -> None:
             for each in found
         ]
         output.table("", ("name", "size", "key", "epoch", "classification", "pushed"), rows)
+        for each in (each for each in found if each.earlier_identity):
+            output.note(
+                f"{each.name} is of the earlier identity {each.earlier_identity[:16]}, so you cannot open it."
+                f" To delete it: keyquorum data remove {each.digest}"
+            )
     else:
         output.line("No data sets.")
 
 
 def _pushed(found: DataSet) -> str:
+    if found.earlier_identity:
+        return "by an earlier identity"
     return output.when(found.created_at) if found.complete else "INCOMPLETE: push it again"

@@ -9,6 +9,7 @@ import asyncio
 import logging
 
 from keyquorum.cluster.asking import gather
+from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request
@@ -59,7 +60,7 @@ async def open_header(
     """The key of the body, from a quorum. SECRET. Raises ``UNKNOWN_OWNER`` for another owner's data. With ``new_data``,
     custodians refuse a retired epoch."""
     owner, about = await session.unlocked("owner"), header.description
-    about.require_owner(owner.identity.public)
+    await require_own(session, header)
     connection = session.connection("owner")
     record = await session.certified(connection, header.key_id, header.epoch)
     recipient = await asyncio.to_thread(RecipientKey.generate, record.suite)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from keyquorum.cluster.arguments import Time, unix_time, words, wrong
 from keyquorum.cluster.files.keyfiles import read_public_keys
+from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
 from keyquorum.jobs.folders.code import code_of, exactly
@@ -81,7 +82,7 @@ class GrantMethods:
             expected = "no identity, images, runs or review, and a digest from `grant digest --legacy`"
             raise wrong("legacy", expected, legacy)
         owner, header = await self._session.unlocked("owner"), await find_data(self._session, data)
-        header.description.require_owner(owner.identity.public)
+        await require_own(self._session, header)
         fingerprint = "" if legacy else await self.fingerprint_of(to, identity)
         now = int(self._session.clock())
         grant = Grant(
@@ -105,7 +106,7 @@ class GrantMethods:
             check_name(name)
         made = await self.add_grant(header, grant)
         for gap in grant.gaps:
-            _LOG.warning("warning: grant %s: %s", grant.id, gap)
+            _LOG.warning("warning: grant %s: %s", made.id, gap)
         return made
 
     def _permits_legacy(self) -> bool:
@@ -125,6 +126,8 @@ class GrantMethods:
             self._session.connection("owner"),
             await Listing.of(self._session),
         )
+        if header.description.owner_identity != owner.identity.public:
+            grant = replace(grant, signer=owner.identity.public)
         outdated = () if listing is None else await self._outdated_by(grant)
         # The coordinator gets the grant only after the ledger has listed it, so a failure here leaves nothing usable.
         decided, replaced = (True, ()) if listing is None else await listing.grant(header, grant)

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
+from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import require_meant
 from keyquorum.jobs.folders.settings import JobSettings
@@ -63,7 +64,7 @@ async def find_data(session: Session, reference: str) -> DataSetHeader:
         found = f"{about.owner}/{about.name}"
         raise RefusedError(Reason.DIGEST, "the coordinator sent another data set", expected=reference, actual=found)
     if owner == me.name:  # custodians check the identities of other owners
-        about.require_owner(me.identity.public)
+        await require_own(session, header)
     if not SHA256_HEX.fullmatch(name):
         await require_meant(session, header)
     return header

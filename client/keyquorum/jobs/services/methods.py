@@ -13,6 +13,7 @@ from pathlib import Path
 
 from keyquorum.cluster.arguments import Time, unix_time, wrong
 from keyquorum.cluster.asking import CLOCK_SKEW
+from keyquorum.cluster.heirs import is_own
 from keyquorum.cluster.keys import fetch_key
 from keyquorum.cluster.progress import silent
 from keyquorum.cluster.session import Session
@@ -25,7 +26,7 @@ from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.services.folder import read_service
-from keyquorum.jobs.services.record import ServiceRecord
+from keyquorum.jobs.services.record import EARLIER, ServiceRecord
 from keyquorum.jobs.submit import prepare
 from keyquorum.legacy.receipts import require_receipts
 from keyquorum_core.crypto.hpke import suite_of
@@ -37,7 +38,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateE
 from keyquorum_core.job.artifact import ciphertext_size
 from keyquorum_core.job.attachments import SOFTWARE
 from keyquorum_core.job.bundle import bundle_size
-from keyquorum_core.job.manifest import MAX_LIFETIME, job_id, open_manifest, sign_manifest, subject
+from keyquorum_core.job.manifest import MAX_LIFETIME, job_id, open_manifest, peek_manifest, sign_manifest, subject
 from keyquorum_core.job.service import MAX_BUNDLE, MAX_SERVICE_LIFETIME, PACKAGES_MOUNT, revocation_id
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.release.key_request import peek_request
@@ -80,7 +81,7 @@ class ServiceMethods:
         assert found.settings.options.service is not None  # noqa: S101 - read_service sets it
         name = found.settings.options.service.name
         listing = await Listing.of(self._session)
-        stored = [each for each in await self._stored() if each.name == name and each.state != "revoked"]
+        stored = [each for each in await self._stored() if each.name == name and each.state not in ("revoked", EARLIER)]
         # The coordinator could hide a version, so that its secrets stay in use.
         listed = set() if listing is None else {each.id for each in await listing.services(name)}
         if not (stored or listed):
@@ -208,6 +209,7 @@ class ServiceMethods:
     async def _named(self, service: str) -> list[ServiceRecord]:
         owner = await self._session.unlocked("owner")
         found = [each for each in await self._stored() if service in (each.id, each.name, f"{owner.name}/{each.name}")]
+        found = [each for each in found if each.state != EARLIER]
         if not found:
             raise StateError(
                 Reason.NOT_FOUND, f"you have no service {service}", next_step="See `keyquorum service list`."
@@ -243,7 +245,12 @@ class ServiceMethods:
 
     async def _service(self, claimed: Claimed[pb.StoredService]) -> ServiceRecord:
         stored = to_verify(claimed)
-        manifest, payload = open_manifest(stored.manifest, (await self._session.unlocked("owner")).identity.public)
+        me, claimed_by = await self._session.unlocked("owner"), peek_manifest(stored.manifest)
+        signer = claimed_by.owner_identity if claimed_by.owner == me.name else me.identity.public
+        manifest, payload = open_manifest(stored.manifest, signer)
+        state = "revoked" if stored.revoked else "active" if self._session.clock() < manifest.not_after else "ended"
+        if not await is_own(self._session, signer):
+            state = EARLIER
         return ServiceRecord(
             id=job_id(payload),
             name=manifest.service.name,
@@ -251,7 +258,7 @@ class ServiceMethods:
             key_id=manifest.key_id,
             epoch=manifest.epoch,
             not_after=manifest.not_after,
-            state="revoked" if stored.revoked else "active" if self._session.clock() < manifest.not_after else "ended",
+            state=state,
             replicas=stored.replicas if stored.HasField("replicas") else None,
             running=tuple(stored.running),
             problem=stored.problem,

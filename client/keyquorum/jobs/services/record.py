@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from dataclasses import asdict, dataclass
 
-__all__ = ["ServiceRecord"]
+__all__ = ["EARLIER", "ServiceRecord"]
+
+EARLIER = "of an earlier identity"
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,7 +23,8 @@ class ServiceRecord:
     epoch: int
     not_after: int
     state: str
-    """``active``, ``ended`` or ``revoked``. A new service is ``pending`` until the ledger has decided it."""
+    """``active``, ``ended`` or ``revoked``. A new service is ``pending`` until the ledger has decided it. One that
+    is ``of an earlier identity`` with the owner's name was not transferred, and does not run."""
     replicas: int | None
     """The most agents that may run it. None sets no limit."""
     running: tuple[str, ...]

@@ -5,7 +5,7 @@ Custodians check all of this again. The checks here tell an owner at submission 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sqlalchemy import delete, func, or_, select
@@ -15,6 +15,7 @@ from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant, no_grant, require_usable
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError, StateError
@@ -26,6 +27,7 @@ __all__ = ["Grants"]
 _MAX_GRANTS: Final = 10_000  # of each owner
 _KEPT_SECONDS: Final = 30 * 86400  # after a grant has ended
 _PAGE: Final = 50
+_CheckSigner = Callable[[PublicIdentity, PublicIdentity | None], Awaitable[None]]
 
 
 class Grants:
@@ -55,11 +57,13 @@ class Grants:
             )
         return header
 
-    async def add(self, caller: str, envelope: bytes) -> None:
-        """Store a grant for the caller's data. Raises ``NOT_FOUND``, ``SIGNATURE…`` and ``QUOTA``."""
-        grant = Grant.open(
-            envelope, DataSetHeader.open(await self.find(caller, caller, Grant.peek(envelope).data_sha256))
-        )
+    async def add(self, caller: str, envelope: bytes, check_signer: _CheckSigner | None = None) -> None:
+        """Store a grant for the caller's data. ``check_signer`` gets the data's owner and the grant's signer. Raises
+        ``NOT_FOUND``, ``SIGNATURE…`` and ``QUOTA``."""
+        header = DataSetHeader.open(await self.find(caller, caller, Grant.peek(envelope).data_sha256))
+        grant = Grant.open(envelope, header)
+        if check_signer is not None:
+            await check_signer(header.description.owner_identity, grant.signer)
 
         def store(session: Session) -> None:
             own = GrantRow.owner == caller
@@ -81,6 +85,13 @@ class Grants:
             )
 
         await self._database.write(store)
+
+    async def owner_of(self, caller: str, grant_id: str) -> PublicIdentity | None:
+        """The identity that has sealed the data of the caller's grant. None if there is no such grant or data."""
+        query = select(DataSetRow.header).join(GrantRow, GrantRow.data_sha256 == DataSetRow.digest)
+        query = query.where(GrantRow.grant_id == grant_id, GrantRow.owner == caller)
+        header = await self._database.read(lambda session: session.scalar(query))
+        return None if header is None else DataSetHeader.open(header).description.owner_identity
 
     async def revoke(self, caller: str, grant_id: str) -> None:
         """Stop using a grant of the caller. Raises ``NOT_FOUND``."""
@@ -152,4 +163,6 @@ class Grants:
                 ended.append(error)
                 continue
             return pb.DataInput(header=stored, grant=row.envelope)
+        if header.description.owner == manifest.owner:  # custodians know whether the job's owner has inherited it
+            return pb.DataInput(header=stored)
         raise [*ended, *for_other_jobs, no_grant(header)][0]

@@ -38,7 +38,7 @@ class AdviceService(rpc.PolicyAdviceServicer):
     async def Foresee(self, request: pb.ForeseeRequest, context: _Context) -> pb.ForeseeResponse:
         within(len(request.headers), "number of data sets", 0, MAX_DATA_SETS)
         claimed = await self._work(peek_request, request.manifest)
-        owner = self._node.owners.identity(claimed.document.owner)
+        owner = self._node.control.identity(claimed.document.owner)
         manifest, headers = await self._work(_read, request.manifest, owner, list(request.headers))
         data = [DataFacts.of(each.description) for each in headers]
         engine, situation = self._node.policy.in_force()

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import Any
 
 from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grantee import MAX_NAMES, OwnerStatement
 from keyquorum_core.datasets.sealing_key import endorse, require_sealable
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
@@ -67,18 +69,21 @@ class DataSetCalls:
         node.reader.require_current(int(node.clock()))
         # Callers encrypt to this identity, and a revoked one may be stolen.
         revocations = node.withdrawn.current()
-        owners = {
-            name: each
-            for name, each in node.owners.all().items()
-            if not node.owners.for_drills(name) and revocations.find("owner", each.fingerprint) is None
-        }
-        found = owners.get(request.name)
+
+        def present(name: str) -> PublicIdentity | None:
+            try:
+                identity = node.control.identity(name)
+            except RefusedError:
+                return None
+            return None if node.owners.for_drills(name) or revocations.find("owner", identity.fingerprint) else identity
+
+        found = present(request.name)
         statement = OwnerStatement(
             cluster=node.config.cluster,
             nonce=request.nonce,
             name=request.name,
             fingerprint=found.fingerprint if found else "",
-            others=() if found else tuple(sorted(owners)[:MAX_NAMES]),
+            others=() if found else tuple(islice(filter(present, sorted(node.owners.all())), MAX_NAMES)),
         )
         return pb.OwnerStatement(statement=await self._work(statement.sign, node.keystore.identity()))
 

@@ -49,6 +49,7 @@ def state(node: Node, question: Question) -> Statement:
         applied=tuple(indexes),
         decided=tuple(each for each, index in indexes.items() if index < changes.decided_size),
         held_back=tuple(sorted(shown)),
+        waiting=node.waiting.ends(indexes),
         keys={each: _newest_held(node, each) for each in question.keys if changes.newest(key_topic(each)) is None},
     )
 

@@ -1,0 +1,85 @@
+"""What a quorum states about retired identities, and so what the caller has inherited (docs/spec/transfer.md)."""
+
+from __future__ import annotations
+
+from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.session import Session
+from keyquorum_core.changes.delegations import sealer
+from keyquorum_core.changes.transfers import Step, Transfer, retired, transfer_topic, transferred
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.datasets.deletion import Deletion
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.operators.bulletin import peek_bulletin
+
+__all__ = ["earlier_identities", "is_own", "order_deletion", "require_own", "steps_from", "steps_of"]
+
+
+async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
+    """The transfers that lead from this identity to the one that acts for it now. Raises ``NO_QUORUM``."""
+    steps = list[Step]()
+    while means := (await changes.read([retired(fingerprint)])).statements.newest(retired(fingerprint)).means:
+        steps.append(Step.parse(means))
+        fingerprint = steps[-1].heir_fingerprint
+    return steps
+
+
+async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
+    """The transfers that lead to the owner that controls this name, each with the identity that it retired."""
+    first = (await changes.read([transferred(name)])).statements.newest(transferred(name)).means
+    steps = await steps_from(changes, first) if first else []
+    return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
+
+
+async def is_own(session: Session, identity: PublicIdentity) -> bool:
+    """Whether this is the caller's identity, or one whose heir the caller is."""
+    own, changes = (await session.unlocked("owner")).owner_identity, session.changes("owner")
+    if identity == own or identity in session.inherited:
+        return True
+    if changes is None:
+        return False
+    if all(each.heir_fingerprint != own.fingerprint for each in await steps_from(changes, identity.fingerprint)):
+        return False
+    session.inherited.add(identity)
+    return True
+
+
+async def require_own(session: Session, header: DataSetHeader) -> None:
+    """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) unless the caller has sealed or inherited this data set."""
+    about, own = header.description, (await session.unlocked("owner")).owner_identity
+    if not await is_own(session, about.owner_identity):
+        about.require_owner(own)
+    # The coordinator could sign a header with another key in it, and have that rewrapped in place of the real one.
+    if not await is_own(session, header.signer) and not await _is_of_member(session, header):
+        raise RefusedError(
+            Reason.UNKNOWN_OWNER,
+            f"a stranger has signed this header of data set {about.name}",
+            actual=header.signer.fingerprint[:16],
+            next_step="Use another copy of the data set.",
+        )
+
+
+async def _is_of_member(session: Session, header: DataSetHeader) -> bool:
+    """Whether a member of the owner's team has signed the header. The signed manifest has that of a packed job."""
+    changes, mark = session.changes("owner"), sealer(header.description.owner_identity, header.signer.fingerprint)
+    if header.description.layout == "job":
+        return True
+    return changes is not None and bool((await changes.read([mark])).statements.newest(mark).digest)
+
+
+async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity]:
+    """The retired identities that had this name, or had inherited it."""
+    topics = [transfer_topic(fingerprint) for fingerprint, _ in await steps_of(changes, name)]
+    if not topics:
+        return []
+    reading = await changes.read(topics, contents=True)
+    return [Transfer.read(peek_bulletin(reading.content(reading.statements.newest(each)))).identity for each in topics]
+
+
+async def order_deletion(session: Session, kind: str, subject: str) -> bytes:
+    """The caller's signature for a deletion. Empty if the roster keeps the ways of release 0.2."""
+    cluster_id = session.profile.roster.cluster_id
+    if not cluster_id:
+        return b""
+    signer = (await session.unlocked("owner")).identity
+    return Deletion(cluster_id, kind, subject, signer.public, int(session.clock())).sign(signer)

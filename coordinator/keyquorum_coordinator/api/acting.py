@@ -1,0 +1,63 @@
+"""Decides under which owner's name a caller acts (docs/spec/transfer.md, "The coordinator").
+
+Custodians judge every signature themselves. These checks guard what only the coordinator has: stored data and lists.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from keyquorum_coordinator.ledger.heirs import Heirs
+from keyquorum_core.changes.transfers import retired_error
+from keyquorum_core.encoding.names import PRINCIPAL, check
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_runtime.rpc.guard import Peer
+
+__all__ = ["Acting"]
+
+_OWN_BUSINESS: Final = (
+    "/keyquorum.v1.Certificates/",
+    "/keyquorum.v1.Changes/State",
+    "/keyquorum.v1.Cluster/Describe",
+    "/grpc.",
+)
+"""Calls that a caller can always make as itself."""
+
+
+class Acting:
+    """The guard's hook."""
+
+    def __init__(self, heirs: Heirs) -> None:
+        self._heirs = heirs
+
+    async def __call__(self, peer: Peer, name: str, method: str) -> Peer:
+        """The caller as the services see it. ``name`` is the one that it wants to act for, or empty.
+
+        Raises :class:`RefusedError` (``UNKNOWN_OWNER``), and ``NO_QUORUM``.
+        """
+        if peer.role != "owner" or method.startswith(_OWN_BUSINESS[0]):
+            return peer
+        try:
+            return await self._owner(peer, name or peer.name)
+        except RefusedError:
+            if method.startswith(_OWN_BUSINESS):  # so that it can see who controls the name
+                return peer
+            raise
+
+    async def _owner(self, peer: Peer, name: str) -> Peer:
+        check(PRINCIPAL, name, "name to act for")
+        last = await self._heirs.of_name(name, sure=name != peer.name)
+        if last is not None and last.heir == peer.name:
+            return peer if name == peer.name else replace(peer, name=name, actor=peer.name)
+        # Any owner could read or change another one's entries.
+        if name != peer.name:
+            raise RefusedError(
+                Reason.UNKNOWN_OWNER,
+                f"{peer.name} may not act for {name}",
+                next_step=f"`keyquorum owner show {name}` says who controls that name.",
+            )
+        # Someone who has left still has the profile.
+        if last is not None:
+            raise retired_error(last)
+        return peer

@@ -1,0 +1,132 @@
+"""Who acts for an owner's name or identity, as a quorum of custodians states it (docs/spec/transfer.md).
+
+The coordinator judges no change. It asks the custodians, but only about owners for which it has seen a transfer whose
+waiting period may be over. So the calls of all other owners cost nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import time
+from typing import Final
+
+import grpc.aio
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_core.changes import transfers, waiting
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.transfers import Step, Transfer, retired, transferred
+from keyquorum_core.datasets.grantee import identity_of
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
+
+__all__ = ["Heirs"]
+
+_FRESH_SECONDS: Final = 2.0
+_ANSWER_SECONDS: Final = 5.0
+_MOST_KEPT: Final = 100_000
+
+
+class Heirs:
+    """With ``sure``, a method asks the custodians in any case, and raises ``NO_QUORUM`` if they do not agree. Without
+    it, the last answer counts while they are away."""
+
+    def __init__(self, changes: Changes, fanout: Fanout, database: Database) -> None:
+        self._changes = changes
+        self._fanout = fanout
+        self._database = database
+        self._seen: set[str] = set()
+        """The digests of the changes in which custodians say that a period is over."""
+        self._involved: set[Topic] = set()
+        self._looked = -_FRESH_SECONDS
+        self._looking = asyncio.Lock()
+        self._stated: dict[Topic, tuple[str, float]] = {}
+
+    async def of_name(self, name: str, *, sure: bool = False) -> Step | None:
+        """The last of the transfers that lead to the owner that controls this name. None if there is none."""
+        first = await self._means(transferred(name), sure)
+        steps = await self.steps(first, sure=sure) if first else []
+        return steps[-1] if steps else None
+
+    async def steps(self, fingerprint: str, *, sure: bool = False) -> list[Step]:
+        """The transfers that lead from this identity to the one that acts for it now."""
+        steps = list[Step]()
+        # After the first step, the owner's calls go to the custodians anyway.
+        while means := await self._means(retired(fingerprint), sure and not steps):
+            steps.append(Step.parse(means))
+            fingerprint = steps[-1].heir_fingerprint
+        return steps
+
+    async def statements(self, request: DescribeOwnerRequest) -> dict[str, bytes]:
+        """What each custodian that answers signs about an owner, NOT VERIFIED."""
+        found, links = dict[str, bytes](), self._fanout.links
+
+        async def ask(name: str) -> None:
+            with contextlib.suppress(grpc.aio.AioRpcError):
+                found[name] = (await links[name].stub.DescribeOwner(request, timeout=_ANSWER_SECONDS)).statement
+
+        await asyncio.gather(*map(ask, links))
+        return found
+
+    async def has_name(self, name: str, fingerprint: str) -> bool:
+        """Whether a quorum knows this identity under this name now. Raises ``NO_QUORUM``."""
+        request = DescribeOwnerRequest(name=name, nonce=secrets.token_hex(16))
+        statements = await self.statements(request)
+        try:
+            return fingerprint == await asyncio.to_thread(
+                identity_of, name, request.nonce, self._fanout.roster, statements
+            )
+        except RefusedError:
+            return False
+
+    async def _means(self, topic: Topic, sure: bool) -> str:
+        if not self._fanout.roster.cluster_id:
+            return ""
+        means, at = self._stated.get(topic, ("", -_FRESH_SECONDS))
+        is_fresh = time.monotonic() - at < _FRESH_SECONDS
+        if means and (is_fresh or topic.kind == retired("").kind):  # a decided retirement is final
+            return means
+        if not sure and (is_fresh or topic not in await self._may_have_changed()):
+            return means
+        question = Question(secrets.token_hex(16), (topic.tag,))
+        try:
+            statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+            means = statements.decided(topic).means
+        except KeyquorumError as error:
+            if error.reason is not Reason.NO_QUORUM or (sure and not means):
+                raise
+        if len(self._stated) >= _MOST_KEPT:
+            self._stated.clear()
+        self._stated[topic] = means, time.monotonic()
+        return means
+
+    async def _may_have_changed(self) -> set[Topic]:
+        async with self._looking:
+            if time.monotonic() - self._looked >= _FRESH_SECONDS:
+                self._looked = time.monotonic()
+                for content in await self._database.read(lambda session: _new_changes(session, self._seen)):
+                    change = await asyncio.to_thread(peek_bulletin, content)
+                    row = await self._changes.contents.stored(waiting.Waited.read(change).change)
+                    if row is not None and row.kind == transfers.KIND:
+                        found = Transfer.read(peek_bulletin(row.content))
+                        self._involved |= {transferred(found.owner), retired(found.identity.fingerprint)}
+                    self._seen.add(change.digest)
+        return self._involved
+
+
+def _new_changes(session: Session, known: set[str]) -> list[bytes]:
+    counted = select(ChangeRow.digest, ChangeRow.content_sha256).filter_by(owner="", kind=waiting.KIND)
+    return [
+        session.get_one(ChangeRow, sha256).content
+        for digest, sha256 in session.execute(counted).all()
+        if digest not in known
+    ]

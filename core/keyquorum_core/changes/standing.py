@@ -1,0 +1,75 @@
+"""The marks that the operators' lists leave about owners: who is revoked, and which name has changed hands."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from keyquorum_core.changes.state import State
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.joining.documents import MEMBERS, listed_owners
+from keyquorum_core.operators.bulletin import Bulletin
+from keyquorum_core.revocations import REVOCATIONS, Revocations
+
+__all__ = ["first_named", "marks_of", "renamed", "require_not_revoked", "revoked"]
+
+_REVOKED: Final = "revoked"
+_LIFTED: Final = "lifted"
+
+
+def revoked(fingerprint: str) -> Topic:
+    """The mark of the last list that revoked this owner, or lifted its revocation."""
+    return Topic("revoked-owner", fingerprint)
+
+
+def first_named(name: str) -> Topic:
+    """The mark that means the digest of the first request to join that got this owner's name."""
+    return Topic("named", name)
+
+
+def renamed(name: str) -> Topic:
+    """The mark that means the digest of the last other request that got the name."""
+    return Topic("renamed", name)
+
+
+def require_not_revoked(fingerprint: str, state: State) -> None:
+    """Raises :class:`RefusedError` (``REVOKED``)."""
+    # Someone who has left, or a thief, still has the owner's key.
+    if _means(revoked(fingerprint), state) == _REVOKED:
+        raise RefusedError(Reason.REVOKED, "the operators revoked this owner", actual=fingerprint)
+
+
+def marks_of(change: Bulletin, state: State) -> dict[Topic, str]:
+    """The marks of a valid change of the operators. A body that no custodian would accept leaves none."""
+    with suppress(MalformedError):
+        if change.kind == REVOCATIONS.name:
+            return _of_revocations(Revocations.read(change), state)
+        if change.kind == MEMBERS:
+            return _of_members(change, state)
+    return {}
+
+
+def _of_revocations(listed: Revocations, state: State) -> dict[Topic, str]:
+    marks = {}
+    for means, entries in ((_REVOKED, listed.revoked), (_LIFTED, listed.lifted)):
+        for mark in (revoked(subject) for target, subject in entries if target == "owner"):
+            if (_means(mark, state) or _LIFTED) != means:
+                marks[mark] = means
+    return marks
+
+
+def _of_members(change: Bulletin, state: State) -> dict[Topic, str]:
+    marks = {}
+    for name, request in sorted(listed_owners(change.body)):
+        first = _means(first_named(name), state)
+        if not first:
+            marks[first_named(name)] = request
+        elif request not in (first, _means(renamed(name), state)):
+            marks[renamed(name)] = request
+    return marks
+
+
+def _means(topic: Topic, state: State) -> str:
+    found = state.newest(topic)
+    return "" if found is None else found.means

@@ -1,0 +1,211 @@
+"""How an owner's name passes to an heir, with its data sets, grants and services (docs/spec/transfer.md).
+
+Keys and digests depend on the name and on the identity that sealed the data, so both stay as they are. A transfer only
+*retires* an identity, and names the owner that acts in its place from then on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+from keyquorum_core.changes import waiting
+from keyquorum_core.changes.standing import require_not_revoked
+from keyquorum_core.changes.state import Effect, InForce, State, require_in_time, require_predecessor, roster_in_force
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
+from keyquorum_core.encoding.members import Bool, check_members, read_members, text, write_members
+from keyquorum_core.encoding.names import PRINCIPAL
+from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
+from keyquorum_core.operators.roster import Roster
+
+__all__ = [
+    "KIND",
+    "Step",
+    "Transfer",
+    "judge_transfer",
+    "open_transfer",
+    "recovered",
+    "require_in_control",
+    "retired",
+    "retired_error",
+    "steps_from",
+    "take_effect",
+    "transfer_topic",
+    "transferred",
+]
+
+KIND: Final = "transfer"
+_MAX_ENVELOPE: Final = 1 << 20
+
+
+def transfer_topic(fingerprint: str) -> Topic:
+    """The topic with the transfers of an identity. Only its newest change can wait."""
+    return Topic(KIND, fingerprint)
+
+
+def retired(fingerprint: str) -> Topic:
+    """The mark of an identity whose transfer has taken effect. It means a :class:`Step`."""
+    return Topic("retired", fingerprint)
+
+
+def transferred(name: str) -> Topic:
+    """The mark that means the identity from which the steps lead to the owner that controls this name."""
+    return Topic("transferred", name)
+
+
+def recovered(name: str) -> Topic:
+    """The mark of the last transfer of this name that operators ordered."""
+    return Topic("recovered", name)
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A transfer that has taken effect. ``owner`` was the name of the retired identity."""
+
+    owner: str
+    heir: str
+    heir_fingerprint: str
+    by_operators: bool
+
+    def __str__(self) -> str:
+        return f"{self.owner} {self.heir} {self.heir_fingerprint} {'operators' if self.by_operators else 'owner'}"
+
+    @staticmethod
+    def parse(means: str) -> Step:
+        """Reads what the rule wrote, or what a quorum states."""
+        owner, heir, fingerprint, by = means.split()
+        return Step(owner, heir, fingerprint, by == "operators")
+
+
+def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> list[tuple[Step, InForce]]:
+    """The transfers that lead from this identity to the one that acts for it now, each with its mark."""
+    steps = list[tuple[Step, InForce]]()
+    seen = {fingerprint}
+    while (mark := look_up(retired(fingerprint))) is not None:
+        step = Step.parse(mark.means)
+        steps.append((step, mark))
+        # One ledger has no circle, but a custodian can also keep marks from a lost one.
+        if (fingerprint := step.heir_fingerprint) in seen:
+            raise RefusedError(Reason.STATE, f"the transfers of {step.owner} form a circle")
+        seen.add(fingerprint)
+    return steps
+
+
+def retired_error(step: Step) -> RefusedError:
+    return RefusedError(
+        Reason.UNKNOWN_OWNER,
+        f"this identity of {step.owner} is retired: its name was transferred to {step.heir}",
+        expected=step.heir_fingerprint,
+        next_step=f"Ask {step.heir}, who now acts for {step.owner}.",
+    )
+
+
+def require_in_control(identity: PublicIdentity, signer: PublicIdentity, state: State) -> None:
+    """Raises :class:`RefusedError` (``UNKNOWN_OWNER``, ``REVOKED``) unless ``signer`` may change the topics of
+    ``identity``."""
+    steps = steps_from(identity.fingerprint, state.newest)
+    # Someone who has left still has the old key.
+    if steps and signer.fingerprint != steps[-1][0].heir_fingerprint:
+        raise retired_error(steps[-1][0])
+    # Anyone could call itself an heir.
+    if not steps and signer != identity:
+        raise RefusedError(Reason.UNKNOWN_OWNER, "the signer is not this owner's heir", actual=signer.fingerprint)
+    require_not_revoked(signer.fingerprint, state)
+
+
+@dataclass(frozen=True, slots=True)
+class Transfer:
+    """``identity``, which has the name ``owner``, retires in favour of an heir. Without an heir, this only cancels the
+    transfer that waits. Raises :class:`MalformedError` for invalid values."""
+
+    owner: Annotated[str, text(PRINCIPAL)]
+    identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
+    heir: Annotated[str, text(f"({PRINCIPAL.pattern})?")] = ""
+    heir_fingerprint: Annotated[str, text("([0-9a-f]{64})?")] = ""
+    by_operators: Bool = False
+
+    def __post_init__(self) -> None:
+        check_members(self, KIND)
+        if bool(self.heir) != bool(self.heir_fingerprint):
+            raise MalformedError(Reason.MALFORMED, "an heir needs a name and a fingerprint")
+        if self.heir_fingerprint == self.identity.fingerprint:
+            raise MalformedError(Reason.MALFORMED, "an identity cannot be its own heir", actual=self.heir_fingerprint)
+
+    @property
+    def topic(self) -> Topic:
+        return transfer_topic(self.identity.fingerprint)
+
+    @staticmethod
+    def read(change: Bulletin) -> Transfer:
+        """Does not verify signatures. Raises :class:`MalformedError`."""
+        return read_members(Transfer, Fields(dict(change.body), KIND))
+
+    def change(self, roster: Roster, now: int, replaces: str = "", last_moment: int = 0) -> Bulletin:
+        """The change to sign. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
+        place = {"cluster_id": roster.cluster_id, "replaces": replaces, "last_moment": last_moment}
+        return Bulletin(roster.cluster, KIND, 1, now, max(now + 1, last_moment), write_members(self), **place)  # type: ignore[arg-type]
+
+    def words(self) -> str:
+        """The transfer as a phrase."""
+        giver = f"{self.owner} ({self.identity.fingerprint[:16]})"
+        if not self.heir:
+            return f"the cancellation of the transfer of {giver}"
+        by = "the operators'" if self.by_operators else "the owner's"
+        return f"{by} transfer of {giver} to {self.heir} ({self.heir_fingerprint[:16]})"
+
+
+def open_transfer(content: bytes, roster: Roster) -> tuple[Bulletin, Transfer]:
+    """Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    if len(content) > _MAX_ENVELOPE:
+        raise MalformedError(Reason.TOO_LARGE, "the transfer is too large", expected=f"at most {_MAX_ENVELOPE} bytes")
+    found = Transfer.read(peek_bulletin(content))
+    signers, threshold = {found.owner: found.identity}, 1
+    if found.by_operators:
+        signers, threshold = dict(roster.operator_identities()), roster.operator_threshold
+    # Anyone could give another owner's data away.
+    return verify_bulletin(content, KIND, signers, threshold, cluster=roster.cluster), found
+
+
+def judge_transfer(content: bytes, state: State) -> Effect:
+    """The rule for transfers."""
+    change, found = open_transfer(content, roster_in_force(state))
+    own, before = found.identity.fingerprint, state.newest(found.topic)
+    # An identity has one heir, for good.
+    if (mark := state.newest(retired(own))) is not None:
+        raise retired_error(Step.parse(mark.means))
+    if not found.by_operators:
+        # A thief could undo the operators' transfer, or make one of its own.
+        require_not_revoked(own, state)
+    marks = {} if before is None else waiting.cancel(before.digest, state)
+    # A cancellation needs no predecessor and never expires, so its signer needs nothing from the coordinator.
+    if not found.heir:
+        return Effect(found.topic, change.digest, marks=marks)
+    require_predecessor(change, before)
+    require_in_time(change, state)
+    # The data would go to a key that is stolen, or that no longer counts.
+    require_not_revoked(found.heir_fingerprint, state)
+    if (mark := state.newest(retired(found.heir_fingerprint))) is not None:
+        raise retired_error(Step.parse(mark.means))
+    signed_for = (found.heir_fingerprint,) if found.by_operators else (found.heir_fingerprint, own)
+    return Effect(found.topic, change.digest, marks=marks | waiting.begin(change.digest, *signed_for))
+
+
+def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
+    """The marks of a transfer whose waiting period is over."""
+    found = Transfer.read(change)
+    own = found.identity.fingerprint
+    # Two owners could name each other at the same time.
+    if state.newest(retired(found.heir_fingerprint)) is not None:  # check
+        return None
+    marks = {retired(own): str(Step(found.owner, found.heir, found.heir_fingerprint, found.by_operators))}
+    first = state.newest(transferred(found.owner))
+    # A second transfer must not hide that operators ordered an earlier one.
+    if first is None or all(step.heir_fingerprint != own for step, _ in steps_from(first.means, state.newest)):
+        marks[transferred(found.owner)] = own
+    if found.by_operators:
+        marks[recovered(found.owner)] = ""
+    return marks

@@ -1,0 +1,129 @@
+"""Changes that take effect only after a public waiting period (docs/spec/changes.md, "Waiting periods").
+
+The coordinator chooses the ledger's time, so that time cannot end a period. Each custodian counts the period by its own
+clock, and then says so in a change of its own. The period is over when the ledger has those of a quorum. So its end has
+one position in the ledger, before or after any cancellation, and is the same at a new or restored custodian.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from keyquorum_core.changes.standing import revoked
+from keyquorum_core.changes.state import Effect, InForce, State, roster_in_force
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.encoding.members import Sha256, check_members, read_members, write_members
+from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.errors import MalformedError, Reason, StateError
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin, verify_bulletin
+from keyquorum_core.operators.roster import Roster
+
+__all__ = [
+    "CANCELLED",
+    "KIND",
+    "OVER",
+    "Ending",
+    "Waited",
+    "begin",
+    "cancel",
+    "is_over",
+    "judge_waited",
+    "topic",
+    "waiting",
+]
+
+KIND: Final = "waited"
+OVER: Final = "over"
+CANCELLED: Final = "cancelled"
+_WAITING: Final = "waiting"
+_MAX_ENVELOPE: Final = 16 << 10
+"""It needs only one signature."""
+
+Ending = Callable[[Bulletin, State], Mapping[Topic, str] | None]
+"""Returns the marks that a change sets when its period is over, or None if it can no longer take effect."""
+
+
+def topic(digest: str) -> Topic:
+    """The mark that says whether the change with this digest waits, is cancelled, or has taken effect."""
+    return Topic(_WAITING, digest)
+
+
+def begin(digest: str, *fingerprints: str) -> dict[Topic, str]:
+    """The marks with which a change begins to wait. Revoking one of these owners, at most three, cancels it."""
+    return {topic(digest): " ".join((_WAITING, *fingerprints))}
+
+
+def cancel(digest: str, state: State) -> dict[Topic, str]:
+    """The marks that cancel a change. There are none unless it waits."""
+    return {} if waiting(digest, state) is None else {topic(digest): CANCELLED}
+
+
+def is_over(mark: InForce | None) -> bool:
+    """Whether a change has taken effect. ``mark`` is the one of :func:`topic`."""
+    return mark is not None and mark.means == OVER
+
+
+def waiting(digest: str, state: State) -> InForce | None:
+    """The change with this digest, if it still waits."""
+    mark = state.newest(topic(digest))
+    if mark is None:
+        return None
+    word, *fingerprints = mark.means.split()
+    # A thief's change must stay cancelled, also when the revocation is lifted.
+    since = (state.newest(revoked(each)) for each in fingerprints)
+    return (
+        mark if word == _WAITING and not any(each is not None and each.index > mark.index for each in since) else None
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Waited:
+    """The custodian with the fingerprint ``custodian`` has counted the whole period of the change ``change``."""
+
+    change: Sha256
+    custodian: Sha256
+
+    def __post_init__(self) -> None:
+        check_members(self, KIND)
+
+    @property
+    def topic(self) -> Topic:
+        return Topic(KIND, f"{self.change}/{self.custodian}")
+
+    @staticmethod
+    def read(change: Bulletin) -> Waited:
+        """Does not verify signatures. Raises :class:`MalformedError`."""
+        return read_members(Waited, Fields(dict(change.body), KIND))
+
+    def sign(self, custodian: Identity, roster: Roster, now: int) -> bytes:
+        """A DSSE envelope."""
+        change = Bulletin(roster.cluster, KIND, 1, now, now + 1, write_members(self), cluster_id=roster.cluster_id)
+        return sign_bulletin(change, [custodian])
+
+
+def judge_waited(content: bytes, state: State, endings: Mapping[str, Ending]) -> Effect:
+    """The rule for these changes. ``endings`` has an entry for each kind that sets marks at the end of its period."""
+    if len(content) > _MAX_ENVELOPE:
+        raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"{_MAX_ENVELOPE} bytes")
+    roster, said = roster_in_force(state), Waited.read(peek_bulletin(content))
+    named = {each.id: each.identity for each in roster.custodians if each.identity.fingerprint == said.custodian}
+    # The keys of a custodian that has left may be stolen.
+    if not named:
+        raise StateError(Reason.ROSTER, "the ledger's newest roster has no such custodian", actual=said.custodian)
+    # One custodian could speak for all others.
+    change = verify_bulletin(content, KIND, named, 1, cluster=roster.cluster)
+    mark = waiting(said.change, state)
+    # The coordinator could keep what custodians have signed, and enter it after a cancellation.
+    if mark is None:
+        raise StateError(Reason.STATE, "this change does not wait", actual=said.change)
+    others = (each for each in roster.custodians if state.newest(Waited(said.change, each.identity.fingerprint).topic))
+    # Custodians that are no quorum could lie about their clocks.
+    if not roster.quorum_of().is_qualified({*named, *(each.id for each in others)}):  # check
+        return Effect(said.topic, change.digest)
+    waited = peek_bulletin(mark.content)
+    marks = endings[waited.kind](waited, state) if waited.kind in endings else {}
+    outcome = CANCELLED if marks is None else OVER
+    return Effect(said.topic, change.digest, marks={**(marks or {}), topic(said.change): outcome})

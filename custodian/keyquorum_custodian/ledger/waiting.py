@@ -1,0 +1,136 @@
+"""Counts waiting periods by this custodian's own clock (docs/spec/changes.md, "Waiting periods").
+
+The start of each period is in the keystore, so a restart loses nothing. It is in no backup: a restored custodian counts
+the whole period again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from keyquorum_core.changes import waiting
+from keyquorum_core.changes.rules import WAITING_KINDS
+from keyquorum_core.changes.waiting import Waited
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
+from keyquorum_core.policy.seat import SteadyTime
+from keyquorum_custodian.keystore.database import blob
+from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.ledger.reader import Reader
+from keyquorum_runtime.timestamps import moment
+
+__all__ = ["WaitingPeriods"]
+
+_SINCE: Final = "waiting-since/"
+"""In the table ``meta``, before a change's digest."""
+_OFFERED: Final = 16
+_WARNED: Final = 4
+
+
+class WaitingPeriods:
+    """Used from one thread. A period lasts ``seconds``."""
+
+    def __init__(self, keystore: Keystore, reader: Reader, time: SteadyTime, seconds: int) -> None:
+        self._keystore = keystore
+        self._reader = reader
+        self._changes = reader.changes
+        self._time = time
+        self._seconds = seconds
+        self._seen = 0
+        self._open: dict[str, Bulletin] = {}
+        """The decided changes that wait, by digest."""
+        self._objections: dict[str, str] = {}
+        self._signed: dict[str, bytes] = {}
+        self.to_begin: dict[str, Callable[[Bulletin], None]] = {}
+        """By a change's kind: raises an error while this custodian must not begin to count."""
+        self.to_end: dict[str, Callable[[Bulletin], None]] = {}
+        """By a change's kind: raises an error while this custodian must not say that the period is over."""
+        self.words: dict[str, Callable[[Bulletin], str]] = {}
+        """By a change's kind: the change as a phrase."""
+        self._changes.listeners.append(self.follow)
+        self._changes.offers.append(self.offers)
+
+    def follow(self) -> None:
+        """Begin the periods of newly decided changes, and forget those that no longer wait. Raises ``STORAGE``."""
+        changes = self._changes
+        for _, change in changes.valid(WAITING_KINDS, self._seen):
+            # In a fork, the coordinator could hide the change from the public while its period passes.
+            if change.index >= changes.decided_size:  # check
+                break
+            if waiting.waiting(change.digest, changes) is not None:
+                self._open[change.digest] = peek_bulletin(change.content)
+        self._seen = max(self._seen, changes.decided_size)
+        for digest, document in tuple(self._open.items()):
+            if waiting.waiting(digest, changes) is None:
+                self._forget(digest)
+            elif self._since(digest) is None and self._passes(self.to_begin, document):
+                with self._keystore.transaction():
+                    self._keystore.put_meta(_SINCE + digest, self._time.now().to_bytes(8, "big"))
+
+    def ends(self, digests: Iterable[str]) -> dict[str, int]:
+        """Those of these changes that wait, each with the unix time at which this custodian's count ends. It is 0 if
+        the count has not begun."""
+        found = {each: self._since(each) for each in digests if waiting.waiting(each, self._changes) is not None}
+        return {digest: 0 if since is None else since + self._seconds for digest, since in found.items()}
+
+    def offers(self) -> list[bytes]:
+        """This custodian's word for each period that it has counted to its end. Raises ``STORAGE``."""
+        self.follow()
+        roster, identity, now = self._changes.roster, self._keystore.identity, self._time.now()
+        due = [digest for digest, end in self.ends(self._open).items() if 0 < end <= now]
+        if not due or roster is None:
+            return []
+        try:
+            # The coordinator could cut this custodian off, and hide a cancellation from it.
+            self._reader.require_current(now)
+        except KeyquorumError:
+            return []
+        me, offered = identity(), list[bytes]()
+        # Each content enters only once, so it must not come before the roster that names these keys.
+        if all(each.identity != me.public for each in roster.custodians):
+            return []
+        for digest in due:
+            said = Waited(digest, me.public.fingerprint)
+            if self._changes.newest(said.topic) is None and self._passes(self.to_end, self._open[digest]):
+                if digest not in self._signed:
+                    self._signed[digest] = said.sign(me, roster, now)
+                offered.append(self._signed[digest])
+        return offered[:_OFFERED]
+
+    def warnings(self) -> list[str]:
+        """A sentence about each change that waits, for this custodian's admin and for everyone who asks for the
+        cluster's status."""
+        found = []
+        for digest, end in self.ends(self._open).items():
+            change = self._open[digest]
+            what = self.words.get(change.kind, lambda each: f"a change of kind {each.kind}")(change)
+            why = self._objections.get(digest)
+            when = f"this custodian does not agree: {why}" if why or not end else f"it can take effect on {moment(end)}"
+            found.append(f"WAITING: {what}; {when}")
+        return found if len(found) <= _WARNED else [*found[:_WARNED], f"WAITING: {len(found) - _WARNED} more changes"]
+
+    def _passes(self, checks: dict[str, Callable[[Bulletin], None]], change: Bulletin) -> bool:
+        try:
+            # A period that begins while the clock is behind would end early.
+            self._time.check()
+            if change.kind in checks:
+                checks[change.kind](change)
+        except KeyquorumError as error:
+            if error.reason is Reason.STORAGE:
+                raise
+            self._objections[change.digest] = error.message
+            return False
+        self._objections.pop(change.digest, None)
+        return True
+
+    def _since(self, digest: str) -> int | None:
+        rows = self._keystore.select("SELECT value FROM meta WHERE name = ?", _SINCE + digest)
+        return int.from_bytes(blob(rows[0][0]), "big") if rows else None
+
+    def _forget(self, digest: str) -> None:
+        with self._keystore.transaction(durable=False):
+            self._keystore.change("DELETE FROM meta WHERE name = ?", _SINCE + digest)
+        del self._open[digest]
+        self._objections.pop(digest, None)
+        self._signed.pop(digest, None)

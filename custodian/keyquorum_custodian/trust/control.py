@@ -1,0 +1,193 @@
+"""Decides which identity controls an owner's name, and what it has inherited (docs/spec/transfer.md).
+
+The owners' files say who is known. The ledger says which identities are retired. An identity is retired from the leaf
+on that ends its waiting period, and its heir can act once that leaf is decided.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from keyquorum_core.changes.standing import first_named, renamed
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.transfers import Step, Transfer, recovered, retired_error, steps_from, transferred
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.revocations import Revocations
+from keyquorum_custodian.keys.epochs import HeldEpoch
+from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.trust.owners import Owners
+
+__all__ = ["Control"]
+
+_Steps = Sequence[tuple[Step, InForce]]
+
+
+class Control:
+    """Used from one thread. Methods raise :class:`RefusedError`, and the errors of :meth:`Owners.identity`."""
+
+    def __init__(self, owners: Owners, changes: Changes) -> None:
+        self._owners = owners
+        self._changes = changes
+
+    def identity(self, name: str) -> PublicIdentity:
+        """The one identity that may sign for this name now. Raises ``UNKNOWN_OWNER`` and ``LEDGER_UNWITNESSED``."""
+        steps = self._steps_of(name)
+        self._require_decided(steps)
+        last = steps[-1][0] if steps else None
+        known = self.person(name if last is None else last.heir)
+        # A later owner can get the heir's name.
+        if last is not None and last.heir != name and known.fingerprint != last.heir_fingerprint:
+            message = f"{name} was transferred to another identity of {last.heir}"
+            raise RefusedError(Reason.UNKNOWN_OWNER, message, expected=last.heir_fingerprint, actual=known.fingerprint)
+        return known
+
+    def person(self, name: str) -> PublicIdentity:
+        """The own identity of the owner with this name, and never that of an heir. Raises ``UNKNOWN_OWNER``."""
+        known = self._owners.identity(name)
+        # Someone who has left still has the old key, and the operators may never remove it.
+        if own := self._steps_from(known):
+            raise retired_error(own[-1][0])
+        return known
+
+    def is_retired(self, identity: PublicIdentity) -> bool:
+        return bool(self._steps_from(identity))
+
+    def leads_to(self, earlier: PublicIdentity, identity: PublicIdentity) -> bool:
+        """Whether ``identity`` is ``earlier``, or one of its heirs."""
+        return identity == earlier or any(
+            step.heir_fingerprint == identity.fingerprint for step, _ in self._steps_from(earlier)
+        )
+
+    def has_held(self, name: str, identity: PublicIdentity) -> bool:
+        """Whether this identity had the name, or had inherited it, before it was retired."""
+        own = self._steps_from(identity)
+        heirs = (step.heir_fingerprint for step, _ in self._steps_of(name))
+        return bool(own) and (own[0][0].owner == name or identity.fingerprint in heirs)
+
+    def require_owner(self, name: str, identity: PublicIdentity, revocations: Revocations) -> None:
+        """What this identity made under this name still has an owner: the identity itself, or its heir. Raises
+        ``UNKNOWN_OWNER``, ``REVOKED`` and ``LEDGER_UNWITNESSED``."""
+        present = self.identity(name)
+        if identity != present:
+            steps = self._steps_from(identity)
+            # Anyone can make a document with its own keys and a known owner's name.
+            if not self.has_held(name, identity) or steps[-1][0].heir_fingerprint != present.fingerprint:
+                raise _of_another(name, identity, present)
+            self._require_decided(steps)
+        # A thief of the owner's key could write grants.
+        revocations.require_standing("owner", present.fingerprint)
+
+    def require_signature(self, name: str, signer: PublicIdentity, revocations: Revocations) -> None:
+        """The grants and services that this identity signed under this name count. Raises as :meth:`require_owner`."""
+        self.require_owner(name, signer, revocations)
+        # A thief may have signed them. Only an owner that has handed them over itself has answered for them.
+        if any(step.by_operators for step, _ in self._steps_from(signer)):
+            revocations.require_standing("owner", signer.fingerprint)
+
+    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: HeldEpoch) -> None:
+        """``user`` may use what ``earlier`` has sealed to this epoch. Raises ``UNKNOWN_OWNER``, ``POLICY``."""
+        if user == earlier:
+            return
+        for step, mark in self._steps_from(earlier):
+            if step.by_operators:
+                self._require_recoverable(name, epoch, mark)
+            if step.heir_fingerprint == user.fingerprint:
+                return
+        # Anyone could ask for another owner's data, or grant it.
+        raise _of_another(name, earlier, user)
+
+    def require_derivable(self, name: str, epoch: HeldEpoch) -> None:
+        """Whoever controls this name may get this epoch's keys that depend on the name alone. Raises ``POLICY``."""
+        steps, request = self._steps_of(name), self._owners.request_of(name)
+        keeps_name = not steps or steps[-1][0].heir == name
+        # This custodian's own admin has given the name to this identity.
+        if (keeps_name and not request) or epoch.policy.canary:
+            return
+        if not steps:
+            first = self._changes.newest(first_named(name))
+            if first is None or first.means == request:
+                return
+            mark = self._changes.newest(renamed(name))
+            # Operators could read any owner's files by giving its name to another identity.
+            if mark is None or mark.means != request or not self._is_later(epoch, mark):
+                raise _not_inherited(name, epoch, f"an earlier owner had the name {name}")
+            return
+        given = self._changes.newest(renamed(name))
+        if not keeps_name:  # a list of members has no say about a name that another owner has inherited
+            given = self._changes.at(renamed(name).tag, steps[-1][1].index)
+        by_operators = (mark for step, mark in steps if step.by_operators)
+        for each in (given, self._changes.newest(recovered(name)), *by_operators):
+            if each is not None:
+                self._require_recoverable(name, epoch, each)
+
+    def require_credible(self, transfer: Transfer) -> None:
+        """This custodian can vouch for the names in a transfer. The ledger alone knows no owners."""
+        name, known = transfer.owner, self._owners.all()
+        # The coordinator holds the key of the drills' owner.
+        if self._owners.for_drills(name) or self._owners.for_drills(transfer.heir):
+            raise RefusedError(Reason.CANARY, "an owner for drills can neither give nor inherit a name")
+        # Under a false name, the real owner would not notice the transfer.
+        if others := sorted(each for each, identity in known.items() if identity == transfer.identity and each != name):
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"this identity is that of {others[0]}, not of {name}")
+        # The heir could be a key that no one has admitted.
+        if transfer.heir != name and self.identity(transfer.heir).fingerprint != transfer.heir_fingerprint:
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.heir} has another identity")
+        try:
+            present = self.identity(name)
+        except KeyquorumError:
+            if transfer.by_operators:  # the owner is gone
+                return
+            raise
+        # Anyone can sign a transfer with its own keys and a known owner's name.
+        if present != transfer.identity and not (
+            transfer.by_operators and present.fingerprint == transfer.heir_fingerprint
+        ):
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"{name} has another identity")
+
+    def _steps_from(self, identity: PublicIdentity) -> _Steps:
+        return steps_from(identity.fingerprint, self._changes.newest)
+
+    def _steps_of(self, name: str) -> _Steps:
+        first = self._changes.newest(transferred(name))
+        return () if first is None else steps_from(first.means, self._changes.newest)
+
+    def _require_decided(self, steps: _Steps) -> None:
+        for step, mark in steps:
+            index = self._changes.index_of(mark.digest)
+            # Data that left in a fork of the ledger would not come back when the fork ends.
+            if index is None or index >= self._changes.decided_size:
+                raise RefusedError(
+                    Reason.LEDGER_UNWITNESSED,
+                    f"too few custodians or witnesses have cosigned the transfer of {step.owner}",
+                    next_step="It counts when a deciding set has. See who is missing with `keyquorum cluster status`.",
+                )
+
+    def _is_later(self, epoch: HeldEpoch, mark: InForce) -> bool:
+        """Whether the epoch was made after the mark, so that the earlier identity has never used it."""
+        made, marked = self._changes.index_of(epoch.certificate_digest), self._changes.index_of(mark.digest)
+        return made is not None and marked is not None and made > marked
+
+    def _require_recoverable(self, name: str, epoch: HeldEpoch, mark: InForce) -> None:
+        # Operators could take any owner's data, also after they have changed the key's policy for that.
+        if not epoch.policy.recoverable and not self._is_later(epoch, mark):
+            raise _not_inherited(name, epoch, f"the operators gave the name {name} to another identity")
+
+
+def _of_another(name: str, identity: PublicIdentity, present: PublicIdentity) -> RefusedError:
+    return RefusedError(
+        Reason.UNKNOWN_OWNER,
+        f"this belongs to another identity of {name}",
+        expected=present.fingerprint[:16],
+        actual=identity.fingerprint[:16],
+        next_step="Only a transfer passes it on; see `keyquorum owner transfer --help`.",
+    )
+
+
+def _not_inherited(name: str, epoch: HeldEpoch, why: str) -> RefusedError:
+    allowed = "Operators can transfer it" if epoch.policy.recoverable else "Its policy lets only that owner transfer it"
+    return RefusedError(
+        Reason.POLICY,
+        f"{why}, and what {name} had under key {epoch.key_id} epoch {epoch.epoch} was not passed on",
+        next_step=f"{allowed}. For new data, ask an operator to run `keyquorum key rotate {epoch.key_id}`.",
+    )
