@@ -3,7 +3,10 @@
 from keyquorum_core.changes.owners import KINDS
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import STATEMENT_TYPE, Statement
+from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import peek_payload, peek_type
+from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
 from keyquorum_core.legacy.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
 from tests.fuzz.target import Target
@@ -23,7 +26,21 @@ def _body(data):
     return KINDS.get(change.kind, RevocationList).read(change)
 
 
+def _of_transfers(payload_type):
+    envelopes = [each["envelope"] for each in load("transfers")["vectors"]]
+    return [
+        peek_payload(each, payload_type, "vector") for each in envelopes if peek_type(each, "vector") == payload_type
+    ]
+
+
+def _transfer(data):
+    change = Bulletin.parse(data)
+    return (Waited if change.kind == "waited" else Transfer).read(change)
+
+
 CHANGES = (
+    Target("transfer", _transfer, lambda: _of_transfers(CHANGE_TYPE), 1 << 15),
+    Target("deletion", Deletion.parse, lambda: _of_transfers(DELETION_TYPE), 1 << 13),
     Target("change", name_of, lambda: _envelopes(CHANGE_TYPE), 1 << 15),
     Target(
         "change-body", _body, lambda: [each for each in _payloads(CHANGE_TYPE) if b'"body":{}' not in each], 1 << 15

@@ -177,7 +177,7 @@ async def test_what_the_coordinator_refuses(running, alice, worker, owner):
 async def test_an_owner_accepts_no_other_data_set_from_the_coordinator(lie, expected):
     answer = pb.StoredDataSet(header=header_of(**lie).encoded)
     lying = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer))
-    keys = AsyncMock(return_value=SimpleNamespace(name="alice", identity=ALICE))
+    keys = AsyncMock(return_value=SimpleNamespace(name="alice", identity=ALICE, owner_identity=ALICE.public))
     session = SimpleNamespace(connection=lambda role: lying, unlocked=keys, inherited=(), changes=lambda role: None)
     assert await reason(Store(session).get("cohort")) == expected
 

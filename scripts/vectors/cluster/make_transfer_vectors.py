@@ -1,0 +1,139 @@
+"""Writes docs/spec/vectors/transfers.json: one ledger with transfers and waiting periods, and orders to delete."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from keyquorum_core.changes import owners, standing, transfers, waiting
+from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
+from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.waiting import Waited
+from keyquorum_core.datasets.deletion import DATA_SET, JOB, Deletion
+from keyquorum_core.operators.bulletin import sign_bulletin
+from keyquorum_core.operators.roster import sign_roster
+from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
+from scripts.vectors.vector_files import NOW, Vector, b64, identity, write
+
+ABOUT = (
+    "docs/spec/transfer.md. Vectors with a leaf are one ledger, in order: expect says whether the change is valid, and"
+    " means has the topics that it sets, by tag. The others are orders to delete the data set with the digest subject,"
+    " read at the time now (docs/spec/data-store.md)."
+)
+BOB, CAROL = identity("bob").public, identity("carol").public
+TO_BOB = Transfer("alice", ALICE, "bob", BOB.fingerprint)
+_Row = tuple[str, bytes, str, dict[Topic, str]]
+
+
+def transfer(value: Transfer, signer: str, after: bytes = b"", now: int = NOW) -> bytes:
+    return sign_bulletin(
+        value.change(FIRST, now, name_of(after).digest if after else "", now + 600), [identity(signer)]
+    )
+
+
+def waited(content: bytes, custodian: str, signer: str = "") -> bytes:
+    said = Waited(name_of(content).digest, identity(custodian).public.fingerprint)
+    return said.sign(identity(signer or custodian), FIRST, NOW)
+
+
+def revocations(revoked: list[str], lifted: list[str], after: bytes = b"") -> bytes:
+    def entries(subjects: list[str]) -> list[dict[str, object]]:
+        return [{"target": "owner", "subject": each, "reason": "has left", "at": NOW} for each in subjects]
+
+    body: dict[str, object] = {"revoked": entries(revoked), "lifted": entries(lifted)}
+    return change("revocations", body, "ann", replaces=name_of(after).digest if after else "")
+
+
+def _mark(content: bytes) -> Topic:
+    return waiting.topic(name_of(content).digest)
+
+
+def _counts(name: str, content: bytes, custodian: str, marks: dict[Topic, str]) -> _Row:
+    said = waited(content, custodian)
+    return name, said, "ok", {name_of(said).topic: "", **marks}
+
+
+def ledger() -> list[_Row]:
+    a, b, c = (each.id for each in FIRST.custodians[:3])
+    alice, bob, topic = ALICE.fingerprint, BOB.fingerprint, TO_BOB.topic
+    first = transfer(TO_BOB, "alice")
+    cancel = transfer(Transfer("alice", ALICE), "alice")
+    second = transfer(TO_BOB, "alice", cancel)
+    revoke = revocations([alice], [])
+    ordered = transfer(replace(TO_BOB, by_operators=True), "ann", second)
+    data = owners.DataSetValue(owner="alice", identity=ALICE, name="cohort", digest=DATA)
+    members = change("members", {"owner alice": "aa" * 32}, "ann")
+    over = {
+        _mark(ordered): "over",
+        transfers.retired(alice): f"alice bob {bob} operators",
+        transfers.transferred("alice"): alice,
+        transfers.recovered("alice"): "",
+    }
+    return [
+        ("the first roster", sign_roster(FIRST, [identity("ann")]), "ok", {ROSTER: "2", UPGRADED: ""}),
+        ("signed by the heir", transfer(TO_BOB, "bob"), "SIGNATURE", {}),
+        ("a transfer", first, "ok", {topic: "", _mark(first): f"waiting {bob} {alice}"}),
+        ("an heir that is too early", owned(replace(data, signer=BOB), "bob"), "UNKNOWN_OWNER", {}),
+        ("a stranger has counted", waited(first, "bob"), "ROSTER", {}),
+        ("one custodian for another", waited(first, b, a), "SIGNATURE", {}),
+        _counts("one custodian has counted", first, a, {}),
+        ("a cancellation", cancel, "ok", {topic: "", _mark(first): "cancelled"}),
+        ("counted after the cancellation", waited(first, b), "STATE", {}),
+        ("a transfer that ignores the cancellation", transfer(TO_BOB, "alice", first), "ROLLBACK", {}),
+        ("a second transfer", second, "ok", {topic: "", _mark(second): f"waiting {bob} {alice}"}),
+        ("a revocation", revoke, "ok", {Topic("revocations"): "1", standing.revoked(alice): "revoked"}),
+        ("counted after the revocation", waited(second, a), "STATE", {}),
+        ("a change of a revoked owner", owned(data), "REVOKED", {}),
+        ("the owner poses as the operators", transfer(replace(TO_BOB, by_operators=True), "alice"), "SIGNATURE", {}),
+        ("the operators' transfer", ordered, "ok", {topic: "", _mark(ordered): f"waiting {bob}"}),
+        ("a revoked owner cancels", transfer(Transfer("alice", ALICE), "alice", now=NOW + 1), "REVOKED", {}),
+        _counts("the first of a quorum", ordered, a, {}),
+        _counts("the second of a quorum", ordered, b, over),
+        ("counted after the end", waited(ordered, c), "STATE", {}),
+        (
+            "a lift",
+            revocations([], [alice], revoke),
+            "ok",
+            {Topic("revocations"): "1", standing.revoked(alice): "lifted"},
+        ),
+        ("a change of a retired identity", owned(replace(data, name="other")), "UNKNOWN_OWNER", {}),
+        (
+            "a cancellation that is too late",
+            transfer(Transfer("alice", ALICE), "alice", now=NOW + 2),
+            "UNKNOWN_OWNER",
+            {},
+        ),
+        ("another heir", owned(replace(data, signer=CAROL), "carol"), "UNKNOWN_OWNER", {}),
+        ("a change of the heir", owned(replace(data, signer=BOB), "bob", last_moment=NOW), "ok", {data.topic: DATA}),
+        ("back to a retired identity", transfer(Transfer("bob", BOB, "alice", alice), "bob"), "UNKNOWN_OWNER", {}),
+        ("members", members, "ok", {Topic("members"): "1", standing.first_named("alice"): "aa" * 32}),
+        (
+            "the same name for another request",
+            change("members", {"owner alice": "bb" * 32}, "ann", replaces=name_of(members).digest),
+            "ok",
+            {Topic("members"): "1", standing.renamed("alice"): "bb" * 32},
+        ),
+    ]
+
+
+def main() -> None:
+    vectors: list[Vector] = []
+    for name, content, expect, sets in ledger():
+        leaf, means = leaf_of(content, NOW).to_bytes(), {topic.tag: value for topic, value in sets.items()}
+        vectors.append({"name": name, "expect": expect, "leaf": b64(leaf), "envelope": b64(content), "means": means})
+    order = Deletion(FIRST.digest, DATA_SET, DATA, ALICE, NOW)
+    for name, deletion, signer, expect in (
+        ("an order to delete", order, "alice", "ok"),
+        ("an order of another signer", order, "bob", "SIGNATURE"),
+        ("an order in another cluster", replace(order, cluster_id="ab" * 32), "alice", "DIGEST"),
+        ("an order for another data set", replace(order, subject="ab" * 32), "alice", "DIGEST"),
+        ("an order for a job", replace(order, kind=JOB), "alice", "DIGEST"),
+        ("an old order", replace(order, issued_at=NOW - 1801), "alice", "STALE"),
+        ("an order from the future", replace(order, issued_at=NOW + 1801), "alice", "STALE"),
+    ):
+        vectors.append({"name": name, "expect": expect, "envelope": b64(deletion.sign(identity(signer)))})
+    write("transfers", ABOUT, vectors, cluster_id=FIRST.digest, subject=DATA, now=NOW)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,131 @@
+"""The vectors of docs/spec/transfer.md, the exact bytes of what is signed, and rules that the vectors do not reach."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_core.changes import transfers, waiting
+from keyquorum_core.changes.rules import judge, leaf_of, name_of
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.changes.transfers import Step, Transfer
+from keyquorum_core.crypto.signing import peek_payload
+from keyquorum_core.datasets.deletion import DATA_SET, DELETION_TYPE, Deletion
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.leaves.types import Change
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from keyquorum_core.operators.roster import peek_roster
+from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST
+from scripts.vectors.cluster.make_transfer_vectors import BOB, CAROL, TO_BOB, revocations, transfer, waited
+from scripts.vectors.vector_files import NOW, identity
+from tests.support.ceremonies import refused
+from tests.support.samples.signed_vectors import load
+
+DOCUMENT = load("transfers")
+NAMED = {each["name"]: each for each in DOCUMENT["vectors"]}
+QUORUM = [each.id for each in FIRST.custodians[:2]]
+
+
+class Ledger:
+    def __init__(self):
+        self.cluster_id, self.roster, self.time, self.topics, self.size = DOCUMENT["cluster_id"], None, NOW, {}, 0
+
+    def newest(self, topic):
+        return self.topics.get(topic.tag)
+
+    def enter(self, content, leaf=None):
+        self.size += 1
+        try:
+            effect = judge(leaf or leaf_of(content, NOW), content, self)
+        except KeyquorumError as error:
+            return error.reason, {}
+        means = {topic.tag: value for topic, value in {**effect.marks, effect.topic: effect.means}.items()}
+        self.topics |= {tag: InForce(effect.digest, value, self.size, lambda: content) for tag, value in means.items()}
+        self.roster = peek_roster(content) if effect.topic == ROSTER else self.roster
+        return "ok", means
+
+    def outcomes(self, *contents):
+        return [self.enter(each)[0] for each in contents]
+
+    def wait(self, content):
+        self.outcomes(*(waited(content, each) for each in QUORUM))
+        return self.newest(waiting.topic(name_of(content).digest)).means.split()[0]
+
+
+@pytest.fixture
+def ledger():
+    made = Ledger()
+    made.enter(NAMED["the first roster"]["envelope"])
+    return made
+
+
+def test_the_ledger_of_the_vectors():
+    ledger = Ledger()
+    for vector in (each for each in DOCUMENT["vectors"] if "leaf" in each):
+        found = ledger.enter(vector["envelope"], Change.parse(vector["leaf"]))
+        assert found == (vector["expect"], vector["means"]), vector["name"]
+
+
+@pytest.mark.parametrize("name", [name for name, each in NAMED.items() if "leaf" not in each])
+def test_orders_to_delete(name):
+    given = NAMED[name]["envelope"], DOCUMENT["cluster_id"], DATA_SET, DOCUMENT["subject"], DOCUMENT["now"]
+    if NAMED[name]["expect"] == "ok":
+        assert Deletion.signer_of(*given) == ALICE
+    else:
+        refused(Reason(NAMED[name]["expect"]), Deletion.signer_of, *given)
+
+
+def test_the_signed_bytes_are_pinned():
+    def members(name):
+        return list(peek_bulletin(NAMED[name]["envelope"]).body)
+
+    assert members("a transfer") == ["by_operators", "heir", "heir_fingerprint", "identity", "owner"]
+    assert members("one custodian has counted") == ["change", "custodian"]
+    assert members("a change of the heir") == ["digest", "grants", "identity", "name", "owner", "signer"]
+    assert DELETION_TYPE == "application/vnd.keyquorum.deletion.v1+json"
+    payload = peek_payload(NAMED["an order to delete"]["envelope"], DELETION_TYPE, "order")
+    assert list(json.loads(payload)) == ["cluster_id", "issued_at", "kind", "signer", "subject"]
+    assert Deletion.parse(payload).payload() == payload
+
+
+def test_two_owners_that_name_each_other_form_no_circle(ledger):
+    there, back = transfer(TO_BOB, "alice"), transfer(Transfer("bob", BOB, "alice", ALICE.fingerprint), "bob")
+    assert ledger.outcomes(there, back) == ["ok", "ok"]
+    assert (ledger.wait(there), ledger.wait(back)) == ("over", "cancelled")
+    kept = InForce("", str(Step("bob", "alice", ALICE.fingerprint, False)), 0, bytes)
+    ledger.topics[transfers.retired(BOB.fingerprint).tag] = kept
+    refused(Reason.STATE, transfers.steps_from, ALICE.fingerprint, ledger.newest)
+
+
+@pytest.mark.parametrize("subject", [ALICE, BOB], ids=["owner", "heir"])
+def test_a_revocation_cancels_a_transfer_also_if_it_is_lifted(ledger, subject):
+    first, revoke = transfer(TO_BOB, "alice"), revocations([subject.fingerprint], [])
+    assert ledger.outcomes(first, revoke, transfer(TO_BOB, "alice", first)) == ["ok", "ok", Reason.REVOKED]
+    assert ledger.outcomes(revocations([], [subject.fingerprint], revoke)) == ["ok"]
+    assert ledger.outcomes(waited(first, QUORUM[0])) == [Reason.STATE]
+    again = transfer(TO_BOB, "alice", first, NOW + 1)
+    assert (ledger.outcomes(again), ledger.wait(again)) == (["ok"], "over")
+
+
+def test_a_second_transfer_of_a_name_keeps_the_first_in_its_chain(ledger):
+    first = transfer(replace(TO_BOB, heir="alice", by_operators=True), "ann")
+    second = transfer(Transfer("alice", BOB, "carol", CAROL.fingerprint), "bob")
+    for each in (first, second):
+        assert (ledger.outcomes(each), ledger.wait(each)) == (["ok"], "over")
+    steps = transfers.steps_from(ledger.newest(transfers.transferred("alice")).means, ledger.newest)
+    assert [(step.heir, step.by_operators) for step, _ in steps] == [("alice", True), ("carol", False)]
+
+
+def test_late_and_padded_changes_are_void(ledger):
+    late = sign_bulletin(TO_BOB.change(FIRST, NOW - 9, "", NOW - 1), [identity("alice")])
+    first = transfer(TO_BOB, "alice")
+    assert ledger.outcomes(late, first + b" " * (1 << 20), first) == [Reason.EXPIRED, Reason.TOO_LARGE, "ok"]
+    assert ledger.outcomes(waited(first, QUORUM[0]) + b" " * (16 << 10)) == [Reason.TOO_LARGE]
+
+
+@pytest.mark.parametrize(
+    "fault", [{"heir": ""}, {"heir_fingerprint": ""}, {"heir_fingerprint": ALICE.fingerprint}, {"owner": "No name"}]
+)
+def test_a_malformed_transfer(fault):
+    refused(Reason.MALFORMED, lambda: replace(TO_BOB, **fault))
