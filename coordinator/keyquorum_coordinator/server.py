@@ -47,6 +47,7 @@ from keyquorum_coordinator.api.services import (
     RevocationsService,
     WorkersService,
 )
+from keyquorum_coordinator.api.tunnels import CARRY, TUNNEL_ROLES, TunnelsService
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, Trust, load_config, load_trust
@@ -99,7 +100,8 @@ from keyquorum_protos.v1.data_notices_pb2_grpc import add_DataNoticesServicer_to
 from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_server
 from keyquorum_protos.v1.reviews_pb2_grpc import add_ReviewsServicer_to_server
 from keyquorum_protos.v1.services_pb2_grpc import add_ServicesServicer_to_server
-from keyquorum_runtime.rpc.guard import Guard
+from keyquorum_protos.v1.tunnels_pb2_grpc import add_TunnelsServicer_to_server
+from keyquorum_runtime.rpc.guard import Guard, Peer
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
 from keyquorum_runtime.tls import connections as tls
@@ -115,6 +117,7 @@ _MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one
 _SWEEP_SECONDS = 1.0
 _MEASURE_SECONDS = 5.0
 _STOP_LOCK = "serve.lock"
+_READING = READING | {CARRY}  # a coordinator with an old ledger needs the custodians to recover
 
 _log = logger()
 
@@ -154,6 +157,8 @@ class CoordinatorServer:
         self._tasks: list[asyncio.Task[None]] = []
         self._server: grpc.aio.Server | None = None
         self._health = health.aio.HealthServicer()
+        waiting = [CARRY, *(f"/keyquorum.v1.{method}" for method in ("Workers/Claim", "Jobs/Watch", "Jobs/ReadLog"))]
+        self._limits = CallLimits(_MAX_CALLS, dict.fromkeys(waiting, _MAX_WAITING), require=self._require_newest_ledger)
         # Several coordinators can use one folder if none of their databases is a file in it.
         databases = config.database_url, config.ledger_database_url, config.ledger_checkpoint_url
         self._lock = lock_folder(config.directory, shared=all(each.startswith("postgresql") for each in databases))
@@ -330,20 +335,28 @@ class CoordinatorServer:
 
     async def start(self) -> None:
         """Start to listen and to serve. Raises :class:`UnavailableError` if an address can't be used."""
+        tunnels = TunnelsService(self.fanout, self.certificates.roots)
+
+        def admit(peer: Peer) -> None:
+            tunnels.admit(peer)
+            self.callers.admit(peer)
+
         guard = Guard(
             self.config.cluster,
-            ROLES | AGENT_ROLES | DRILL_ROLES | CERTIFICATE_ROLES | SEALING_ROLES | REVIEW_ROLES | CHANGE_ROLES,
+            ROLES
+            | TUNNEL_ROLES
+            | AGENT_ROLES
+            | DRILL_ROLES
+            | CERTIFICATE_ROLES
+            | SEALING_ROLES
+            | REVIEW_ROLES
+            | CHANGE_ROLES,
             observe=self.metrics.observe_call,
             report=report,
-            admit=self.callers.admit,
             acting=Acting(self.withdrawals.heirs),
+            admit=admit,
         )
-        limits = CallLimits(
-            _MAX_CALLS,
-            {f"/keyquorum.v1.{method}": _MAX_WAITING for method in ("Workers/Claim", "Jobs/Watch", "Jobs/ReadLog")},
-            require=self._require_newest_ledger,
-        )
-        server = grpc.aio.server(interceptors=[guard, limits], options=_server_options())
+        server = grpc.aio.server(interceptors=[guard, self._limits], options=_server_options())
         cluster = ClusterService(self.job_requests, self.status_reporter, self.confirmation, self.collateral)
         rpc.add_ClusterServicer_to_server(cluster, server)
         add_ChangesServicer_to_server(
@@ -373,10 +386,11 @@ class CoordinatorServer:
         sealing_pb2_grpc.add_SealingServicer_to_server(SealingService(self.job_requests, self.sealing_keys), server)
         certificates = CertificatesService(self.callers, lambda: (self.fanout.offers(), self.certificates.offered()))
         certificates_pb2_grpc.add_CertificatesServicer_to_server(certificates, server)
+        add_TunnelsServicer_to_server(tunnels, server)
         await self._set_health()
         health_pb2_grpc.add_HealthServicer_to_server(self._health, server)
         reflection.enable_server_reflection((*_SERVICES, health.SERVICE_NAME, reflection.SERVICE_NAME), server)
-        credentials = tls.server_credentials(self._trust.tls, self.certificates.roots)
+        credentials = tls.server_credentials(self._trust.tls, tunnels.roots)
         try:
             port = server.add_secure_port(self.config.listen, credentials)
         except RuntimeError:
@@ -397,6 +411,8 @@ class CoordinatorServer:
         if self.config.ledger_listen:
             self.ledger_url = await self._reader.start(self.config.ledger_listen, *self.config.ledger_tls)
         await asyncio.to_thread(self.cosignatures.load, int(self._clock()))
+        self.fanout.tunnels.arrived = lambda custodian: self.fanout.links[custodian].heard()
+        await self.fanout.tunnels.start()
         await self.fanout.start()
         await self.outbox.write(self._roster_leaf(), self._trust.roster.digest)
         self._server = server
@@ -436,7 +452,7 @@ class CoordinatorServer:
     def _require_newest_ledger(self, method: str) -> None:
         """Raises an error for calls that could write while the ledger is old: the job database may be as old."""
         problem = self.confirmation.problem
-        if problem is not None and self.confirmation.state in ("behind", "forked") and method not in READING:
+        if problem is not None and self.confirmation.state in ("behind", "forked") and method not in _READING:
             raise problem.with_traceback(None)
 
     def _say_health(self) -> None:
@@ -496,7 +512,13 @@ class CoordinatorServer:
         await self.drills.close()
         await self._health.enter_graceful_shutdown()
         if self._server is not None:
-            await self._server.stop(grace)
+            stopping = asyncio.create_task(self._server.stop(grace))
+            # Running calls still need the tunnels, which never end by themselves.
+            while self._limits.running(but=CARRY) and not stopping.done():
+                await asyncio.wait([stopping], timeout=0.05)
+            self.fanout.tunnels.close()
+            await stopping
+        self.fanout.tunnels.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)

@@ -6,6 +6,7 @@ Unknown members are refused, so that a misspelt limit is not ignored. Paths are 
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
 from pathlib import Path
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 __all__ = ["AUTOMATIC", "CONFIG_NAME", "CustodianConfig", "load_config", "parse_config", "render_config"]
 
 CONFIG_NAME = "custodian.toml"
+_MAX_CONNECT_TO = 16
 AUTOMATIC = ("generate", "rotate", "repair", "retire")
 """The routine ceremonies that ``auto_approve`` may name. All others always wait for this custodian's admin."""
 
@@ -33,6 +35,8 @@ AUTOMATIC = ("generate", "rotate", "repair", "retire")
 class CustodianConfig:
     """The members of custodian.toml. Durations are in seconds.
 
+    - ``listen``: empty for a custodian without an open port.
+    - ``connect_to``: the coordinators' addresses, to which such a custodian connects.
     - ``metrics_listen``, ``witness_listen``: empty if the custodian does not serve them.
     - ``policy_signers``: a file with the same format as ``operators``. It names the operators whose signatures count on
       this custodian's policies and lists.
@@ -69,6 +73,7 @@ class CustodianConfig:
     pkcs11_module: str = ""
     attestation_services: tuple[Service, ...] = ()
     waiting_period: int = 7 * 86400
+    connect_to: tuple[str, ...] = ()
 
     def path(self, name: str) -> Path:
         """The path of a file in the custodian's folder."""
@@ -98,6 +103,15 @@ def check_module(path: str) -> str:
     return path
 
 
+def check_connect_to(addresses: Sequence[str]) -> tuple[str, ...]:
+    """Returns the coordinators' addresses, each once. Raises :class:`MalformedError`."""
+    if len(addresses) > _MAX_CONNECT_TO:
+        raise MalformedError(Reason.MALFORMED, "connect_to is too long", expected=f"{_MAX_CONNECT_TO} addresses")
+    for address in addresses:
+        parse_address(address, "an entry of connect_to")
+    return tuple(dict.fromkeys(addresses))
+
+
 def load_config(directory: Path) -> CustodianConfig:
     """Read ``directory``/custodian.toml. Raises ``NOT_FOUND`` or :class:`MalformedError`."""
     return parse_config(read_bytes(directory / CONFIG_NAME, "the custodian's configuration", 64 << 10), directory)
@@ -109,7 +123,7 @@ def parse_config(data: bytes, directory: Path) -> CustodianConfig:
     texts = {name: fields.text(name, max_length=64) for name in ("id", "jurisdiction", "cluster")}
     check_names(texts["id"], texts["jurisdiction"], texts["cluster"])
     for name in ("listen", "admin_listen", "metrics_listen"):
-        texts[name] = fields.text(name, max_length=300, allow_empty=name == "metrics_listen")
+        texts[name] = fields.text(name, max_length=300, allow_empty=name != "admin_listen")
     if "witness_listen" in fields:
         texts["witness_listen"] = fields.text("witness_listen", max_length=300, allow_empty=True)
     for name in ("listen", "admin_listen", "metrics_listen", "witness_listen"):
@@ -142,8 +156,12 @@ def parse_config(data: bytes, directory: Path) -> CustodianConfig:
                 actual=", ".join(automatic),
             )
     services = _services(fields) if "attestation_services" in fields else ()
+    coordinators = (
+        fields.texts("connect_to", max_items=_MAX_CONNECT_TO, max_length=300) if "connect_to" in fields else ()
+    )
     fields.done()
-    return CustodianConfig(directory, **texts, **limits, auto_approve=automatic, attestation_services=services)  # type: ignore[arg-type]
+    more = {"auto_approve": automatic, "attestation_services": services, "connect_to": check_connect_to(coordinators)}
+    return CustodianConfig(directory, **texts, **limits, **more)  # type: ignore[arg-type]
 
 
 def _services(fields: Fields) -> tuple[Service, ...]:
@@ -155,12 +173,13 @@ def _services(fields: Fields) -> tuple[Service, ...]:
 def render_config(config: CustodianConfig) -> str:
     """The text of custodian.toml for this configuration. Names and addresses are already checked, so they need no
     escaping."""
+    connect_to = f"connect_to = {json.dumps(config.connect_to)}\n" if config.connect_to else ""
     return (
         "# A keyquorum custodian. Every member is described in docs/spec/configuration.md.\n"
         f'id = "{config.id}"\n'
         f'jurisdiction = "{config.jurisdiction}"\n'
         f'cluster = "{config.cluster}"\n'
-        f'listen = "{config.listen}"\n'
+        f'listen = "{config.listen}"\n{connect_to}'
         f'admin_listen = "{config.admin_listen}"\n'
         f'metrics_listen = "{config.metrics_listen}"\n'
         f'witness_listen = "{config.witness_listen}"\n'

@@ -19,6 +19,7 @@ from keyquorum_core.errors import MalformedError, Reason, StateError, Unavailabl
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.roster import EnrolmentCard, RosterCustodian, make_card
+from keyquorum_core.operators.roster_entries import NO_ADDRESS, address_for
 from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, check_names, render_config
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
@@ -83,7 +84,7 @@ def make_keys(config: CustodianConfig, address: str, now: int, suite: str) -> Ow
         RosterCustodian(
             id=config.id,
             jurisdiction=config.jurisdiction,
-            address=address,
+            address=address_for(config.id, address),
             identity=identity.public,
             hpke=recipient.public,
             tls_certificate=server.certificate.decode(),
@@ -125,7 +126,7 @@ def initialise(
     check_names(config.id, config.jurisdiction, config.cluster)
     config = dataclasses.replace(
         config,
-        listen=_choose_port(config.listen, "listen"),
+        listen=_choose_port(config.listen, "listen") if config.listen else "",
         admin_listen=_choose_port(config.admin_listen, "admin_listen"),
         metrics_listen=_choose_port(config.metrics_listen, "metrics_listen") if config.metrics_listen else "",
         witness_listen=_choose_port(config.witness_listen, "witness_listen") if config.witness_listen else "",
@@ -142,7 +143,16 @@ def initialise(
     try:
         stage.mkdir(mode=0o700, parents=True)
         card = _fill(
-            stage, config, address or config.listen, sealing, now, suite, opslimit, memlimit, keystore, furnish
+            stage,
+            config,
+            address or config.listen or NO_ADDRESS,
+            sealing,
+            now,
+            suite,
+            opslimit,
+            memlimit,
+            keystore,
+            furnish,
         )
         for folder in [*(path for path in stage.iterdir() if path.is_dir()), stage]:
             atomic.sync_file(folder)

@@ -50,7 +50,7 @@ def prepare(
     entry = roster.custodian(config.id)
     known = prepared(config, store)
     if known is not None and not again and has_next(config, known.card.custodian.tls_certificate):
-        if address not in ("", known.card.custodian.address):
+        if address not in ("", known.card.custodian.address, known.card.custodian.shown_address):
             raise StateError(
                 Reason.EXISTS,
                 "new keys already exist, and their card names another address",

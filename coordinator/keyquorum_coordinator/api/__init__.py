@@ -16,4 +16,5 @@
 - ``reviews``: requests for grants, held results and decisions
 - ``changes``: entering changes in the ledger, and statements about them
 - ``acting``: under which owner's name a caller acts
+- ``tunnels``: admits custodians that have no open port
 """

@@ -47,6 +47,10 @@ class CallLimits(grpc.aio.ServerInterceptor):
         kind = next(each for each in _KINDS if getattr(handler, each) is not None)
         return handler._replace(**{kind: self._limited(handler_call_details.method, getattr(handler, kind))})
 
+    def running(self, *, but: str) -> int:
+        """The number of calls, without those of one method that has a separate limit."""
+        return self._running.total() - self._running[but]
+
     def _limited(self, method: str, call: Callable[..., Any]) -> Callable[..., Any]:
         async def single(request: Any, context: Any) -> Any:
             with self._place(method, context):

@@ -8,4 +8,5 @@
 - ``circuit_breaker``: pauses calls to a custodian that fails repeatedly
 - ``latency``: recent latency, for ranking and hedging
 - ``priority``: lets releases go before ceremonies
+- ``tunnels``: reaches custodians that have no open port
 """

@@ -81,7 +81,8 @@ class Link:
     event loop.
 
     If a request has no answer after ``hedge_at_least`` seconds, or after three times the 95th percentile of this
-    custodian's recent latency if that is longer, it is sent again over a second stream.
+    custodian's recent latency if that is longer, it is sent again over a second stream. ``absence`` can give a
+    better reason than gRPC why the custodian is not reached.
     """
 
     def __init__(
@@ -94,6 +95,7 @@ class Link:
         hedge_at_least: float,
         clock: Callable[[], float] = time.time,
         on_latency: Callable[[str, float], None] = lambda custodian, seconds: None,
+        absence: Callable[[str], KeyquorumError | None] = lambda custodian: None,
     ) -> None:
         self.id = custodian.id
         self.jurisdiction = custodian.jurisdiction
@@ -127,6 +129,7 @@ class Link:
         self._hedge_at_least = hedge_at_least
         self._clock = clock
         self._on_latency = on_latency
+        self._absence = absence
         self._pending: dict[str, _Pending] = {}
         self._windows: dict[int, bytes] = {}
         self._latest: Window | None = None
@@ -437,7 +440,7 @@ class Link:
                 # This call is last because a sealed custodian has no windows, but does describe itself.
                 window = await stub.GetWindow(pb.GetWindowRequest(), timeout=_PROBE_TIMEOUT)
         except grpc.aio.AioRpcError as error:
-            raise from_rpc_error(error, self.id) from None
+            raise self._absence(self.id) or from_rpc_error(error, self.id) from None
         except TimeoutError:
             raise UnavailableError(Reason.TIMEOUT, f"{self.id} did not answer in time") from None
         finally:

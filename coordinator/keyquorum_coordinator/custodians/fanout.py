@@ -14,6 +14,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from types import TracebackType
 from typing import Self
 
@@ -23,6 +24,7 @@ from keyquorum_coordinator.custodians.accepted import AcceptedCertificates
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.priority import Precedence
+from keyquorum_coordinator.custodians.tunnels import Tunnels
 from keyquorum_core.errors import RETRY_AFTER, KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster, RosterCustodian
 from keyquorum_core.quorum import Quorum
@@ -184,7 +186,8 @@ class Fanout:
     """Connections to all custodians of a roster. ``tls`` is the coordinator's identity.
 
     A release takes at most ``deadline`` seconds. After ``hedge_at_least`` seconds without an answer, a request may be
-    sent a second time. ``accepted`` has the custodians' certificates; by default, only the roster's."""
+    sent a second time. ``accepted`` has the custodians' certificates; by default, only the roster's. ``tunnels``
+    reach the custodians without an open port; the coordinator's server starts and closes them."""
 
     def __init__(
         self,
@@ -192,6 +195,7 @@ class Fanout:
         tls: TlsSource,
         *,
         accepted: AcceptedCertificates | None = None,
+        tunnels: Tunnels | None = None,
         deadline: float = 10.0,
         hedge_at_least: float = 0.1,
         max_releases: int = 256,
@@ -206,12 +210,15 @@ class Fanout:
         self._traced = tracing.enabled("coordinator")
         self.precedence = Precedence()
         self.accepted = accepted or AcceptedCertificates(roster)
+        self.tunnels = tunnels or Tunnels(roster)
 
         def connect(custodian: RosterCustodian) -> grpc.aio.Channel:
-            def roots() -> tuple[bytes, ...]:
-                return self.accepted.of(custodian.id, self._card(custodian.id))
-
-            return open_channel(custodian.address, tls, roots, dns_name(roster.cluster, "custodian", custodian.id))
+            address = custodian.address if custodian.has_port else self.tunnels.target(custodian.id)
+            roots, name = (
+                partial(self.certificates_of, custodian.id),
+                dns_name(roster.cluster, "custodian", custodian.id),
+            )
+            return open_channel(address, tls, roots, name, direct=not custodian.has_port)
 
         self.links = {
             custodian.id: Link(
@@ -222,12 +229,17 @@ class Fanout:
                 hedge_at_least=hedge_at_least,
                 clock=clock,
                 on_latency=on_latency,
+                absence=self.tunnels.absence,
             )
             for custodian in roster.custodians
         }
         # The request ids are made here. If callers chose them, two callers could choose the same one.
         self._prefix = secrets.token_hex(8)
         self._count = 0
+
+    def certificates_of(self, custodian: str) -> tuple[bytes, ...]:
+        """The TLS certificates (PEM) that a custodian may use now."""
+        return self.accepted.of(custodian, self._card(custodian))
 
     def _card(self, custodian: str) -> bytes:
         described = self.links[custodian].described

@@ -406,7 +406,9 @@ class Drills:
         roster = around.fanout.roster
 
         def links() -> Fanout:
-            return Fanout(roster, around.tls, deadline=around.deadline, clock=around.clock)
+            return Fanout(
+                roster, around.tls, tunnels=around.fanout.tunnels, deadline=around.deadline, clock=around.clock
+            )
 
         def another() -> tuple[Fanout, Ceremonies]:
             fanout = links()

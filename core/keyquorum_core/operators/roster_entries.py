@@ -20,9 +20,11 @@ from keyquorum_core.quorum import Custodian
 
 __all__ = [
     "MAX_PEM",
+    "NO_ADDRESS",
     "IndependentWitness",
     "Operator",
     "RosterCustodian",
+    "address_for",
     "bad_roster",
     "check_pem",
     "check_url",
@@ -30,6 +32,8 @@ __all__ = [
 
 _MAX_HPKE: Final = 320 << 10
 MAX_PEM: Final = 16384
+NO_ADDRESS: Final = "none"
+"""What people write as the address of a custodian without an open port."""
 
 _ADDRESS: Final = re.compile(
     r"(?:[A-Za-z0-9](?:[A-Za-z0-9.-]{0,251}[A-Za-z0-9])?|\[[0-9A-Fa-f:.]{2,45}\]):([0-9]{1,5})", re.ASCII
@@ -48,6 +52,11 @@ _PEM: Final = re.compile(
 def bad_roster(what: str, expected: str, actual: object = None) -> MalformedError:
     """The error for every invalid value in a roster."""
     return MalformedError(Reason.ROSTER, what, expected=expected, actual=actual)
+
+
+def address_for(custodian: str, given: str) -> str:
+    """The roster's form of an address. For :data:`NO_ADDRESS`, it is a name that no DNS resolves (RFC 6761 §6.4)."""
+    return f"{custodian}.no-port.invalid:1" if given == NO_ADDRESS else given
 
 
 def check_url(url: str, what: str) -> None:
@@ -104,6 +113,20 @@ class RosterCustodian:
         if "+" not in suite_of(self.hpke):  # a nested key is checked when it is used: a reader may lack liboqs
             check_public(self.hpke)
         check_pem(self.tls_certificate, f"TLS certificate of {self.id}")
+
+    @property
+    def has_port(self) -> bool:
+        """False if this custodian connects to the coordinators itself."""
+        return self.address != address_for(self.id, NO_ADDRESS)
+
+    @property
+    def shown_address(self) -> str:
+        return self.address if self.has_port else NO_ADDRESS
+
+    @property
+    def place(self) -> str:
+        """Such as ``at ch-1.example:7443``."""
+        return f"at {self.address}" if self.has_port else "without an open port"
 
     def has_keys_of(self, other: RosterCustodian) -> bool:
         """Whether ``other`` is the same custodian. Their addresses may differ."""

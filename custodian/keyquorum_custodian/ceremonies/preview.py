@@ -71,7 +71,7 @@ def _replaced(seat: CeremonySeat, plan: CeremonyPlan) -> list[str]:
 
 def _who(custodian: RosterCustodian) -> str:
     return (
-        f"custodian {custodian.id} ({custodian.jurisdiction}) at {custodian.address},"
+        f"custodian {custodian.id} ({custodian.jurisdiction}) {custodian.place},"
         f" fingerprint {custodian.identity.fingerprint}"
     )
 

@@ -285,7 +285,7 @@ def restore(
             typer.echo(json.dumps(out))
             return
         typer.echo(f"Restored custodian {made.config.id} in {made.config.directory}, with new keys")
-        typer.echo(f"  address      {made.card.custodian.address}")
+        typer.echo(f"  address      {made.card.custodian.shown_address}")
         typer.echo(f"  fingerprint  {fingerprint}")
         typer.echo(_text(made.checked.statement))
         typer.echo("Next steps:")

@@ -37,7 +37,13 @@ def init(
         str, typer.Option(help="Country whose law applies to this custodian: ISO 3166-1 alpha-2, for example CH.")
     ],
     cluster: Annotated[str, typer.Option(help="The cluster's name.")],
-    listen: Annotated[str, typer.Option(help="host:port to listen on for coordinators. Port 0 chooses a free port.")],
+    listen: Annotated[
+        str, typer.Option(help="host:port to listen on for coordinators. Port 0 chooses a free port.")
+    ] = "",
+    connect_to: Annotated[
+        list[str] | None,
+        typer.Option(help="Instead of --listen: host:port of a coordinator, to which this custodian connects itself."),
+    ] = None,
     address: Annotated[
         str, typer.Option(help="host:port where coordinators reach this custodian. Default: --listen.")
     ] = "",
@@ -64,10 +70,12 @@ def init(
     This makes its identity, its keystore, its TLS certificates and its enrolment
     card. Existing files are never overwritten.
     """
-    from keyquorum_custodian.config import CustodianConfig, check_module
+    from keyquorum_custodian.config import CustodianConfig, check_connect_to, check_module
     from keyquorum_custodian.enrolment import CARD, initialise
     from keyquorum_runtime.system.process import harden
 
+    if bool(listen) == bool(connect_to) or (connect_to and address):
+        raise typer.BadParameter("give either --listen and perhaps --address, or --connect-to")
     with refusals(as_json):
         harden()
         config = CustodianConfig(
@@ -80,6 +88,7 @@ def init(
             metrics_listen,
             witness_listen,
             pkcs11_module=check_module(module),
+            connect_to=check_connect_to(connect_to or ()),
         )
         wrapping = choose_wrapping(
             sealing,
@@ -108,7 +117,7 @@ def init(
             typer.echo(json.dumps(out))
         else:
             typer.echo(f"Created custodian {custodian_id} in {config.directory}")
-            typer.echo(f"  address      {card.custodian.address}")
+            typer.echo(f"  address      {card.custodian.shown_address}")
             typer.echo(f"  fingerprint  {fingerprint}")
             typer.echo(
                 f"Send {out['card']} to the cluster's operators. Read them the fingerprint over another channel, for"

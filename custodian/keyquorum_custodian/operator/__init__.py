@@ -6,4 +6,5 @@
 - ``ledger_alarms``: shows and clears alarms of the ledger
 - ``policy_files``: installs policies, lists and revocations for a stopped custodian
 - ``quarantine``: shows and lifts quarantine
+- ``reach``: says whether coordinators reach this custodian
 """

@@ -14,6 +14,7 @@ from keyquorum_core.ceremony.states import FINAL, REBUILDING, State
 from keyquorum_core.errors import UnavailableError
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, TLS_CERTIFICATE
+from keyquorum_custodian.operator.reach import reach_of, show_reach
 from keyquorum_custodian.tls_files import certificates
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
@@ -179,6 +180,7 @@ async def fetch_status(directory: Path, timeout: float = 5.0) -> dict[str, Any]:
         "roster_digest": described.roster_digest,
         "trusts_development_hardware": described.trusts_development_hardware,
         "started_at": found.started_at,
+        "reach": reach_of(found),
         "now": described.now,
         "ledger_size": described.ledger_size,
         "ledger_witnessed_at": described.ledger_witnessed_at,
@@ -262,6 +264,7 @@ def show_status(found: dict[str, Any]) -> str:
         f"custodian {found['custodian']} ({found['jurisdiction']}) of {found['cluster']}, version {found['version']}",
         f"  running since  {started}",
         f"  roster         version {found['roster_version']}, {found['roster_digest']}",
+        *show_reach(found.get("reach"), found["now"]),
     ]
     if found["sealed"]:
         return "\n".join([*lines, *_show_sealing(found)])

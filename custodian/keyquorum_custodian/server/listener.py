@@ -55,7 +55,7 @@ _MAX_CALLS = 64  # at once, on each listener: a coordinator has two streams and 
 
 @dataclass(frozen=True, slots=True)
 class Listener:
-    """An open listener. ``address`` is host:port."""
+    """An open listener. ``address`` is host:port, or empty if it has no port."""
 
     server: grpc.aio.Server
     health: health.aio.HealthServicer
@@ -81,11 +81,13 @@ async def listen(
     *,
     observe: Callable[[str, str], None],
     serving: bool = True,
+    local: str = "",
 ) -> Listener:
     """Open a listener at ``address``. ``services`` maps each service's name to the role that may call it.
 
     ``add`` adds the services to the server. Their health is SERVING only if ``serving`` is true. Raises
-    :class:`UnavailableError` if the address cannot be used.
+    :class:`UnavailableError` if the address cannot be used. ``local`` is a UNIX socket on which it also listens, with
+    the same TLS. Then ``address`` may be empty.
     """
     roles = {f"/{name}/": frozenset({role}) for name, role in services.items()}
     guard = Guard(cluster, {**roles, **_OPEN_ROLES}, observe=observe, report=report)
@@ -97,16 +99,18 @@ async def listen(
         await state.set(name, status)
     health_pb2_grpc.add_HealthServicer_to_server(state, server)
     reflection.enable_server_reflection((*services, health.SERVICE_NAME, reflection.SERVICE_NAME), server)
-    try:
-        port = server.add_secure_port(address, tls.server_credentials(identity, client_roots))
-    except RuntimeError:
-        port = 0
-    if not port:
-        await server.stop(0)
-        raise UnavailableError(
-            Reason.UNAVAILABLE,
-            f"cannot listen at {address}",
-            next_step="Check that the address belongs to this machine and that no other process uses the port.",
-        )
+    credentials, port = tls.server_credentials(identity, client_roots), 0
+    for place in filter(None, (local, address)):
+        try:
+            port = server.add_secure_port(place, credentials)
+        except RuntimeError:
+            port = 0
+        if not port:
+            await server.stop(0)
+            raise UnavailableError(
+                Reason.UNAVAILABLE,
+                f"cannot listen at {place}",
+                next_step="Check that the address belongs to this machine and that no other process uses the port.",
+            )
     await server.start()
-    return Listener(server, state, f"{address.rpartition(':')[0]}:{port}")
+    return Listener(server, state, address and f"{address.rpartition(':')[0]}:{port}")

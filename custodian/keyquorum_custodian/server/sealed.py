@@ -34,6 +34,7 @@ from keyquorum_custodian.server.listener import (
     Listener,
     listen,
 )
+from keyquorum_custodian.server.reach import Reach
 from keyquorum_custodian.server.sealed_node import SealedNode, UnlockProgress
 from keyquorum_custodian.tls_files import certificates
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -64,6 +65,7 @@ class SealedServer:
         self.admin_address = ""
         self.witness_address = ""
         self._listeners: list[Listener] = []
+        self._reach = Reach(node)
         self._tasks: list[asyncio.Task[None]] = []
         self._stop_metrics: Callable[[], None] | None = None
         self.metrics = Metrics(node.config.id, node.config.jurisdiction)
@@ -84,20 +86,15 @@ class SealedServer:
             notices.add_DataNoticeKeeperServicer_to_server(_NoDataNotices(), server)
 
         def add_operators_services(server: grpc.aio.Server) -> None:
-            rpc.add_CustodianAdminServicer_to_server(_Admin(node, self._open), server)
+            rpc.add_CustodianAdminServicer_to_server(_Admin(node, self._open, self._reach), server)
             restoration.add_BackupsServicer_to_server(_NoBackups(), server)
             renewal.add_RenewalsServicer_to_server(_NoRenewals(), server)
             recovery.add_OperatorRecoveryServicer_to_server(_NoOperatorRecovery(), server)
 
-        coordinators = [certificate.encode() for certificate in node.roster.coordinator_tls]
-        custodian = await listen(
-            config.listen,
-            node.tls_identity,
-            coordinators,
-            config.cluster,
+        custodian = await self._reach.listen(
             dict.fromkeys((CUSTODIAN, CEREMONIES, CANARY, RESTORATION, DATA_NOTICES), "coordinator"),
             add_services,
-            observe=self._observe,
+            self._observe,
             serving=False,
         )
         self._listeners.append(custodian)
@@ -142,6 +139,7 @@ class SealedServer:
         for each in self._listeners:
             await each.health.enter_graceful_shutdown()
         await asyncio.gather(*(each.stop(grace) for each in self._listeners))
+        await self._reach.close()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
@@ -253,7 +251,8 @@ class _NoRenewals(renewal.RenewalsServicer):
 class _Admin(rpc.CustodianAdminServicer):
     """The calls of a sealed custodian's admin."""
 
-    def __init__(self, node: SealedNode, opened: Callable[[Node], None]) -> None:
+    def __init__(self, node: SealedNode, opened: Callable[[Node], None], reach: Reach) -> None:
+        self._reach = reach
         self._node = node
         self._opened = opened
         self._open = False
@@ -264,6 +263,7 @@ class _Admin(rpc.CustodianAdminServicer):
             started_at=self._node.started_at,
             warnings=self._node.warnings(),
             sealing=_progress(self._node.progress),
+            reach=self._reach.state(),
         )
 
     async def Unseal(self, request: pb.UnsealRequest, context: _Context) -> pb.UnsealResponse:

@@ -15,7 +15,7 @@ import os
 import secrets
 import signal
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -56,6 +56,7 @@ from keyquorum_custodian.server.listener import (
     Listener,
     listen,
 )
+from keyquorum_custodian.server.reach import Reach
 from keyquorum_custodian.tls_files import certificates
 from keyquorum_custodian.trust.delivery import follow_board
 from keyquorum_protos.v1 import (
@@ -72,7 +73,6 @@ from keyquorum_protos.v1.collateral_pb2_grpc import add_CollateralKeeperServicer
 from keyquorum_protos.v1.firmware_drill_pb2_grpc import add_FirmwareDrillServicer_to_server
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
-from keyquorum_runtime.tls.channels import Roots
 
 if TYPE_CHECKING:
     from keyquorum_custodian.server.sealed import SealedServer
@@ -97,6 +97,7 @@ class CustodianServer:
         self._log = logger()
         self._tasks: list[asyncio.Task[None]] = []
         self._listeners: list[Listener] = []
+        self._reach = Reach(node)
         self._stop_metrics: Callable[[], None] | None = None
         self._witness: WitnessListener | None = None
         self.metrics = Metrics(node.config.id, node.config.jurisdiction)
@@ -113,7 +114,6 @@ class CustodianServer:
         """Open the listeners. Raises :class:`UnavailableError` if an address cannot be used."""
         node = self._node
         self._prepare_metrics()
-        coordinators = [certificate.encode() for certificate in node.roster.coordinator_tls]
         drills = DrillService(node)
 
         def add_services(server: grpc.aio.Server) -> None:
@@ -129,15 +129,13 @@ class CustodianServer:
 
         def add_operators_services(server: grpc.aio.Server) -> None:
             custodian_pb2_grpc.add_CustodianAdminServicer_to_server(
-                AdminService(node, self.changed.set, self._documents), server
+                AdminService(node, self.changed.set, self._documents, self._reach.state), server
             )
             restoration_pb2_grpc.add_BackupsServicer_to_server(BackupsService(node, self._beside), server)
             renewal_pb2_grpc.add_RenewalsServicer_to_server(RenewalsService(node), server)
             operator_recovery_pb2_grpc.add_OperatorRecoveryServicer_to_server(OperatorRecoveryService(node), server)
 
-        self.address = await self._listen(
-            node.config.listen,
-            coordinators,
+        custodian = await self._reach.listen(
             dict.fromkeys(
                 (
                     CUSTODIAN,
@@ -153,14 +151,22 @@ class CustodianServer:
                 "coordinator",
             ),
             add_services,
+            self._observe,
         )
+        self._listeners.append(custodian)
+        self.address = custodian.address
         operator = partial(certificates, node.config, ADMIN_CERTIFICATE, "the operator's certificate")
-        self.admin_address = await self._listen(
+        admin = await listen(
             node.config.admin_listen,
+            node.tls_identity,
             operator,
+            node.config.cluster,
             dict.fromkeys((ADMIN, BACKUPS, OPERATOR_RECOVERY, RENEWALS), "operator"),
             add_operators_services,
+            observe=self._observe,
         )
+        self._listeners.append(admin)
+        self.admin_address = admin.address
         if node.config.witness_listen:
             from keyquorum_runtime.listeners.witness_http import WitnessListener
 
@@ -171,20 +177,6 @@ class CustodianServer:
         self._tasks = [asyncio.create_task(each) for each in tasks]
         for warning in node.warnings():
             self._log.warning(warning, custodian=node.config.id)
-
-    async def _listen(
-        self,
-        address: str,
-        client_roots: Roots,
-        services: Mapping[str, str],
-        add: Callable[[grpc.aio.Server], None],
-    ) -> str:
-        node = self._node
-        made = await listen(
-            address, node.tls_identity, client_roots, node.config.cluster, services, add, observe=self._observe
-        )
-        self._listeners.append(made)
-        return made.address
 
     def _observe(self, method: str, reason: str) -> None:
         self.metrics.calls.labels(method, reason or "OK").inc()
@@ -291,6 +283,7 @@ class CustodianServer:
             await each.health.enter_graceful_shutdown()
         self._custodian.end_streams()
         await asyncio.gather(*(each.stop(grace) for each in self._listeners))
+        await self._reach.close()
         await asyncio.to_thread(self._beside.close)
         await asyncio.to_thread(self._documents.close)
         if self._witness is not None:
@@ -412,7 +405,7 @@ def _say_serving(node: Node | SealedNode, server: CustodianServer | SealedServer
         logger().warning("locked: only status is available", custodian=node.config.id, address=server.address)
     else:
         epochs = len(node.epochs.all())
-        notify_ready(f"serving at {server.address}")
+        notify_ready(f"serving at {server.address}" if server.address else "serving without an open port")
         logger().info("serving", custodian=node.config.id, address=server.address, epochs=epochs)
 
 

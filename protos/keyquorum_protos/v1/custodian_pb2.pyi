@@ -1634,6 +1634,7 @@ class StatusResponse(_message.Message):
     QUARANTINED_FIELD_NUMBER: _builtins.int
     SEALING_FIELD_NUMBER: _builtins.int
     MORE_FIELD_NUMBER: _builtins.int
+    REACH_FIELD_NUMBER: _builtins.int
     releases: _builtins.int
     refusals: _builtins.int
     started_at: _builtins.int
@@ -1664,6 +1665,8 @@ class StatusResponse(_message.Message):
     def sealing(self) -> Global___SealState:
         """Only while the keystore is sealed."""
 
+    @_builtins.property
+    def reach(self) -> Global___ReachState: ...
     def __init__(
         self,
         *,
@@ -1680,14 +1683,76 @@ class StatusResponse(_message.Message):
         quarantined: _builtins.int = ...,
         sealing: Global___SealState | None = ...,
         more: _builtins.bool = ...,
+        reach: Global___ReachState | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "sealing", b"sealing"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "reach", b"reach", "sealing", b"sealing"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accused", b"accused", "bulletins", b"bulletins", "ceremonies", b"ceremonies", "description", b"description", "leases", b"leases", "more", b"more", "pending", b"pending", "quarantined", b"quarantined", "refusals", b"refusals", "releases", b"releases", "sealing", b"sealing", "started_at", b"started_at", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accused", b"accused", "bulletins", b"bulletins", "ceremonies", b"ceremonies", "description", b"description", "leases", b"leases", "more", b"more", "pending", b"pending", "quarantined", b"quarantined", "reach", b"reach", "refusals", b"refusals", "releases", b"releases", "sealing", b"sealing", "started_at", b"started_at", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___StatusResponse: _TypeAlias = StatusResponse  # noqa: Y015
+
+@_typing.final
+class ReachState(_message.Message):
+    """Whether coordinators reach a custodian."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    LISTEN_FIELD_NUMBER: _builtins.int
+    CALLED_AT_FIELD_NUMBER: _builtins.int
+    TUNNELS_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    """The address in its roster, and the one at which it listens. Each is empty if there is none."""
+    listen: _builtins.str
+    called_at: _builtins.int
+    """The end of a coordinator's last call, in Unix seconds. 0 if there was none since the listener opened."""
+    @_builtins.property
+    def tunnels(self) -> _containers.RepeatedCompositeFieldContainer[Global___TunnelState]: ...
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        listen: _builtins.str = ...,
+        called_at: _builtins.int = ...,
+        tunnels: _abc.Iterable[Global___TunnelState] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "called_at", b"called_at", "listen", b"listen", "tunnels", b"tunnels"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReachState: _TypeAlias = ReachState  # noqa: Y015
+
+@_typing.final
+class TunnelState(_message.Message):
+    """One address to which a custodian connects."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    COORDINATORS_FIELD_NUMBER: _builtins.int
+    PROBLEM_FIELD_NUMBER: _builtins.int
+    address: _builtins.str
+    coordinators: _builtins.int
+    problem: _builtins.str
+    """Why there is no coordinator."""
+    def __init__(
+        self,
+        *,
+        address: _builtins.str = ...,
+        coordinators: _builtins.int = ...,
+        problem: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "coordinators", b"coordinators", "problem", b"problem"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___TunnelState: _TypeAlias = TunnelState  # noqa: Y015
 
 @_typing.final
 class SealState(_message.Message):

@@ -161,7 +161,7 @@ def _members(roster: Roster) -> Iterator[tuple[str, object]]:
         yield "cluster id", roster.cluster_id
     yield "quorum rule", jcs.dumps(roster.quorum_of().rule).decode()
     for each in roster.custodians:
-        yield f"custodian {each.id}", f"in {each.jurisdiction} at {each.address}"
+        yield f"custodian {each.id}", f"in {each.jurisdiction} {each.place}"
         yield f"fingerprint of {each.id}", each.identity.fingerprint
         yield f"encryption key of {each.id}", _sha256(each.hpke)
         yield f"witness keys of {each.id}", _sha256(each.witness_key.encode().encode())

@@ -14,10 +14,13 @@ from __future__ import annotations
 
 import datetime
 import secrets
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
@@ -35,7 +38,9 @@ __all__ = [
     "check_pair",
     "dates_of",
     "dns_name",
+    "has_subject",
     "is_authority",
+    "is_issued_by",
     "is_later",
     "issue_own",
     "name_of",
@@ -230,6 +235,26 @@ def name_of(certificate: bytes) -> str:
     """The name of the custodian, coordinator or caller in a certificate (PEM). Raises :class:`MalformedError`."""
     names = _load(certificate).extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return names.get_values_for_type(x509.DNSName)[0].partition(".")[0]
+
+
+def has_subject(certificate: bytes, role: str, name: str) -> bool:
+    """Whether a certificate (PEM) can be read, and has the common name that this module gives to that member."""
+    try:
+        found = _load(certificate).subject.get_attributes_for_oid(NameOID.COMMON_NAME)
+    except (MalformedError, ValueError):
+        return False
+    return [each.value for each in found] == [f"{role} {name}"]
+
+
+def is_issued_by(certificate: bytes, issuers: Iterable[bytes]) -> bool:
+    """Whether one of ``issuers`` has signed a certificate directly (all PEM). Dates are not checked. Raises
+    :class:`MalformedError`."""
+    found = _load(certificate)
+    for issuer in (each for pem in issuers for each in _load_all(pem)):
+        with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+            found.verify_directly_issued_by(issuer)
+            return True
+    return False
 
 
 def same_names(one: bytes, two: bytes) -> bool:

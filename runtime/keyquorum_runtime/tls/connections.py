@@ -120,7 +120,7 @@ def connector(address: str, server_name: str, *more: tuple[str, int | str], dire
 
     def connect(present: TlsIdentity, roots: tuple[bytes, ...]) -> grpc.aio.Channel:
         credentials = grpc.ssl_channel_credentials(b"\n".join(roots), present.key, present.certificate)
-        options = [*_CHANNEL_OPTIONS, *way, *more, ("grpc.ssl_target_name_override", server_name)]
-        return grpc.aio.secure_channel(target, credentials, options=options)
+        options = dict([*_CHANNEL_OPTIONS, *way, *more, ("grpc.ssl_target_name_override", server_name)])
+        return grpc.aio.secure_channel(target, credentials, options=list(options.items()))
 
     return connect

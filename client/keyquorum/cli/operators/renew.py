@@ -141,7 +141,7 @@ def _compare(change: Change, yes: bool, say: Callable[[str], None]) -> None:
     before, after = change.before, change.after
     say(f"Custodian {after.id} ({after.jurisdiction}) gets new keys: identity, HPKE, witness and TLS.")
     if before.address != after.address:
-        say(f"Its address changes from {before.address} to {after.address}.")
+        say(f"Its address changes from {before.shown_address} to {after.shown_address}.")
     say(f"  old fingerprint  {read_aloud(before.identity.fingerprint)}")
     say(f"  new fingerprint  {read_aloud(after.identity.fingerprint)}")
     if yes:

@@ -286,7 +286,7 @@ def show_roster(roster: Roster, signed: list[str] | None, as_json: bool, before:
     )
     # Lines instead of a table, which would break the fingerprints in a narrow terminal.
     for custodian in roster.custodians:
-        output.line(f"  custodian {custodian.id} in {custodian.jurisdiction} at {custodian.address}")
+        output.line(f"  custodian {custodian.id} in {custodian.jurisdiction} {custodian.place}")
         output.line(f"    {custodian.identity.fingerprint}")
     for operator in roster.operators:
         output.line(f"  operator {operator.name}\n    {operator.identity.fingerprint}")
