@@ -33,8 +33,9 @@ class _Service(rpc.BoardServicer):
         self._thread = thread
 
     async def Read(self, request: pb.ReadBoardRequest, context: Any) -> pb.ReadBoardResponse:
-        items = await self._checked(request.caller, context, lambda: self._board.items)
-        answer, room = pb.ReadBoardResponse(listed=items), MAX_DOCUMENT
+        board = self._board
+        items, moved_to = await self._checked(request.caller, context, lambda: (board.items, board.moved_to()))
+        answer, room = pb.ReadBoardResponse(listed=items, moved_to=moved_to), MAX_DOCUMENT
         for digest in items.keys() - set(request.known):
             if len(items[digest]) <= room:
                 answer.items.append(items[digest])

@@ -81,6 +81,10 @@ class Board:
     def link(self, expires_at: int) -> Link:
         return replace(Link.parse(self.memory.get("link").decode()), invitation=self._invitation(expires_at))
 
+    def moved_to(self) -> str:
+        """The address that has replaced the one in the coordinator's request. Empty if it has never moved."""
+        return self.memory.get("address").decode()
+
     def withdraw_links(self) -> None:
         """Ends all earlier links, and removes the requests that were not admitted."""
         self.memory.note(secret=secrets.token_bytes(32))

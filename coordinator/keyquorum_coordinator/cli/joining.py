@@ -57,7 +57,7 @@ def start(
     """
     from dataclasses import replace
 
-    from keyquorum_coordinator.board.moving import move_board
+    from keyquorum_coordinator.board.moving import has_address, move_board
     from keyquorum_coordinator.board.store import create_board
     from keyquorum_coordinator.cli.init import initialise, with_free_port
     from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
@@ -84,7 +84,7 @@ def start(
             create_board(config, address, board_listen)
         if update:
             move_board(config, address)
-        else:
+        elif not has_address(memory, address):
             check_same(directory, memory.request.text("address"), address)
 
     def invite() -> None:
@@ -129,14 +129,22 @@ def link(
         bool, typer.Option("--replace", help="Make all earlier links invalid, and remove the waiting requests.")
     ] = False,
     as_json: Json = False,
+    address: Annotated[str, typer.Option(help="The new host:port of a coordinator that has moved.")] = "",
+    board_listen: Annotated[str, typer.Option(help="A new host:port for the link, from the next start on.")] = "",
 ) -> None:
     """Print a new link for custodians, workers, owners and operators, and this coordinator's words."""
+    from keyquorum_coordinator.board.moving import move_for_members
     from keyquorum_coordinator.board.store import Board
     from keyquorum_coordinator.config import load_config
     from keyquorum_runtime.joining.dialogue import say, show_words
 
     with refusals(as_json):
         board = Board(load_config(directory))
+        if address or board_listen:
+            from keyquorum_coordinator.cli.init import with_free_port
+
+            move_for_members(board.config, address, board_listen and with_free_port(board_listen, "--board-listen"))
+            say("Each member repeats its `join` command with this link. Keys and words stay the same.")
         if replace:
             board.withdraw_links()
         end = int(time.time()) + days * 86400

@@ -6,7 +6,8 @@ Exact bytes: docs/spec/roster.md.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from typing import Annotated, Final
 
 from keyquorum_core.crypto.hpke import check_public, suite_of
@@ -127,6 +128,14 @@ class RosterCustodian:
     def place(self) -> str:
         """Such as ``at ch-1.example:7443``."""
         return f"at {self.address}" if self.has_port else "without an open port"
+
+    def moved(self, address: str) -> RosterCustodian:
+        """The same custodian at another address, which may be :data:`NO_ADDRESS`. Raises :class:`MalformedError`."""
+        return replace(self, address=address_for(self.id, address))
+
+    def is_among(self, entries: Iterable[RosterCustodian]) -> bool:
+        """Whether one of ``entries`` differs from this one at most in its address."""
+        return any(each.id == self.id and each == self.moved(each.address) for each in entries)
 
     def has_keys_of(self, other: RosterCustodian) -> bool:
         """Whether ``other`` is the same custodian. Their addresses may differ."""

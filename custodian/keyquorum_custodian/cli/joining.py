@@ -27,7 +27,13 @@ def join(
     directory: Directory,
     custodian_id: Annotated[str, typer.Option("--id", help="The custodian's name, for example ch-1.")],
     jurisdiction: Annotated[str, typer.Option(help="Country whose law applies to this custodian, for example CH.")],
-    address: Annotated[str, typer.Option(help="host:port where the coordinator reaches this custodian.")],
+    address: Annotated[
+        str,
+        typer.Option(
+            help="host:port where the coordinator reaches this custodian. none: open no port, and connect to the"
+            " coordinator instead."
+        ),
+    ],
     accept: Annotated[Literal["automatic", "review"], typer.Option(help=_ACCEPT)],
     words: Annotated[str, typer.Option(help="The words that an operator read to you. Default: a prompt.")] = "",
     listen: Annotated[str, typer.Option(help="host:port to listen on. Default: the port of --address.")] = "",
@@ -59,6 +65,7 @@ def join(
     configuration. For officers' shares, run `init` first.
     """
     from keyquorum_core.operators.enrolment import open_card
+    from keyquorum_core.operators.roster_entries import NO_ADDRESS
     from keyquorum_custodian.cli import unattended
     from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, check_module, load_config
     from keyquorum_custodian.enrolment import CARD, initialise
@@ -69,11 +76,12 @@ def join(
     from keyquorum_runtime.disk.files import read_bytes
     from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission
     from keyquorum_runtime.joining.member import check_same, listen_for, make_request, open_link
+    from keyquorum_runtime.joining.moving import coordinator_address, look_for_move
     from keyquorum_runtime.system.process import harden
 
     with refusals():
         harden()
-        default = listen_for(address) if update or not listen else listen
+        default = "" if address == NO_ADDRESS else listen_for(address) if update or not listen else listen
         found, secret = open_link(link, directory, "custodian", custodian_id), None
         if not (directory / CONFIG_NAME).exists():
             listeners = listen or default, admin_listen or "127.0.0.1:0", metrics_listen
@@ -89,11 +97,17 @@ def join(
             wrapping = secret if sealing == "passphrase" else unattended.token_wrapping(new, sealing, token, secret)
             initialise(new, wrapping, now=int(time.time()), address=address)
         elif update:
-            unattended.set_members(directory, admin_listen=admin_listen, pkcs11_module=check_module(module))
-            address = unattended.move(load_config(directory), address, lambda: passphrase_from(passphrase_file))
+            unattended.set_members(
+                directory, admin_listen=admin_listen or None, pkcs11_module=check_module(module) or None
+            )
+            before, wanted = load_config(directory), address
+            address = unattended.move(before, wanted, lambda: passphrase_from(passphrase_file))
+            if not unattended.present_address(before) and address == wanted and bool(before.listen) != bool(default):
+                unattended.set_members(directory, listen=listen or default)
         config, card = load_config(directory), read_bytes(directory / CARD, "the enrolment card")
         entry = open_card(card, cluster=found.cluster).custodian
-        there = f"{entry.id} in {entry.jurisdiction} at {entry.address}"
+        moved = address == unattended.present_address(config)
+        there = f"{entry.id} in {entry.jurisdiction} at {address if moved else entry.shown_address}"
         check_same(directory, there, f"{custodian_id} in {jurisdiction} at {address}")
         if secret is None and not no_start and peek_scheme(config.keystore) is not Scheme.SLIP39:
             secret = passphrase_from(passphrase_file)
@@ -105,6 +119,12 @@ def join(
         if not joined:
             introduce(delivery.member, words)
             wait_for_admission(delivery.member, lambda: _install(delivery))
+        if config.connect_to:
+            look_for_move(directory, directory / CONFIG_NAME, "connect_to", listed=True)
+        elif unattended.present_address(config) == NO_ADDRESS:
+            delivery.member.look()
+            coordinator = coordinator_address(delivery.register(), delivery.member.board.moved_to)
+            unattended.set_members(directory, connect_to=[coordinator])
         say(f"Custodian {custodian_id} has joined. Accepts documents: {delivery.member.memory.get('accept').decode()}.")
         if not no_start:
             become(directory, secret, "info")

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import json
-import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 
-from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.operators.enrolment import open_card
-from keyquorum_core.operators.roster import EnrolmentCard, make_card
+from keyquorum_core.operators.roster import EnrolmentCard, make_card, peek_roster
 from keyquorum_custodian.config import CONFIG_NAME, CustodianConfig, parse_config
 from keyquorum_custodian.enrolment import CARD
 from keyquorum_custodian.keystore.sealing.record import Scheme, TokenKey
@@ -22,10 +20,12 @@ from keyquorum_custodian.keystore.sealing.token import Token
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
+from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.member import warn_of_address
 from keyquorum_runtime.joining.memory import JoiningStore
+from keyquorum_runtime.joining.moving import with_member
 
-__all__ = ["move", "set_members", "token_wrapping"]
+__all__ = ["move", "present_address", "set_members", "token_wrapping"]
 
 
 def token_wrapping(config: CustodianConfig, scheme: str, label: str, pin: str) -> TokenWrapping:
@@ -46,17 +46,23 @@ def token_wrapping(config: CustodianConfig, scheme: str, label: str, pin: str) -
         raise
 
 
-def set_members(directory: Path, **members: str) -> None:
-    """Changes the members of custodian.toml that are not empty here, and keeps the rest of the file."""
+def set_members(directory: Path, **members: str | Sequence[str] | None) -> None:
+    """Changes the members of custodian.toml that are not None here, and keeps the rest of the file."""
     before = text = read_bytes(directory / CONFIG_NAME, "the custodian's configuration").decode()
     for name, value in members.items():
-        line = f"{name} = {json.dumps(value, ensure_ascii=False)}"
-        found = re.search(rf"^{name}\s*=.*", text, re.MULTILINE)
-        if value:
-            text = text[: found.start()] + line + text[found.end() :] if found else f"{line}\n{text}"
+        if value is not None:
+            text = with_member(text, name, value)
     if text != before:
         parse_config(text.encode(), directory)
         replace_file(directory / CONFIG_NAME, text.encode(), mode=0o600)
+
+
+def present_address(config: CustodianConfig) -> str:
+    """The custodian's address in its roster, which operators can change. Empty if it has no roster yet."""
+    try:
+        return peek_roster(content_of(config.path(config.roster))).custodian(config.id).shown_address
+    except KeyquorumError:  # serving reports a damaged roster
+        return ""
 
 
 def move(config: CustodianConfig, address: str, secret: Callable[[], str]) -> str:
@@ -64,12 +70,12 @@ def move(config: CustodianConfig, address: str, secret: Callable[[], str]) -> st
     memory, card = JoiningStore(config.directory), read_bytes(config.path(CARD), "the enrolment card")
     entry = open_card(card, cluster=config.cluster).custodian
     if memory.get("joined") or config.path(config.roster).exists():
-        if entry.address != address:
-            warn_of_address(entry.address, address)
-        return entry.address
-    if entry.address != address:
+        if (present := present_address(config) or entry.shown_address) != address:
+            warn_of_address(present, address)
+        return entry.shown_address
+    if entry.shown_address != address:
         with closing(Keystore.open(config.keystore, secret(), module=config.pkcs11_module)) as keystore:
-            moved = EnrolmentCard(config.cluster, replace(entry, address=address), int(time.time()))
+            moved = EnrolmentCard(config.cluster, entry.moved(address), int(time.time()))
             card = make_card(moved, keystore.identity())
         replace_file(config.path(CARD), card, mode=0o600)
     if memory.begun and memory.request.parts["card"] != card:  # also after a crash between the two writes

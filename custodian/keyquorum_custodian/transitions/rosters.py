@@ -78,7 +78,7 @@ class Rosters:
             self._requests.withdraw()
             return False
         # With such a roster the custodian could not start.
-        if me not in newer.custodians or not newer.issued_at <= self._clock() < newer.expires_at:  # check
+        if not me.is_among(newer.custodians) or not newer.issued_at <= self._clock() < newer.expires_at:  # check
             return False
         if newer.version == self._passed_on:
             return False

@@ -83,7 +83,7 @@ class Delivery:
         config = self._config
         slots = _BULLETINS + (_POLICIES if config.policy_signers == config.operators else ())
         head, installed = register.chain[-1] if register.chain else None, self._installed(ROSTER)
-        if head is None or not (installed or self.member.request.custodian in head.roster.custodians):
+        if head is None or not (installed or self.member.request.custodian.is_among(head.roster.custodians)):
             return []
         new = [
             each

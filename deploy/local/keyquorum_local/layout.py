@@ -14,7 +14,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -105,11 +105,14 @@ def create(
     *,
     custodians: Sequence[tuple[str, str]] = CUSTODIANS,
     quorum: Mapping[str, object] = QUORUM,
+    without_port: Collection[str] = (),
     step: Callable[[str], None] = lambda text: None,
     spawn: Spawn = subprocess.Popen,
     make_vendor: Callable[..., DevelopmentVendor] = DevelopmentVendor.create,
 ) -> Layout:
     """Creates a cluster in ``root`` and calls ``step`` with a text for each step.
+
+    The custodians in ``without_port`` connect to the coordinator themselves.
 
     Raises :class:`StateError` (``EXISTS``) if ``root`` is not empty.
     """
@@ -128,7 +131,15 @@ def create(
     step(f"{len(layout.custodians)} custodians create their identities and keystores")
     with ThreadPoolExecutor(max_workers=os.cpu_count() or 1) as pool:
         jobs = [
-            pool.submit(_init_custodian, layout, name, jurisdiction, ports[3 * i : 3 * i + 3], spawn)
+            pool.submit(
+                _init_custodian,
+                layout,
+                name,
+                jurisdiction,
+                ports[3 * i : 3 * i + 3],
+                spawn,
+                coordinator[0] if name in without_port else 0,
+            )
             for i, (name, jurisdiction) in enumerate(layout.custodians)
         ]
         vendor = pool.submit(make_vendor, now=now)
@@ -194,15 +205,18 @@ def _write(path: Path, data: bytes) -> None:
         file.write(data)
 
 
-def _init_custodian(layout: Layout, name: str, jurisdiction: str, ports: Sequence[int], spawn: Spawn) -> None:
+def _init_custodian(
+    layout: Layout, name: str, jurisdiction: str, ports: Sequence[int], spawn: Spawn, connect_to: int = 0
+) -> None:
     passphrase = secrets.token_urlsafe(24)
     where = layout.custodian(name)
     addresses = [f"127.0.0.1:{port}" for port in ports]
+    reach = ["--connect-to", f"127.0.0.1:{connect_to}"] if connect_to else ["--listen", addresses[0]]
     _run(
         spawn,
         [
             *program("keyquorum-custodian"), "init", "--dir", str(where), "--id", name, "--jurisdiction", jurisdiction,
-            "--cluster", CLUSTER, "--listen", addresses[0], "--admin-listen", addresses[1],
+            "--cluster", CLUSTER, *reach, "--admin-listen", addresses[1],
             "--metrics-listen", addresses[2],
         ],
         passphrase,

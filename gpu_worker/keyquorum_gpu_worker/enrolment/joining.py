@@ -19,6 +19,7 @@ from keyquorum_runtime.joining import install
 from keyquorum_runtime.joining.dialogue import introduce, say, wait_for_admission
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
+from keyquorum_runtime.joining.moving import look_for_move
 
 __all__ = ["evidence_sections", "hardware_of", "join_cluster", "simulate", "write_folder"]
 
@@ -53,6 +54,7 @@ def join_cluster(link: str, folder: Path, name: str, evidence: str, words: str) 
         member = Member(folder)
         introduce(member, words)
         wait_for_admission(member, lambda: _install(member, sections))
+    look_for_move(folder, folder / CONFIG_NAME)
     say(f"Worker {name} has joined.")
 
 
@@ -98,6 +100,6 @@ def write_folder(member: Member, register: Register, name: str, tls: str, sectio
     folder = member.folder
     if not (folder / CONFIG_NAME).exists():
         install.install_roster(register, folder / "roster.json", folder / "operators.json")
-        settings = install.caller_settings(register) + tls
+        settings = install.caller_settings(register, member.board.moved_to) + tls
         replace_file(folder / CONFIG_NAME, f'name = "{name}"\n{settings}\n'.encode() + sections)
     member.memory.note(joined=b"yes")

@@ -22,6 +22,7 @@ from keyquorum_runtime.joining import install
 from keyquorum_runtime.joining.dialogue import introduce, say, wait_for, wait_for_admission
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import JoiningStore
+from keyquorum_runtime.joining.moving import follow_move
 from keyquorum_runtime.tls.certificates import TlsIdentity, check_pair, dates_of
 
 __all__ = ["join_as_pool", "join_as_replica"]
@@ -101,6 +102,7 @@ def join_as_replica(link: str, secret: Path, folder: Path, name: str, evidence: 
             return ""
 
     wait_for(missing)
+    follow_move(member, folder / CONFIG_NAME)
     say(f"Worker {name} of pool {pool.name} has joined.")
 
 

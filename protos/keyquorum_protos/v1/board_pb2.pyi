@@ -86,6 +86,9 @@ class ReadBoardResponse(_message.Message):
 
     LISTED_FIELD_NUMBER: _builtins.int
     ITEMS_FIELD_NUMBER: _builtins.int
+    MOVED_TO_FIELD_NUMBER: _builtins.int
+    moved_to: _builtins.str
+    """The coordinator's host:port, if it has moved since its request to join."""
     @_builtins.property
     def listed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The SHA-256 of each item on the board."""
@@ -97,10 +100,11 @@ class ReadBoardResponse(_message.Message):
         *,
         listed: _abc.Iterable[_builtins.bytes] | None = ...,
         items: _abc.Iterable[_builtins.bytes] | None = ...,
+        moved_to: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "listed", b"listed"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["items", b"items", "listed", b"listed", "moved_to", b"moved_to"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

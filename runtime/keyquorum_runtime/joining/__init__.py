@@ -6,4 +6,5 @@
 - ``dialogue``: the part of each ``join`` command that talks to a person
 - ``install``: writes rosters and certificates where the roles read them
 - ``differences``: describes a document's changes for people
+- ``moving``: follows a coordinator to its new address
 """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 import ssl
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -42,6 +43,8 @@ class BoardClient:
         self._caller = pb.BoardPass(cluster=link.cluster, invitation=link.invitation, ticket=ticket)
         self._seconds = seconds
         self._root = b""
+        self.moved_to = ""
+        """The coordinator's address by the last answer, if it has moved to the host of the link."""
 
     def read(self, known: Iterable[bytes] = ()) -> frozenset[bytes]:
         """All items on the board, NOT VERIFIED. The ``known`` ones are not transferred again."""
@@ -49,6 +52,10 @@ class BoardClient:
         with self._stub() as stub:
             for _ in range(2 * MAX_BOARD // MAX_DOCUMENT):
                 answer = stub.Read(pb.ReadBoardRequest(caller=self._caller, known=items), timeout=self._seconds)
+                host, _, port = answer.moved_to.rpartition(":")
+                # The board could send its members to other machines. So only a link can name a new host.
+                same = host == self.link.address.rpartition(":")[0] and re.fullmatch("[0-9]{1,5}", port)
+                self.moved_to = answer.moved_to if same and 0 < int(port) <= 65535 else ""
                 items |= by_digest(answer.items)
                 items = {digest: items[digest] for digest in answer.listed if digest in items}
                 if sum(map(len, items.values())) > MAX_BOARD:

@@ -60,7 +60,7 @@ def changes(before: Roster, after: Roster) -> list[str]:
 def names_keys_of(roster: Roster, request: JoinRequest) -> bool:
     """Whether the roster has exactly the keys of a custodian's, operator's or coordinator's request."""
     if request.role == "custodian":
-        return request.custodian in roster.custodians
+        return request.custodian.is_among(roster.custodians)
     if request.role == "coordinator":
         log_key = roster.log_key.encode() if roster.log_key else ""
         return request.text("certificate") in roster.coordinator_tls and request.text("log_key") == log_key

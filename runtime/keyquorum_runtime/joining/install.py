@@ -15,7 +15,7 @@ from keyquorum_runtime.disk.atomic import make_folder, replace_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.differences import names_keys_of
 from keyquorum_runtime.joining.member import Member
-from keyquorum_runtime.listeners.ports import parse_address
+from keyquorum_runtime.joining.moving import coordinator_address
 from keyquorum_runtime.tls.certificates import TlsIdentity, check_pair, new_request
 
 __all__ = [
@@ -97,11 +97,11 @@ def install_certificate(member: Member) -> str:
     return f'tls_certificate = "{certificate.name}"\ntls_key = "{key.name}"\n'
 
 
-def caller_settings(register: Register) -> str:
+def caller_settings(register: Register, moved_to: str = "") -> str:
     """The lines of TOML that profiles and workers have in common."""
     coordinator = register.admitted("coordinator")[0]
-    host, port = parse_address(coordinator.text("address"), "the coordinator's address")
+    address = coordinator_address(register, moved_to)
     return (
-        f'cluster = "{coordinator.cluster}"\ncoordinator = "{host}:{port}"\ncoordinator_name = "{coordinator.name}"\n'
+        f'cluster = "{coordinator.cluster}"\ncoordinator = "{address}"\ncoordinator_name = "{coordinator.name}"\n'
         'roster = "roster.json"\noperators = "operators.json"\n'
     )

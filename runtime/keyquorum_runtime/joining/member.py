@@ -55,7 +55,9 @@ def warn_of_address(there: str, given: str) -> None:
     """Says that an admitted member keeps its address. An error would stop a server that works."""
     from keyquorum_runtime.system.logs import logger  # the client imports this module, and has no structlog
 
-    logger().warning(f"the address stays {there}, because the operators have signed it. {given} is NOT used")
+    logger().warning(
+        f"the address stays {there}, because the operators have signed it. {given} is NOT used; see docs/networks.md"
+    )
 
 
 def listen_for(address: str) -> str:

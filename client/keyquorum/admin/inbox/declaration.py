@@ -41,6 +41,9 @@ class Declaration:
     pools: Mapping[str, list[str]] = field(default_factory=dict)
     """The names of each pool's replicas."""
     oldest_release: str | None = None
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    """The addresses of the custodians that have moved."""
+    log_url: str | None = None
 
 
 def read_declaration(data: bytes) -> Declaration:
@@ -83,9 +86,17 @@ def read_declaration(data: bytes) -> Declaration:
         machines,
         pools,
         str(top.raw("oldest_release")) if "oldest_release" in top else None,  # YAML reads 0.3 as a number
+        addresses=_addresses(top.object("addresses"), members["custodian"]) if "addresses" in top else {},
+        log_url=top.text("log_url", max_length=2048) if "log_url" in top else None,
     )
     top.done()
     return declared
+
+
+def _addresses(given: Fields, custodians: Mapping[str, str]) -> dict[str, str]:
+    for name in sorted(set(given.names()) - set(custodians)):
+        raise _bad(f"addresses names {name[:64]!a}, which is not in custodians", ", ".join(custodians))
+    return {name: given.text(name, max_length=320) for name in given.names()}
 
 
 def _machine(name: str, given: Mapping[str, object], regions: list[str]) -> dict[str, object]:

@@ -18,6 +18,7 @@ from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.joining import install
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
 from keyquorum_runtime.joining.memory import MEMORY, JoiningStore
+from keyquorum_runtime.joining.moving import follow_move
 
 __all__ = ["begin", "catch_up", "key_file", "present_profile", "update_profile"]
 
@@ -53,6 +54,7 @@ def begin(link: str, profile: Path, role: str, name: str, passphrase: Callable[[
 def update_profile(member: Member, profile: Path) -> Register:
     """Writes the profile once the member is admitted, and pins each later roster. Returns the member's verified
     documents."""
+    follow_move(member, profile)
     pinned = load_profile(profile, expired=True) if profile.exists() else None
     register = member.learn(pinned.roster_envelope if pinned else b"")
     if pinned is not None:
@@ -91,7 +93,7 @@ def _write_profile(member: Member, profile: Path, register: Register) -> None:
     install.install_roster(register, folder / "roster.json", folder / "operators.json", folder / ROSTERS)
     replace_file(folder / "drill.pub.json", register.admitted("coordinator")[0].parts["public"])
     text = (
-        f'{install.caller_settings(register)}roster_sha256 = "{register.chain[-1].digest}"\n'
+        f'{install.caller_settings(register, member.board.moved_to)}roster_sha256 = "{register.chain[-1].digest}"\n'
         'state_dir = "state"\ndrill = "drill.pub.json"\n\n'
         f'[{own.role}]\nname = "{own.name}"\nkey = "{own.name}.key.json"\n{install.install_certificate(member)}'
     )

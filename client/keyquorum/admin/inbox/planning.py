@@ -140,6 +140,7 @@ def _roster(declared: Declaration, requests: list[JoinRequest], register: Regist
     for role, known in (("custodian", custodians), ("operator", operators)):
         for name in declared.members[role].keys() - known.keys():
             raise StateError(Reason.NOT_FOUND, f"the coordinator does not show the request of {role} {name}")
+    custodians |= {name: custodians[name].moved(address) for name, address in declared.addresses.items()}
     kept = current if coordinator in used else None
     return Roster(
         cluster=declared.cluster,
@@ -156,7 +157,7 @@ def _roster(declared: Declaration, requests: list[JoinRequest], register: Regist
         operator_threshold=declared.threshold,
         coordinator_tls=kept.coordinator_tls if kept else (coordinator.text("certificate"),),
         log_key=kept.log_key if kept else LogKeys.parse(coordinator.text("log_key")),
-        log_url=kept.log_url if kept else coordinator.text("log_url"),
+        log_url=declared.log_url or (kept.log_url if kept else coordinator.text("log_url")),
         independent=current.independent if current else (),
         witnesses_needed=current.witnesses_needed if current else 0,
     )

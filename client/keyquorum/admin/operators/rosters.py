@@ -147,13 +147,15 @@ def change_roster(
     drop_witnesses: Sequence[str] = (),
     witnesses_needed: int | None = None,
     oldest_release: str | None = None,
+    addresses: Mapping[str, str] | None = None,
     signers: Sequence[Identity],
 ) -> SignedRoster:
     """Make the version after ``current``, and sign it with ``signers``.
 
     A card with a known id replaces that custodian; a card with a new id adds one. The custodians in ``drop`` are
-    removed. Independent witnesses are replaced, added and removed in the same way, by their names. Everything else
-    stays as it is. The new version is valid when enough operators of both versions have signed it.
+    removed. Independent witnesses are replaced, added and removed in the same way, by their names. ``addresses`` moves
+    custodians, by their ids. Everything else stays as it is. The new version is valid when enough operators of both
+    versions have signed it.
 
     Raises the errors of :func:`assemble_roster`.
     """
@@ -164,6 +166,12 @@ def change_roster(
     for card in cards:
         entry = open_card(card, cluster=current.cluster).custodian
         entries[entry.id] = entry
+    for name, address in (addresses or {}).items():
+        if name not in entries:
+            raise RefusedError(
+                Reason.UNKNOWN_CUSTODIAN, "no such custodian can move", expected=", ".join(entries), actual=name[:64]
+            )
+        entries[name] = entries[name].moved(address)
     everyone = operators if operators is not None else current.operator_identities()
     independent = {each.name: each for each in current.independent if each.name not in drop_witnesses}
     if len(independent) + len(set(drop_witnesses)) != len(current.independent):

@@ -68,6 +68,12 @@ def change(
             help="Include the new TLS certificates that custodians and the coordinator offer. Needs a profile.",
         ),
     ] = False,
+    address: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="ID=HOST:PORT", help="A custodian's new address. ID=none: it has no open port, and connects itself."
+        ),
+    ] = None,
     days: Annotated[int, typer.Option(help="Days until the roster expires.")] = 365,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -88,6 +94,8 @@ def change(
     from keyquorum_core.operators.roster import peek_roster
     from keyquorum_runtime.disk.files import read_bytes
 
+    if not all("=" in each for each in address or ()):
+        raise typer.BadParameter("must be ID=HOST:PORT or ID=none", param_hint="--address")
     known = peek_roster(read_bytes(current, "roster"))
     ask = output.passphrase_source(passphrase_file)
     signers = [unlock(path, "operator", None, ask) for path in operator_key]
@@ -121,6 +129,7 @@ def change(
         drop_witnesses=drop_witness or (),
         witnesses_needed=witnesses_needed,
         oldest_release=oldest_release,
+        addresses=dict(each.split("=", 1) for each in address or ()),
         signers=[each.identity for each in signers],
     )
     write_new(out, made.envelope, private=False)

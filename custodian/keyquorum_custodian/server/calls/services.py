@@ -219,7 +219,14 @@ class AdminService(rpc.CustodianAdminServicer):
     """The calls of this custodian's own operator. ``seal`` seals the custodian after the answer was sent. ``work``
     verifies documents."""
 
-    def __init__(self, node: Node, seal: Callable[[], None], work: Work = on_the_spot) -> None:
+    def __init__(
+        self,
+        node: Node,
+        seal: Callable[[], None],
+        work: Work = on_the_spot,
+        reach: Callable[[], pb.ReachState] = pb.ReachState,
+    ) -> None:
+        self._reach = reach
         self._node = node
         self._seal = seal
         self._work = work
@@ -238,6 +245,7 @@ class AdminService(rpc.CustodianAdminServicer):
             releases=node.releases,
             refusals=node.refusals,
             started_at=node.started_at,
+            reach=self._reach(),
             warnings=node.warnings(),
             ceremonies=ceremonies,
             bulletins=[_bulletin_out(*state) for state in node.bulletins.states()],

@@ -1,0 +1,68 @@
+"""Follows a coordinator to its new address. Certificates say who the coordinator is, so no one signs the address."""
+
+from __future__ import annotations
+
+import json
+import re
+import stat
+from pathlib import Path
+from typing import Final
+
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.joining.register import Register
+from keyquorum_runtime.disk.atomic import replace_file
+from keyquorum_runtime.disk.files import parse_toml, read_bytes
+from keyquorum_runtime.joining.dialogue import say
+from keyquorum_runtime.joining.member import Member
+from keyquorum_runtime.listeners.ports import parse_address
+
+__all__ = ["coordinator_address", "follow_move", "look_for_move", "with_member"]
+
+_FOLLOWED: Final = "moved to"
+
+
+def coordinator_address(register: Register, moved_to: str = "") -> str:
+    """Where an admitted member calls the coordinator. ``moved_to`` is what the board has said."""
+    host, port = parse_address(
+        moved_to or register.admitted("coordinator")[0].text("address"), "the coordinator's address"
+    )
+    return f"{host}:{port}"
+
+
+def with_member(text: str, name: str, value: object) -> str:
+    """A TOML file with another value for one member before the first table. The other lines stay."""
+    line = f"{name} = {json.dumps(value, ensure_ascii=False)}"
+    table = re.search(r"^\[", text, re.MULTILINE)
+    found = re.search(
+        rf"^{name}\s*=\s*(?:\[(?:\"[^\"]*\"|[^\]\"])*\]|.*)", text[: table.start() if table else None], re.MULTILINE
+    )
+    return text[: found.start()] + line + text[found.end() :] if found else f"{line}\n{text}"
+
+
+def follow_move(member: Member, file: Path, name: str = "coordinator", *, listed: bool = False) -> bool:
+    """Writes the address from the member's last look into ``file``, and returns whether that has changed it.
+
+    Each move is written once, so that an address that was set by hand afterwards stays. If ``listed``, the member is a
+    list."""
+    address = member.board.moved_to
+    if not address or address.encode() == member.memory.get(_FOLLOWED) or not file.exists():
+        return False
+    before = read_bytes(file, file.name).decode(errors="surrogateescape")
+    text = with_member(before, name, [address] if listed else address)
+    if text != before:
+        data = text.encode(errors="surrogateescape")
+        parse_toml(data, file.name)
+        replace_file(file.resolve(), data, mode=stat.S_IMODE(file.stat().st_mode))
+    member.memory.note(**{_FOLLOWED: address.encode()})
+    return text != before
+
+
+def look_for_move(folder: Path, file: Path, name: str = "coordinator", *, listed: bool = False) -> None:
+    """For a repeated ``join``. The member also starts while the board is away."""
+    member = Member(folder, seconds=5)
+    try:
+        member.look()
+    except KeyquorumError as error:
+        say(f"The coordinator's address in {file.name} stays, because {error.message}.")
+    if follow_move(member, file, name, listed=listed):
+        say(f"The coordinator has moved to {member.board.moved_to}.")
