@@ -77,6 +77,7 @@ class AsyncMethods:
         resources: Resources | Mapping[str, int] | None = None,
         env: Mapping[str, str] | None = None,
         priority: int = 0,
+        name: str = "",
         not_before: Time | None = None,
         not_after: Time | None = None,
         progress: ProgressCallback | None = None,
@@ -91,7 +92,7 @@ class AsyncMethods:
         dictionary changes only its members. By default a worker can get the key for a day, or for twice the job's
         ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
         folder was prepared. ``env`` adds to ``[env]``. The owner's jobs with a higher ``priority`` (-100 to 100) run
-        first.
+        first. ``name`` is for :meth:`jobs`; only this key file can read it.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
@@ -109,6 +110,7 @@ class AsyncMethods:
             resources=resources,
             env=env,
             priority=priority,
+            name=name,
             not_before=not_before,
             not_after=not_after,
             progress=progress,
@@ -143,10 +145,14 @@ class AsyncMethods:
         """Return one job. Its manifest is verified; its state is what the coordinator reports."""
         return await self._jobs.job(job_id)
 
-    async def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
+    async def jobs(self, *, limit: int = 100, after: JobId | None = None, search: str = "") -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
-        ``after``. Jobs of an earlier identity with the owner's name are left out."""
-        return await self._jobs.jobs(limit=limit, after=after)
+        ``after``.
+
+        With ``search``, each of its words must be a part of a job's name, or its state, its key, or at least the first
+        six letters of its id. Case does not matter. The coordinator learns neither names nor words.
+        """
+        return await self._jobs.jobs(limit=limit, after=after, search=search)
 
     async def logs(
         self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None

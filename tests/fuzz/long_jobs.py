@@ -1,13 +1,17 @@
-"""The parsers of job arrays and live logs."""
+"""The parsers of job arrays, names and live logs."""
 
 from keyquorum.jobs.arrays import indexes_of
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.attachments import SharedBundle
 from keyquorum_core.job.interim import open_piece, seal_piece
+from keyquorum_core.job.job_name import open_name, seal_name
 from tests.fuzz.target import Target
 
 KEY, JOB, SIGNER = bytes(32), "a" * 26, "5a" * 32
+OWNER = Identity.generate()
 
 LONG_JOBS = (
+    Target("job-name", lambda data: open_name(data, OWNER, JOB), lambda: [seal_name("a name", OWNER, JOB)], 256),
     Target("array", lambda data: indexes_of(data.decode("latin-1")), lambda: [b"0-99", b"1,5,10-20:5"], 64),
     Target("shared-bundle", SharedBundle.parse, lambda: [SharedBundle(KEY, 1, SIGNER).encode()], 256),
     Target(

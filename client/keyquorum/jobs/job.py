@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
+from keyquorum_core.job.job_name import open_name
 from keyquorum_core.job.manifest import Manifest, job_id, open_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
@@ -22,6 +23,7 @@ __all__ = [
     "JobEvent",
     "event_from_wire",
     "job_from_wire",
+    "name_of",
     "own_manifest",
 ]
 
@@ -36,7 +38,8 @@ class Job:
 
     ``manifest`` is verified: the owner signed it. The state, the times, the worker and the error are what the
     coordinator reports. Times are unix seconds. ``worker`` is empty until a worker claims the job. ``waits_for`` says
-    what a job that does not run is waiting for.
+    what a job that does not run is waiting for. ``name`` is the one that this key file gave the job, or empty; the
+    coordinator can only leave it out.
     """
 
     id: str
@@ -51,6 +54,7 @@ class Job:
     error: KeyquorumError | None = None
     waits_for: str = ""
     priority: int = 0
+    name: str = ""
 
     def __repr__(self) -> str:
         return f"Job({self.id}, {self.state}, key {self.key_id})"
@@ -69,6 +73,7 @@ class Job:
         """The same data as a dictionary for JSON."""
         return {
             "job_id": self.id,
+            "name": self.name,
             "state": self.state,
             "owner": self.owner,
             "key_id": self.key_id,
@@ -126,9 +131,11 @@ def own_manifest(envelope: bytes, owner: PublicIdentity, expected_id: str | None
     return manifest, payload
 
 
-def job_from_wire(claimed: Claimed[pb.Job], owner: PublicIdentity, expected_id: str | None = None) -> Job:
+def job_from_wire(
+    claimed: Claimed[pb.Job], owner: PublicIdentity, expected_id: str | None = None, *, reader: Identity | None = None
+) -> Job:
     """Verify a job from the coordinator. Raises the errors of :func:`own_manifest`, and :class:`RefusedError`
-    (``WRONG_JOB``) if the job's id, owner or key differ from the manifest."""
+    (``WRONG_JOB``) if the job's id, owner or key differ from the manifest. ``reader`` decrypts the name."""
     message = to_verify(claimed)
     manifest, payload = own_manifest(message.manifest, owner, expected_id)
     identifier = job_id(payload)
@@ -161,7 +168,18 @@ def job_from_wire(claimed: Claimed[pb.Job], owner: PublicIdentity, expected_id: 
         error=from_status(message.error) if message.HasField("error") else None,
         waits_for=message.waits_for[:2048],
         priority=message.priority,
+        name=name_of(message.sealed_name, reader, identifier),
     )
+
+
+def name_of(sealed: bytes, reader: Identity | None, job: str) -> str:
+    """The name that ``reader`` gave the job. It is empty for any other bytes, such as a name that a colleague gave."""
+    if not sealed or reader is None:
+        return ""
+    try:
+        return open_name(sealed, reader, job)
+    except KeyquorumError:
+        return ""
 
 
 def event_from_wire(claimed: Claimed[pb.JobEvent], after: int) -> JobEvent:

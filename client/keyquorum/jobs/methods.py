@@ -43,7 +43,7 @@ from keyquorum.jobs.outcomes.verify import (
     verify_release,
 )
 from keyquorum.jobs.packed import packing as packed
-from keyquorum.jobs.queue import list_jobs, priority_of, require_priority
+from keyquorum.jobs.queue import list_jobs, priority_of, require_name, require_priority
 from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, prepare, resources_of, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
@@ -54,6 +54,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.job_name import check_name, seal_name
 from keyquorum_core.job.manifest import Resources
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -92,6 +93,7 @@ class JobMethods:
         resources: Resources | Mapping[str, int] | None = None,
         env: Mapping[str, str] | None = None,
         priority: int = 0,
+        name: str = "",
         not_before: Time | None = None,
         not_after: Time | None = None,
         progress: ProgressCallback | None = None,
@@ -106,12 +108,14 @@ class JobMethods:
         dictionary changes only its members. By default a worker can get the key for a day, or for twice the job's
         ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
         folder was prepared. ``env`` adds to ``[env]``. The owner's jobs with a higher ``priority`` (-100 to 100) run
-        first.
+        first. ``name`` is for :meth:`jobs`; only this key file can read it.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
         """
         report = progress or silent
+        if name != "":
+            check_name(name)
         start = None if not_before is None else unix_time(not_before, "not_before", self._session.clock())
         end = None if not_after is None else unix_time(not_after, "not_after", self._session.clock())
         statements = [provenance] if isinstance(provenance, str | os.PathLike) else provenance
@@ -148,6 +152,8 @@ class JobMethods:
                 provenance=[Path(each) for each in statements],
             )
             request = pb.SubmitRequest(manifest=prepared.envelope, priority=priority_of(priority))
+            if name:
+                request.sealed_name = seal_name(name, owner.identity, prepared.binding.job_id)
             try:
                 span = Span("client", "submit", prepared.binding.job_id, label=ROOT)
                 with span, connection.waiting(prepared.manifest.not_after):
@@ -204,6 +210,7 @@ class JobMethods:
         accepted = await connection.unary(connection.jobs.Submit, request, waits=waiting(Stage.OPEN, 0, report))
         job_from_wire(accepted, owner.identity.public, job.job_id)
         await require_priority(connection, accepted, request.priority)
+        await require_name(connection, accepted, request.sealed_name)
         answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), owner.recipient)
         opened = await gather(
             connection, answers, job.job_id, grace=self._session.grace, progress=report, total=len(answers.committee)
@@ -240,13 +247,18 @@ class JobMethods:
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
         message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job_id))
-        return job_from_wire(message, owner.identity.public, job_id)
+        return job_from_wire(message, owner.identity.public, job_id, reader=owner.identity)
 
-    async def jobs(self, *, limit: int = 100, after: JobId | None = None) -> tuple[Job, ...]:
+    async def jobs(self, *, limit: int = 100, after: JobId | None = None, search: str = "") -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
-        ``after``. Jobs of an earlier identity with the owner's name are left out."""
-        owner = await self._session.unlocked("owner")
-        return await list_jobs(self._session.connection("owner"), owner, limit, job_id_of(after) if after else "")
+        ``after``.
+
+        With ``search``, each of its words must be a part of a job's name, or its state, its key, or at least the first
+        six letters of its id. Case does not matter. The coordinator learns neither names nor words.
+        """
+        owner, start = await self._session.unlocked("owner"), job_id_of(after) if after else ""
+        connection = self._session.connection("owner")
+        return await list_jobs(connection, owner.identity.public, limit, start, reader=owner.identity, search=search)
 
     async def logs(
         self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None
@@ -274,7 +286,7 @@ class JobMethods:
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
         message = await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=job_id, why=why))
-        return job_from_wire(message, owner.identity.public, job_id)
+        return job_from_wire(message, owner.identity.public, job_id, reader=owner.identity)
 
     async def delete(self, job_id: JobId) -> bool:
         """Delete a finished job: its ciphertext and history at the coordinator, and its cached key on this machine.

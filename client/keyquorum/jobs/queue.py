@@ -1,22 +1,23 @@
-"""The owner's jobs in the coordinator's queue: priorities, and the list of jobs."""
+"""The owner's jobs in the coordinator's queue: priorities, names, and the list of jobs."""
 
 from __future__ import annotations
 
 import asyncio
+import unicodedata
+from typing import NoReturn
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.connection import Connection
-from keyquorum.jobs.job import Job, job_from_wire
-from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.job.manifest import peek_manifest
+from keyquorum.jobs.job import Job, job_from_wire, name_of
+from keyquorum_core.crypto.signing import Identity, PublicIdentity
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, parts, to_verify
+from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, parts
 
-__all__ = ["list_jobs", "priority_of", "require_priority"]
+__all__ = ["list_jobs", "priority_of", "require_name", "require_priority"]
 
 _PAGE = 1000
+_MOST_SEARCHED = 100_000  # a coordinator could list jobs without end
 
 
 def priority_of(value: int) -> int:
@@ -29,38 +30,87 @@ def priority_of(value: int) -> int:
 async def require_priority(connection: Connection, accepted: Claimed[pb.Job], priority: int) -> None:
     """Cancel the job and raise ``UNSUPPORTED`` if the coordinator has ignored its priority."""
     if hint(accepted).priority != priority:
-        ignored(await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=hint(accepted).job_id)))
-        raise _too_old("priorities")
+        await _take_back(connection, accepted, "priorities")
 
 
-async def list_jobs(connection: Connection, owner: LoadedKeys, limit: int, after: str) -> tuple[Job, ...]:
-    """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those after this job in the
-    list."""
+async def require_name(connection: Connection, accepted: Claimed[pb.Job], sealed_name: bytes) -> None:
+    """Cancel the job and raise ``UNSUPPORTED`` if the coordinator has not stored its name."""
+    if sealed_name and hint(accepted).sealed_name != sealed_name:
+        await _take_back(connection, accepted, "names of jobs")
+
+
+async def _take_back(connection: Connection, accepted: Claimed[pb.Job], what: str) -> NoReturn:
+    ignored(await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=hint(accepted).job_id)))
+    raise _too_old(what)
+
+
+async def list_jobs(
+    connection: Connection,
+    owner: PublicIdentity,
+    limit: int,
+    after: str,
+    *,
+    reader: Identity | None = None,
+    search: str = "",
+) -> tuple[Job, ...]:
+    """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those after this job in the list.
+
+    ``reader`` decrypts the names. This machine does the ``search``, so that the coordinator does not learn it."""
     if not isinstance(limit, int) or limit < 0:  # type: ignore[redundant-expr]
         raise wrong("limit", "a whole number, 0 or more", limit)
-    found, seen = dict[str, Job](), set[str]()
-    while wanted := min(_PAGE, limit - len(found)):
+    if not isinstance(search, str):
+        raise wrong("search", "a text", search)
+    words = _folded(search).split()
+    found: list[Job] = []
+    listed: set[str] = set()
+    while missing := limit - len(found):
+        if words and len(listed) >= _MOST_SEARCHED:
+            raise _too_many(after)
+        # A search asks for whole pages, so their size tells the coordinator nothing about the matches.
+        wanted = _PAGE if words else min(_PAGE, missing)
         page = await connection.unary(connection.jobs.List, pb.ListJobsRequest(limit=wanted, after=after, paged=True))
         if after and not hint(page).HasField("more"):
             raise _too_old("lists in pages")
-        for job in await asyncio.to_thread(_verified, parts(page, lambda each: each.jobs[:wanted]), owner):
-            if job.id in seen:
-                raise RefusedError(Reason.STATE, "the coordinator lists a job twice", actual=job.id)
-            seen.add(after := job.id)
-            if job.manifest.owner_identity == owner.identity.public:
-                found[job.id] = job
-        # The coordinator could invent jobs of earlier identities without end.
-        if not (hint(page).more and hint(page).jobs) or len(seen) - len(found) >= _PAGE:
+        messages = parts(page, lambda each: each.jobs)[:wanted]
+        for each in messages:
+            after = hint(each).job_id
+            if after in listed:
+                raise RefusedError(Reason.STATE, "the coordinator lists a job twice", actual=after[:26])
+            listed.add(after)
+        found += await asyncio.to_thread(_verified, messages, owner, reader, words, missing)
+        if not (hint(page).more and hint(page).jobs):
             break
-    return tuple(found.values())
+    return tuple(found)
 
 
-def _verified(messages: list[Claimed[pb.Job]], owner: LoadedKeys) -> list[Job]:
-    def identity_of(message: Claimed[pb.Job]) -> PublicIdentity:
-        claimed = peek_manifest(to_verify(message).manifest)
-        return claimed.owner_identity if claimed.owner == owner.name else owner.identity.public
+def _verified(
+    messages: list[Claimed[pb.Job]], owner: PublicIdentity, reader: Identity | None, words: list[str], most: int
+) -> list[Job]:
+    matching = [each for each in messages if _matches(hint(each), reader, words)]
+    return [job_from_wire(each, owner, reader=reader) for each in matching[:most]]
 
-    return [job_from_wire(each, identity_of(each)) for each in messages]
+
+def _matches(job: pb.Job, reader: Identity | None, words: list[str]) -> bool:
+    """This only chooses what to verify: :func:`job_from_wire` compares the id and the key with the manifest."""
+    if not words:
+        return True
+    name = _folded(name_of(job.sealed_name, reader, job.job_id))
+    return all(
+        word in name or word in (job.state, _folded(job.key_id)) or (len(word) >= 6 and job.job_id.startswith(word))
+        for word in words
+    )
+
+
+def _folded(text: str) -> str:
+    return unicodedata.normalize("NFKC", text).casefold()
+
+
+def _too_many(after: str) -> KeyquorumError:
+    return RefusedError(
+        Reason.TOO_LARGE,
+        f"the search has read {_MOST_SEARCHED:,} jobs, and there are more",
+        next_step=f"Ask for fewer matches, or search the older jobs with --after {after[:26]}.",
+    )
 
 
 def _too_old(what: str) -> UnavailableError:

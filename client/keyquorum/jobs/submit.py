@@ -166,7 +166,7 @@ async def send(
     committed = await connection.unary(
         connection.jobs.Commit, commit, waits=waiting(Stage.UPLOAD, bundle.size, progress)
     )
-    return job_from_wire(committed, owner.identity.public, job)
+    return job_from_wire(committed, owner.identity.public, job, reader=owner.identity)
 
 
 def read_statements(paths: Sequence[Path], owner: LoadedKeys, subjects: Sequence[Subject]) -> tuple[Provenance, ...]:

@@ -51,6 +51,7 @@ from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.attachments import SHARED_KIND
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
+from keyquorum_core.job.job_name import SEALED_SIZE
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.job.statements import ResultStatement
 from keyquorum_core.leaves.types import JobSubmitted
@@ -122,11 +123,15 @@ class JobRequests:
 
     # -- owners -------------------------------------------------------------------------------------------------------
 
-    async def submit(self, peer: Peer, manifest: bytes, priority: int = 0) -> StoredJob:
+    async def submit(self, peer: Peer, manifest: bytes, priority: int = 0, sealed_name: bytes = b"") -> StoredJob:
         """Admit a job. Its ledger leaf is written before the owner gets the answer; a refusal is recorded there too."""
         check_priority(priority)
+        if len(sealed_name) not in (0, SEALED_SIZE):
+            raise MalformedError(
+                Reason.MALFORMED, "bad size of the job's name", expected=SEALED_SIZE, actual=len(sealed_name)
+            )
         try:
-            new = replace(await self._admit(peer, manifest, admit), priority=priority)
+            new = replace(await self._admit(peer, manifest, admit), priority=priority, sealed_name=sealed_name)
             await self.retention.refuse_deleted(new.job_id)
             await self.require_releasable(manifest)
             stands = partial(self.withdrawals.require_asker, owner=new.owner_fingerprint, leaf=new.leaf)

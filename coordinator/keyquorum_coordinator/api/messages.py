@@ -30,6 +30,7 @@ def job_message(job: StoredJob) -> pb.Job:
         job_id=job.job_id,
         state="cancelled" if job.cancelling else job.state,
         priority=job.priority,
+        sealed_name=job.sealed_name,
         owner=job.owner,
         key_id=job.key_id,
         epoch=job.epoch,

@@ -219,7 +219,10 @@ class JobsService(rpc.JobsServicer):
         self._job_requests = job_requests
 
     async def Submit(self, request: pb.SubmitRequest, context: Context) -> pb.Job:
-        return job_message(await self._job_requests.submit(peer_of(context), request.manifest, request.priority))
+        peer = peer_of(context)
+        return job_message(
+            await self._job_requests.submit(peer, request.manifest, request.priority, request.sealed_name)
+        )
 
     async def Open(self, request: pb.OpenRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
         async with aclosing(self._job_requests.open(peer_of(context), request.job_id)) as answers:

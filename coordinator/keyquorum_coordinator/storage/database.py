@@ -124,6 +124,8 @@ class JobRow(Base):
     """Whether its worker delivers log and output if the job is cancelled."""
     cancelling: Mapped[str | None] = mapped_column(Text)
     """The owner's reason, if the job was cancelled and waits for this delivery."""
+    sealed_name: Mapped[bytes | None] = mapped_column(LargeBinary)
+    """The job's name, which only its sender can decrypt."""
 
 
 class LogPieceRow(Base):

@@ -1,6 +1,7 @@
 """The documents and files of a job.
 
 - ``manifest``: the signed description of a job
+- ``job_name``: the encrypted name of a job
 - ``options``: the optional members of a manifest
 - ``service``: the member that makes a job a long-running service
 - ``bundle``: the files of a job, as one archive

@@ -991,18 +991,22 @@ class SubmitRequest(_message.Message):
 
     MANIFEST_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
+    SEALED_NAME_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     priority: _builtins.int
     """From -100 to 100. Among the jobs of one owner, those with a higher priority run first."""
+    sealed_name: _builtins.bytes
+    """Empty, or the job's name, encrypted so that only its sender can read it (docs/spec/manifest.md)."""
     def __init__(
         self,
         *,
         manifest: _builtins.bytes = ...,
         priority: _builtins.int = ...,
+        sealed_name: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest", "priority", b"priority"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest", "priority", b"priority", "sealed_name", b"sealed_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1028,6 +1032,7 @@ class Job(_message.Message):
     WAITS_FOR_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
     CHECKPOINTS_FIELD_NUMBER: _builtins.int
+    SEALED_NAME_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     state: _builtins.str
     owner: _builtins.str
@@ -1046,6 +1051,8 @@ class Job(_message.Message):
     waits_for: _builtins.str
     """The reason why the job is waiting. Only in the answers to Jobs.Get and Jobs.List."""
     priority: _builtins.int
+    sealed_name: _builtins.bytes
+    """As in SubmitRequest."""
     @_builtins.property
     def error(self) -> _status_pb2.Status: ...
     @_builtins.property
@@ -1075,10 +1082,11 @@ class Job(_message.Message):
         waits_for: _builtins.str = ...,
         priority: _builtins.int = ...,
         checkpoints: Global___Checkpoints | None = ...,
+        sealed_name: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoints", b"checkpoints", "error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "checkpoints", b"checkpoints", "created_at", b"created_at", "epoch", b"epoch", "error", b"error", "job_id", b"job_id", "key_id", b"key_id", "manifest", b"manifest", "opening", b"opening", "owner", b"owner", "priority", b"priority", "rosters", b"rosters", "state", b"state", "updated_at", b"updated_at", "waits_for", b"waits_for", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "checkpoints", b"checkpoints", "created_at", b"created_at", "epoch", b"epoch", "error", b"error", "job_id", b"job_id", "key_id", b"key_id", "manifest", b"manifest", "opening", b"opening", "owner", b"owner", "priority", b"priority", "rosters", b"rosters", "sealed_name", b"sealed_name", "state", b"state", "updated_at", b"updated_at", "waits_for", b"waits_for", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

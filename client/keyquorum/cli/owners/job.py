@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import codecs
 import logging
+import shlex
 import sys
 import time
 from collections import defaultdict
@@ -73,6 +74,7 @@ def submit(
         ),
     ] = None,
     priority: Annotated[int, typer.Option(min=-100, max=100, help="Your jobs with a higher priority run first.")] = 0,
+    name: Annotated[str, typer.Option(help="A name to find the job by. Only you can read it.")] = "",
     array: Annotated[
         str | None,
         typer.Option(
@@ -107,6 +109,7 @@ def submit(
         "not_before": moment(not_before, now),
         "not_after": moment(not_after, now),
         "priority": priority,
+        "name": name,
     }
     if (folder.suffix == ".kqj" and not folder.is_dir()) or (key is None and folder.is_file()):
         if any(options.values()) or array or wait or out:
@@ -230,6 +233,8 @@ def _show_job(job: Job) -> None:
     ]
     if job.waits_for:
         rows.insert(2, ("waits for", job.waits_for))
+    if job.name:
+        rows.insert(1, ("name", job.name))
     if job.error is not None:
         rows.append(("error", str(job.error)))
     output.table("", ("", ""), rows)
@@ -238,21 +243,26 @@ def _show_job(job: Job) -> None:
 def list_jobs(
     limit: Annotated[int, typer.Option(min=1, help="Show at most this many jobs.")] = 50,
     after: Annotated[str | None, typer.Option(metavar="JOB", help="Continue the list after this job.")] = None,
+    search: Annotated[
+        str, typer.Option(metavar="WORDS", help="Only jobs that have each word in their name, or as state, key or id.")
+    ] = "",
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """List your jobs, newest first, and what they wait for."""
     with output.client_of(profile, passphrase_file) as client:
-        found = client.jobs(limit=limit, after=after)
+        found = client.jobs(limit=limit, after=after, search=search)
     if as_json:
         output.emit({"jobs": [each.as_dict() for each in found]})
         return
-    output.table(
-        "",
-        ("job", "state", "key", "worker", "updated"),
-        [(each.id, _state(each), each.key_id, each.worker or "-", output.when(each.updated_at)) for each in found],
-    )
+    columns = ["job", "state", "key", "worker", "updated"]
+    rows = [[each.id, _state(each), each.key_id, each.worker or "-", output.when(each.updated_at)] for each in found]
+    if any(each.name for each in found):
+        columns.insert(1, "name")
+        for row, each in zip(rows, found, strict=True):
+            row.insert(1, each.name or "-")
+    output.table("", columns, rows)
     waiting = defaultdict(list)
     for each in found:
         if each.waits_for:
@@ -260,7 +270,8 @@ def list_jobs(
     for what, (first, *others) in waiting.items():
         output.line(f"{first} {f'and {len(others)} more wait' if others else 'waits'} for {what}")
     if len(found) == limit:
-        output.note(f"For older jobs: keyquorum job list --after {found[-1].id}")
+        again = f" --search {shlex.quote(search)}" if search else ""
+        output.note(f"For older jobs: keyquorum job list{again} --after {found[-1].id}")
 
 
 def _state(job: Job) -> str:

@@ -32,6 +32,7 @@ class StoredJob:
     priority: int = 0
     cancelling: bool = False
     """Whether the owner has cancelled it, and its worker still delivers the log and the output."""
+    sealed_name: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +63,7 @@ def job_of(row: JobRow) -> StoredJob:
         updated_at=row.updated_at,
         priority=-row.niceness,
         cancelling=row.cancelling is not None,
+        sealed_name=row.sealed_name or b"",
     )
 
 

@@ -61,6 +61,7 @@ class NewJob:
     not_after: int
     leaf: JobSubmitted
     priority: int = 0
+    sealed_name: bytes = b""
 
 
 class JobStore:
@@ -184,6 +185,7 @@ class JobStore:
                 not_after=new.not_after,
                 last_event=0,
                 niceness=-new.priority,
+                sealed_name=new.sealed_name or None,
             )
             session.add(row)
             session.flush()
