@@ -151,7 +151,7 @@ class SyncMethods(ABC):
 
     def jobs(self, *, limit: int = 100, after: JobId | None = None, search: str = "") -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
-        ``after``.
+        ``after``. Jobs of an earlier identity with the owner's name are left out.
 
         With ``search``, each of its words must be a part of a job's name, or its state, its key, or at least the first
         six letters of its id. Case does not matter. The coordinator learns neither names nor words.

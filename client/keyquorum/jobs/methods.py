@@ -251,14 +251,13 @@ class JobMethods:
 
     async def jobs(self, *, limit: int = 100, after: JobId | None = None, search: str = "") -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
-        ``after``.
+        ``after``. Jobs of an earlier identity with the owner's name are left out.
 
         With ``search``, each of its words must be a part of a job's name, or its state, its key, or at least the first
         six letters of its id. Case does not matter. The coordinator learns neither names nor words.
         """
         owner, start = await self._session.unlocked("owner"), job_id_of(after) if after else ""
-        connection = self._session.connection("owner")
-        return await list_jobs(connection, owner.identity.public, limit, start, reader=owner.identity, search=search)
+        return await list_jobs(self._session.connection("owner"), owner, limit, start, search)
 
     async def logs(
         self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None

@@ -9,10 +9,12 @@ from typing import NoReturn
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.connection import Connection
 from keyquorum.jobs.job import Job, job_from_wire, name_of
+from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, parts
+from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, parts, to_verify
 
 __all__ = ["list_jobs", "priority_of", "require_name", "require_priority"]
 
@@ -45,24 +47,18 @@ async def _take_back(connection: Connection, accepted: Claimed[pb.Job], what: st
 
 
 async def list_jobs(
-    connection: Connection,
-    owner: PublicIdentity,
-    limit: int,
-    after: str,
-    *,
-    reader: Identity | None = None,
-    search: str = "",
+    connection: Connection, owner: LoadedKeys, limit: int, after: str, search: str = ""
 ) -> tuple[Job, ...]:
     """At most ``limit`` jobs, the newest first, read in pages. With ``after``, only those after this job in the list.
 
-    ``reader`` decrypts the names. This machine does the ``search``, so that the coordinator does not learn it."""
+    This machine does the ``search``, so that the coordinator does not learn it."""
     if not isinstance(limit, int) or limit < 0:  # type: ignore[redundant-expr]
         raise wrong("limit", "a whole number, 0 or more", limit)
     if not isinstance(search, str):
         raise wrong("search", "a text", search)
     words = _folded(search).split()
     found: list[Job] = []
-    listed: set[str] = set()
+    listed, foreign = set[str](), 0
     while missing := limit - len(found):
         if words and len(listed) >= _MOST_SEARCHED:
             raise _too_many(after)
@@ -77,20 +73,26 @@ async def list_jobs(
             if after in listed:
                 raise RefusedError(Reason.STATE, "the coordinator lists a job twice", actual=after[:26])
             listed.add(after)
-        found += await asyncio.to_thread(_verified, messages, owner, reader, words, missing)
-        if not (hint(page).more and hint(page).jobs):
+        jobs = await asyncio.to_thread(_verified, messages, owner, words)
+        own = [each for each in jobs if each.manifest.owner_identity == owner.identity.public]
+        found += own[:missing]
+        foreign += len(jobs) - len(own)
+        # The coordinator could invent jobs of earlier identities without end.
+        if not (hint(page).more and hint(page).jobs) or foreign >= _PAGE:
             break
     return tuple(found)
 
 
-def _verified(
-    messages: list[Claimed[pb.Job]], owner: PublicIdentity, reader: Identity | None, words: list[str], most: int
-) -> list[Job]:
-    matching = [each for each in messages if _matches(hint(each), reader, words)]
-    return [job_from_wire(each, owner, reader=reader) for each in matching[:most]]
+def _verified(messages: list[Claimed[pb.Job]], owner: LoadedKeys, words: list[str]) -> list[Job]:
+    def identity_of(message: Claimed[pb.Job]) -> PublicIdentity:
+        claimed = peek_manifest(to_verify(message).manifest)
+        return claimed.owner_identity if claimed.owner == owner.name else owner.identity.public
+
+    matching = [each for each in messages if _matches(hint(each), owner.identity, words)]
+    return [job_from_wire(each, identity_of(each), reader=owner.identity) for each in matching]
 
 
-def _matches(job: pb.Job, reader: Identity | None, words: list[str]) -> bool:
+def _matches(job: pb.Job, reader: Identity, words: list[str]) -> bool:
     """This only chooses what to verify: :func:`job_from_wire` compares the id and the key with the manifest."""
     if not words:
         return True

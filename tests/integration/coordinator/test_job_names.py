@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.jobs.queue import list_jobs, require_name
+from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.job.job_name import SEALED_SIZE, open_name, seal_name
@@ -31,7 +32,9 @@ class Through:
         return answer
 
     async def names(self, owner, search="", limit=100):
-        jobs = await list_jobs(self, owner.identity.public, limit, "", reader=owner.identity, search=search)
+        jobs = await list_jobs(
+            self, LoadedKeys(owner.name, "owner", owner.identity, owner.recipient), limit, "", search
+        )
         return sorted(each.name for each in jobs)
 
 

@@ -9,6 +9,7 @@ import pytest
 from keyquorum.jobs.arrays import indexes_of
 from keyquorum.jobs.queue import list_jobs
 from keyquorum_coordinator.jobs.stored.moves import take_all
+from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.job.attachments import SharedBundle
 from keyquorum_core.job.manifest import Resources, open_manifest
@@ -107,7 +108,12 @@ async def test_pages_end_at_a_size_and_the_client_reads_them_all(owner, alice, m
     assert len((await alice.jobs.List(pb.ListJobsRequest(paged=True))).jobs) == 1
     assert len((await alice.jobs.List(pb.ListJobsRequest())).jobs) == 3
     connection = SimpleNamespace(jobs=alice.jobs, unary=lambda method, request: method(request))
-    assert [each.id for each in await list_jobs(connection, owner.identity.public, 5000, "")] == jobs
+    assert [
+        each.id
+        for each in await list_jobs(
+            connection, LoadedKeys(owner.name, "owner", owner.identity, owner.recipient), 5000, ""
+        )
+    ] == jobs
 
 
 async def test_only_the_worker_of_a_job_reaches_its_checkpoint_and_log(running, owner, alice, worker, monkeypatch):
