@@ -142,5 +142,5 @@ def measure(scratch: Path, rounds: int = 5) -> dict[str, object]:
             found[operation] = asyncio.run(_compare(operation, real, own, rounds))
         memory |= {"after_rounds_mib": _mib(pid, "VmRSS"), "vault_mib": _mib(root.pid, "VmRSS")}
         found["flood"] = asyncio.run(_flood(own))
-        found["memory"] = memory | {"peak_mib": _mib(pid, "VmHWM")}
+        found["memory"] = memory | {"after_flood_mib": _mib(pid, "VmRSS"), "peak_mib": _mib(pid, "VmHWM")}
     return found

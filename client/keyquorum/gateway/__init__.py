@@ -11,6 +11,6 @@ The gateway is an owner's process. It sees plaintext, and keeps nothing that a c
 - ``calls``: the status of an error, the log of calls, and the metrics
 - ``http``: an HTTP server with limited memory
 - ``sockets``: where the gateway may listen
-- ``config``: gateway.toml
+- ``config``: gateway.toml, and the options of the process
 - ``callers``: adds callers to that file, and removes them
 """

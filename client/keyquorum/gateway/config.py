@@ -6,6 +6,7 @@ import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from keyquorum.cluster.arguments import seconds, unix_time
@@ -15,7 +16,7 @@ from keyquorum_core.encoding.text_files import parse_toml
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.release.slots import Scope
 
-__all__ = ["ACTIONS", "MAX_CONFIG", "Caller", "GatewayConfig", "KeySettings", "parse_config", "token_digest"]
+__all__ = ["ACTIONS", "MAX_CONFIG", "Caller", "GatewayConfig", "KeySettings", "Options", "parse_config", "token_digest"]
 
 ACTIONS: Final = ("encrypt", "decrypt", "rewrap")
 MAX_CONFIG: Final = 1 << 20
@@ -55,6 +56,20 @@ class GatewayConfig:
     mount: str
     keys: Mapping[str, KeySettings]
     callers: Mapping[bytes, Caller]
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The options of ``keyquorum gateway serve``. A listener with an empty address is not started."""
+
+    config: Path
+    listen: str
+    tls: tuple[Path, Path] | None
+    metrics_listen: str
+    kubernetes_socket: Path | None
+    kubernetes_key: str
+    timeout: float
+    check_every: float
 
 
 def token_digest(token: bytes) -> bytes:

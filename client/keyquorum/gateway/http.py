@@ -252,6 +252,10 @@ class Connection(asyncio.Protocol):
             return
         head = self._head
         head.method = head.method or self._parser.get_method().decode()
+        # Answers that nobody reads must not fill the memory.
+        if self._server.held > 2 * BUDGET:
+            self._refuse(429, busy())
+            return
         refusal = self._server.application.admit(head)
         if refusal is not None:
             self._keep_alive = False
@@ -262,8 +266,6 @@ class Connection(asyncio.Protocol):
             self._refuse(400, MalformedError(Reason.UNSUPPORTED, "the gateway speaks only HTTP/1.1"))
         elif int(head.headers.get(b"content-length", b"").strip().lstrip(b"0") or 0) > MAX_BODY:
             self._refuse(413, _too_large("body", MAX_BODY))
-        elif self._server.held > 2 * BUDGET:  # answers that their callers do not read
-            self._refuse(429, busy())
         else:
             self._received = 0
             self._enter(_State.BODY)

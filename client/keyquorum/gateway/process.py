@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
-from pathlib import Path
 
 from keyquorum.aio import AsyncClient
 from keyquorum.data.small.cipher import AsyncCipher
 from keyquorum.gateway import sockets
 from keyquorum.gateway.calls import CallLog, Metrics
-from keyquorum.gateway.config import KeySettings
+from keyquorum.gateway.config import KeySettings, Options
 from keyquorum.gateway.http import Application, HttpServer
 from keyquorum.gateway.keys import Keyring
 from keyquorum.gateway.kubernetes import KmsPlugin, serving_kubernetes
@@ -20,21 +18,7 @@ from keyquorum.gateway.probes import Probes
 from keyquorum.gateway.transit import Transit
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Options", "serving"]
-
-
-@dataclass(frozen=True, slots=True)
-class Options:
-    """The options of ``keyquorum gateway serve``. A listener with an empty address is not started."""
-
-    config: Path
-    listen: str = ""
-    tls: tuple[Path, Path] | None = None
-    metrics_listen: str = ""
-    kubernetes_socket: Path | None = None
-    kubernetes_key: str = ""
-    timeout: float = 15.0
-    check_every: float = 60.0
+__all__ = ["serving"]
 
 
 @asynccontextmanager

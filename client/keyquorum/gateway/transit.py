@@ -191,6 +191,8 @@ class Transit:
             state = await key.cipher.state()
         except KeyquorumError as error:
             return self._failed(call, error, 404 if error.reason is Reason.UNKNOWN_KEY else 0)
+        if state.epoch > key.epoch:  # the caller will now rewrap, so a reused key of the old epoch must end
+            key.epoch = max(await key.cipher.prepare(), key.epoch)
         usable = [each for each in state.epochs if each.epoch >= state.oldest and each.state != "destroyed"]
         data: Members = {
             "name": key.name,

@@ -139,6 +139,18 @@ async def test_slow_uploads_share_one_budget_and_do_not_stop_small_requests(scen
     assert (await scene.ask(head(MAX_BODY) + bytes(MAX_BODY)))[0] == 200
 
 
+async def test_answers_that_nobody_reads_are_limited(scene, monkeypatch):
+    async def large(head, body):
+        return http.Response(200, bytes(3 * BUDGET))
+
+    monkeypatch.setattr(scene.echo, "answer", large)
+    reader, _ = await scene.send(head(0))
+    await settled(lambda: scene.server.held)
+    assert (await scene.ask(head(0)))[0] == 429
+    assert (await answer_of(reader))[0] == 200
+    assert (await scene.ask(head(0)))[0] == 200
+
+
 async def test_a_call_keeps_its_budget_after_its_caller_has_left(scene):
     scene.echo.go.clear()
     _, writer = await scene.send(head(MAX_BODY) + bytes(MAX_BODY))

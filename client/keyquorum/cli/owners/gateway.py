@@ -18,7 +18,7 @@ from keyquorum_core.errors import Reason, UnavailableError
 
 if TYPE_CHECKING:
     from keyquorum.aio import AsyncClient
-    from keyquorum.gateway.process import Options
+    from keyquorum.gateway.config import Options
 
 __all__ = ["allow", "revoke", "serve"]
 
@@ -113,11 +113,11 @@ def serve(
         raise typer.BadParameter("give both --kubernetes-socket and --kubernetes-key")
     if not duration(timeout) or not duration(check_every):
         raise typer.BadParameter("--timeout and --check-every must be at least 1s")
-    with _extra():
+    from keyquorum_runtime.system.lifetime import loading, run_service
+
+    with loading():
         from keyquorum.aio import connect
-        from keyquorum.gateway.process import Options
-        from keyquorum_runtime.system import logs
-        from keyquorum_runtime.system.lifetime import run_service
+        from keyquorum.gateway.config import Options
 
     options = Options(
         config=config,
@@ -130,16 +130,20 @@ def serve(
         check_every=duration(check_every),
     )
     client = connect(output.needs_profile(profile), passphrase=output.passphrase_source(passphrase_file))
-    logs.configure()
     run_service(_serve(client, options))
 
 
 async def _serve(client: AsyncClient, options: Options) -> None:
-    from keyquorum.gateway.process import serving
-    from keyquorum_runtime.system.supervisor import notify_ready
-
     async with client:
-        await client._session.unlocked("owner")  # a wrong passphrase must end the start, not each call
+        # A wrong passphrase must end the start, not each call. This takes 64 MiB for a moment, so the rest is loaded
+        # afterwards.
+        await client._session.unlocked("owner")
+        with _extra():
+            from keyquorum.gateway.process import serving
+            from keyquorum_runtime.system import logs
+            from keyquorum_runtime.system.supervisor import notify_ready
+
+        logs.configure()
         stop = stop_event()
         async with serving(options, client) as addresses:
             output.line(json.dumps({"ready": True, **addresses}))
