@@ -35,7 +35,7 @@ from benchmarks import (
     prepare,
     release,
 )
-from benchmarks.scale import audit, changes, gate, growth, ledger
+from benchmarks.scale import audit, changes, gate, growth, ledger, status
 
 PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "release": release.measure,
@@ -59,6 +59,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "ceremonies": ceremonies.measure,
     "growth": growth.measure,
     "first-status": growth.measure_first_status,
+    "status": status.measure,
 }
 
 

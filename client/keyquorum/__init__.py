@@ -47,7 +47,6 @@ if TYPE_CHECKING:
     from keyquorum.admin.operators.dependents import Dependent
     from keyquorum.admin.operators.drills import DrillState, FinishedDrill
     from keyquorum.admin.operators.revocations import HeldRevocations
-    from keyquorum.admin.status.calendar import CalendarEntry
     from keyquorum.admin.status.cluster import ClusterStatus
     from keyquorum.admin.status.findings import Finding
     from keyquorum.admin.status.health import CustodianHealth, KeyHealth
@@ -93,6 +92,8 @@ if TYPE_CHECKING:
     from keyquorum_core.job.service import Service
     from keyquorum_core.operators.roster import Roster
     from keyquorum_core.revocations import Revocations
+    from keyquorum_runtime.outlook.calendar import CalendarEntry
+    from keyquorum_runtime.outlook.prospects import Prospect
     from keyquorum_runtime.tls.expiry import Expiry
 
 __all__ = [
@@ -140,6 +141,7 @@ __all__ = [
     "Profile",
     "Progress",
     "ProgressCallback",
+    "Prospect",
     "PublicIdentity",
     "Reason",
     "RefusedError",
@@ -185,7 +187,8 @@ _HOMES = {
     "keyquorum.admin.operators.dependents": ("Dependent",),
     "keyquorum.admin.operators.drills": ("DrillState", "FinishedDrill"),
     "keyquorum.admin.operators.revocations": ("HeldRevocations",),
-    "keyquorum.admin.status.calendar": ("CalendarEntry",),
+    "keyquorum_runtime.outlook.calendar": ("CalendarEntry",),
+    "keyquorum_runtime.outlook.prospects": ("Prospect",),
     "keyquorum.admin.status.cluster": ("ClusterStatus",),
     "keyquorum.admin.status.findings": ("Finding",),
     "keyquorum.admin.status.health": ("CustodianHealth", "KeyHealth"),

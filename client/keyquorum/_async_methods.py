@@ -629,7 +629,7 @@ class AsyncMethods:
         return await self._storage.data_postpone(key, epoch, until)
 
     async def status(self, *, max_skew: float = 5.0, patient: bool = True) -> ClusterStatus:
-        """Return the cluster's status: which custodians serve, and how many more of them each key can lose.
+        """Return the cluster's status: what would be released now, how many losses it survives, and what ends when.
 
         Custodians sign their health and their keys; :mod:`keyquorum.admin.status.cluster` has the details. A clock that
         is more than ``max_skew`` seconds off is a finding, and so is a key without a quorum. With ``patient``, the call

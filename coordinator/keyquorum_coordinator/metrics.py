@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import collections
+import itertools
 import math
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from wsgiref.simple_server import WSGIServer
 
@@ -25,6 +27,9 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.listeners.ports import parse_address
+from keyquorum_runtime.outlook.calendar import CalendarGauges
+from keyquorum_runtime.outlook.prospects import STATES, Prospect
+from keyquorum_runtime.outlook.subjects import KINDS
 
 __all__ = ["Metrics"]
 
@@ -114,6 +119,26 @@ class Metrics:
             ["certificate"],
             registry=registry,
         )
+        self.calendar = CalendarGauges(
+            Gauge(
+                "keyquorum_coordinator_calendar_end",
+                "When it ends, in unix seconds",
+                ["kind", "what"],
+                registry=registry,
+            ),
+            Gauge(
+                "keyquorum_coordinator_calendar_due",
+                "1 from the time to warn of its end",
+                ["kind", "what"],
+                registry=registry,
+            ),
+        )
+        self.prospects = Gauge(
+            "keyquorum_coordinator_prospects",
+            "Keys, classifications, data sets, grants and services, by whether the custodians would release them",
+            ["kind", "state"],
+            registry=registry,
+        )
         self._keys: set[str] = set()
         self._server: WSGIServer | None = None
 
@@ -137,6 +162,12 @@ class Metrics:
         for key_id, count in losses.items():
             self.key_losses.labels(key_id).set(count)
         self._keys = set(losses)
+
+    def judged(self, prospects: Sequence[Prospect]) -> None:
+        """Report how many of each kind are in each state. Their names are not public."""
+        counts = collections.Counter((each.kind, each.state) for each in prospects)
+        for labels in itertools.product(KINDS, STATES):
+            self.prospects.labels(*labels).set(counts[labels])
 
     def released(self, recipient: str, seconds: float | None) -> None:
         if seconds is None:

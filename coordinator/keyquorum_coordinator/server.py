@@ -35,6 +35,7 @@ from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.data_notices import DataNoticesService
 from keyquorum_coordinator.api.data_store import DataStoreService
+from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.api.reviews import REVIEW_ROLES, ReviewsService
 from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
 from keyquorum_coordinator.api.services import (
@@ -63,6 +64,7 @@ from keyquorum_coordinator.jobs.dispatching.quarantine import WorkerQuarantine
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import Releases
+from keyquorum_coordinator.jobs.releasing.subjects import Subjects
 from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
@@ -116,6 +118,7 @@ _MAX_CALLS = 1024  # of each role
 _MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one
 _SWEEP_SECONDS = 1.0
 _MEASURE_SECONDS = 5.0
+_OUTLOOK_SECONDS = 30.0
 _STOP_LOCK = "serve.lock"
 _READING = READING | {CARRY}  # a coordinator with an old ledger needs the custodians to recover
 
@@ -286,8 +289,12 @@ class CoordinatorServer:
             drills=partial(kind_messages, self.drills),
             unconfirmed_jobs=self.jobs.unconfirmed,
             storage_problems=self.storage.problems,
+            database=self.database,
+            policy=policy,
+            certificates=self.certificates,
             clock=clock,
         )
+        self.outlook = OutlookAsker(Subjects(self.database, clock), self.fanout, self.changes)
         self.releases = Releases(
             self.fanout,
             self.sequencer,
@@ -367,6 +374,7 @@ class CoordinatorServer:
                 self._clock,
                 self.job_requests.withdrawals.check_signer,
                 self.tending.notices.changed,
+                self.outlook,
             ),
             server,
         )
@@ -431,6 +439,7 @@ class CoordinatorServer:
             asyncio.create_task(self._sweep()),
             asyncio.create_task(self.job_requests.retention.run()),
             asyncio.create_task(self._measure()),
+            asyncio.create_task(self._look_ahead()),
             asyncio.create_task(self.withdrawals.relay()),
             asyncio.create_task(
                 enter_folder(self.config.path(self.config.bulletins), self.fanout.roster, self.changes)
@@ -505,11 +514,24 @@ class CoordinatorServer:
                 _log.error("metrics.not_measured", reason=str(error.reason), message=error.message)
             await asyncio.sleep(_MEASURE_SECONDS)
 
+    async def _look_ahead(self) -> None:
+        """Measure the prospects and the calendar. This also keeps the custodians' verdicts ready for a status."""
+        await asyncio.sleep(2 * _MEASURE_SECONDS)  # until custodians are connected, nothing would work
+        while True:
+            try:
+                prospects, calendar = await self.status_reporter.outlook(self.outlook)
+                self.metrics.judged(prospects)
+                self.metrics.calendar.show(calendar, int(self._clock()))
+            except KeyquorumError as error:
+                _log.error("metrics.not_measured", reason=str(error.reason), message=error.message)
+            await asyncio.sleep(_OUTLOOK_SECONDS)
+
     async def stop(self, grace: float) -> None:
         """Stop accepting calls, tell waiting callers to try again, give other calls ``grace`` seconds, and close
         all."""
         self.job_requests.stopping.set()
         await self.drills.close()
+        await self.outlook.close()
         await self._health.enter_graceful_shutdown()
         if self._server is not None:
             stopping = asyncio.create_task(self._server.stop(grace))

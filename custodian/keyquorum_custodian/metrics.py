@@ -11,6 +11,7 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, Info
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_custodian import __version__
 from keyquorum_runtime.listeners.ports import parse_address
+from keyquorum_runtime.outlook.calendar import CalendarGauges
 
 __all__ = ["Metrics"]
 
@@ -109,6 +110,20 @@ class Metrics:
             "Time at which the roster, and each TLS certificate that this custodian needs, expires, unix seconds.",
             ["certificate"],
             registry=self.registry,
+        )
+        self.calendar = CalendarGauges(
+            Gauge(
+                "keyquorum_custodian_calendar_end",
+                "When it ends, in unix seconds",
+                ["kind", "what"],
+                registry=self.registry,
+            ),
+            Gauge(
+                "keyquorum_custodian_calendar_due",
+                "1 from the time to warn of its end",
+                ["kind", "what"],
+                registry=self.registry,
+            ),
         )
         self.bulletin_version = self._by_kind("version", "Version of the signed document in force; 0 if there is none.")
         self.bulletin_expires = self._by_kind("expires", "Time at which the signed document expires, unix seconds.")

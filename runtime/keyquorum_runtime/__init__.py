@@ -10,6 +10,7 @@
 - ``terminal``: what the commands of all roles print
 - ``blocks``: moves the blocks of a stored data set
 - ``joining``: joins a cluster, and receives its documents
+- ``outlook``: what works now, and what ends when
 - ``tracing``: OpenTelemetry traces of jobs
 - ``timestamps``: times as text
 """

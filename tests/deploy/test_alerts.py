@@ -26,7 +26,9 @@ CASES = [  # series, when healthy, with the fault, alert
     (CO + "jobs_waiting_seconds", ONE, SOON, "JobsWait"),
     (CO + "collateral_warnings", ZERO, ONE, "Collateral"),
     (CO + "drill_passed", ONE, ZERO, "DrillFailed"),
-    (CO + "certificate_expires", FAR, SOON, "CoordinatorCertificateExpires"),
+    (CO + 'calendar_due{kind="certificate"}', ZERO, ONE, "CoordinatorCertificateExpires"),
+    (CO + 'calendar_due{kind="grace"}', ZERO, ONE, "SomethingEnds"),
+    (CO + 'prospects{kind="service",state="fails"}', ZERO, ONE, "SomethingCannotBeReleased"),
     (CU + "ledger_alarms", ZERO, ONE, "LedgerAlarm"),
     (CU + "quarantined", ZERO, ONE, "Quarantine"),
     (CU + "operator_recovery", ZERO, SOON, "OperatorsBeingReplaced"),
@@ -40,9 +42,9 @@ CASES = [  # series, when healthy, with the fault, alert
     (CU + "window", NOW, ONE, "ClockStandsStill"),
     (CU + 'bulletin_refused{kind="policy"}', ZERO, ONE, "DocumentRefused"),
     (CU + "owner_files_skipped", ZERO, ONE, "DocumentRefused"),
-    (CU + 'bulletin_expires{kind="policy"}', FAR, SOON, "DocumentExpires"),
-    (CU + 'bulletin_expires{kind="revocations"}', ZERO, SOON, "DocumentExpires"),
-    (CU + "certificate_expires", FAR, SOON, "CustodianCertificateExpires"),
+    (CU + 'calendar_due{kind="document"}', ZERO, ONE, "DocumentExpires"),
+    (CU + 'calendar_due{kind="grace"}', ZERO, ONE, "DocumentExpires"),
+    (CU + 'calendar_due{kind="roster"}', ZERO, ONE, "CustodianCertificateExpires"),
     ('keyquorum_gateway_key_works{key="k"}', ONE, ZERO, "GatewayKey"),
     ("keyquorum_gateway_config_refused", ZERO, ONE, "GatewayConfiguration"),
     ("keyquorum_admission_certificate_expires", FAR, SOON, "WebhookCertificate"),
@@ -50,6 +52,7 @@ CASES = [  # series, when healthy, with the fault, alert
 ]
 HEALTHY = {series: values for series, values, _, _ in CASES}
 HEALTHY |= {CO + 'jobs{state="running"}': ONE, CU + 'refusals_total{reason="POLICY"}': RISES}
+HEALTHY |= {CO + 'calendar_due{kind="rotation"}': ONE, CO + 'prospects{kind="grant",state="ended"}': ONE}
 
 
 def case(changes, *alerts):

@@ -23,6 +23,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_gpu_worker.cli.health_probes import answering_probes
 from keyquorum_local.cluster import Cluster
 from keyquorum_runtime.listeners.ports import choose_port
+from keyquorum_runtime.outlook.calendar import NOTICE_DAYS
 from tests.support.cluster import KEY, Running, deciding, eventually, lay_out, operator_of
 from tests.support.outside.deployment import DEPLOY, THREE, collecting, facts, tool, write_job
 
@@ -159,6 +160,7 @@ def samples(scene):
 
     files = scene.layout.coordinator / "coordinator.toml", scene.layout.custodian("ch-1") / "custodian.toml"
     eventually(lambda: "losses_survivable{" in scrape(files[0]), "the coordinator has looked at the key", 90)
+    eventually(lambda: "calendar_due{" in scrape(files[0]), "the coordinator has a calendar", 90)
     drilled = Metrics()
     record = SimpleNamespace(last_passed=1, passed=True, detect_ms=1, recover_ms=1, duration_ms=1)
     drilled.track_drills(lambda: dict.fromkeys(NAMES, record), lambda: 2)
@@ -178,6 +180,7 @@ def labels_of(node, samples):
             for matcher in (each for each in node.matchers.matchers if each.name != "job"):
                 values = {labels.get(matcher.name) for labels in found}
                 values = set(Reason) if values <= set(Reason) else values
+                values = set(NOTICE_DAYS) if node.name.endswith("_calendar_due") else values
                 assert set(matcher.value.split("|")) <= values, f"no {matcher.name} {matcher.value}"
             discovered = {"namespace", "service"} if node.name == "up" else set()  # from a ServiceMonitor
             return {"job", "instance"}.union(discovered, *found)

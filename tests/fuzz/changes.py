@@ -1,5 +1,8 @@
 """Fuzz targets for changes and statements. Their vectors are the seeds."""
 
+import json
+from pathlib import Path
+
 from keyquorum_core.changes.owners import KINDS
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import STATEMENT_TYPE, Statement
@@ -9,6 +12,7 @@ from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
 from keyquorum_core.legacy.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
+from keyquorum_runtime.outlook.prospects import Outlook
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
 
@@ -19,6 +23,10 @@ def _envelopes(*types):
 
 def _payloads(payload_type):
     return [peek_payload(each, payload_type, "vector") for each in _envelopes(payload_type)]
+
+
+def _outlooks():
+    return json.loads((Path(__file__).parents[2] / "docs/spec/vectors/outlook.json").read_text())["vectors"]
 
 
 def _body(data):
@@ -46,4 +54,5 @@ CHANGES = (
         "change-body", _body, lambda: [each for each in _payloads(CHANGE_TYPE) if b'"body":{}' not in each], 1 << 15
     ),
     Target("statement", Statement.parse, lambda: _payloads(STATEMENT_TYPE)),
+    Target("outlook", Outlook.parse, lambda: [bytes.fromhex(each["outlook_hex"]) for each in _outlooks()]),
 )

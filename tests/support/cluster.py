@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
 
 import keyquorum
 from keyquorum.admin.operators.policies import compile_set
@@ -62,6 +64,17 @@ def operator_of(running: Running) -> Identity:
     """The operator that signs the cluster's policies."""
     passphrase = running.layout.owner_passphrase.read_text()
     return load_keys((running.layout.root / "ops.key.json").read_bytes(), passphrase).identity
+
+
+def sign_again(running: Running, files: Iterable[Path], **changes: Any) -> None:
+    """Put the next version of the operator's document in each of these files, with these members changed."""
+    operator = operator_of(running)
+    for file in files:
+        last = peek_bulletin(file.read_bytes())
+        following = replace(last, **{"version": last.version + 1, "issued_at": int(time.time()) - 5, **changes})
+        partial = file.with_suffix(".partial")
+        partial.write_bytes(sign_bulletin(following, [operator]))
+        partial.replace(file)
 
 
 @contextmanager

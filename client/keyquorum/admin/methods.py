@@ -30,6 +30,7 @@ from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.drill_report import FULL
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_runtime.tls.expiry import own_expiry
 
 __all__ = ["AdminMethods"]
 
@@ -42,7 +43,7 @@ class AdminMethods:
         self._shown: VerifiedEpochs | None = None  # for the status only
 
     async def status(self, *, max_skew: float = 5.0, patient: bool = True) -> ClusterStatus:
-        """Return the cluster's status: which custodians serve, and how many more of them each key can lose.
+        """Return the cluster's status: what would be released now, how many losses it survives, and what ends when.
 
         Custodians sign their health and their keys; :mod:`keyquorum.admin.status.cluster` has the details. A clock that
         is more than ``max_skew`` seconds off is a finding, and so is a key without a quorum. With ``patient``, the call
@@ -51,13 +52,12 @@ class AdminMethods:
         """
         if self._shown is None:
             self._shown = await asyncio.to_thread(VerifiedEpochs, self._session.profile)
+        profile, now = self._session.profile, int(self._session.clock())
+        # An operator sees more. If its certificate has ended, the owner's still shows the status, and names that end.
+        expired = profile.operator is not None and own_expiry(profile.operator.tls).expires_at <= now
+        connection = self._session.connection() if expired else self._widest()
         found = await cluster_status(
-            self._session.connection(),
-            self._session.profile,
-            now=int(self._session.clock()),
-            certificates=self._shown,
-            max_skew=max_skew,
-            patient=patient,
+            connection, profile, now=now, certificates=self._shown, max_skew=max_skew, patient=patient
         )
         await asyncio.to_thread(self._shown.save)
         retired = [each for each in found.keys if each.state == "retired" and not each.canary]

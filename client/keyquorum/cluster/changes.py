@@ -10,7 +10,7 @@ import contextlib
 import hashlib
 import logging
 import secrets
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -47,6 +47,8 @@ class Reading:
 
     statements: Statements
     _contents: Mapping[str, bytes]
+    subjects: Sequence[bytes] = ()
+    """For a status: the stored subjects that the coordinator lists, NOT VERIFIED."""
 
     @property
     def attachments(self) -> Mapping[str, bytes]:
@@ -95,8 +97,8 @@ class Changes:
         return (await self._reading(question, await self._connection.unary(self._stub.State, request))).statements
 
     async def status(self, known_lists: Iterable[str], *, patient: bool) -> Reading:
-        """Ask every custodian for its description and its list of epochs."""
-        question = replace(self._question((), ()), status=True, known_lists=tuple(sorted(known_lists)))
+        """Ask every custodian for its description, its list of epochs and its outlook."""
+        question = replace(self._question((), ()), status=True, outlook=True, known_lists=tuple(sorted(known_lists)))
         request = pb.StateRequest(question=question_message(question))
         return await self._reading(question, await self._connection.unary(self._stub.State, request, patient=patient))
 
@@ -167,7 +169,7 @@ class Changes:
             # A custodian can know the caller's history without knowing that it is decided. Its own is older then.
             if history != question.history and statements.agreed("the history", lambda each: each.knows_decided):
                 _keep(self._file, history.encode())
-        return Reading(statements, dict(answer.contents))
+        return Reading(statements, dict(answer.contents), answer.subjects)
 
     async def _follow(self, present: str) -> None:
         """Pin the roster that a quorum of the pinned one states. The operators' signatures must lead to it."""

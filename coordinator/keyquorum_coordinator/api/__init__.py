@@ -13,6 +13,7 @@
 - ``sealing``: sealing keys and grants
 - ``certificate_watch``: warns about certificates that end soon
 - ``cluster_status``: the answer to `keyquorum cluster status`
+- ``outlook``: asks the custodians what they would release
 - ``reviews``: requests for grants, held results and decisions
 - ``changes``: entering changes in the ledger, and statements about them
 - ``acting``: under which owner's name a caller acts

@@ -45,6 +45,8 @@ class CertificateWatch:
         self._callers = callers
         self._gauge = gauge
         self._clock = clock
+        self.own: list[Expiry] = []
+        """The ends at the last look, without those in the roster."""
         self._daily = DailyWarnings(lambda text: _log.warning("certificate.ends", why=text))
 
     def offered(self) -> bytes:
@@ -61,6 +63,8 @@ class CertificateWatch:
             self._tls.look()
             found = expiries(self._config, self._roster, self._callers)
             self._daily.look(found, int(self._clock()))
+            in_roster = roster_expiries(self._roster)
+            self.own = [each for each in found if each not in in_roster]
             self._gauge.clear()
             for each in found:
                 self._gauge.labels(each.label).set(each.expires_at)

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, Final
 
+from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs import ended
 from keyquorum_coordinator.ledger.approval_requests import approval_requests
@@ -51,7 +52,9 @@ class ChangesService(rpc.ChangesServicer):
         clock: Callable[[], float],
         check_signer: Callable[[PublicIdentity, PublicIdentity | None], Awaitable[None]],
         noticed: Callable[[], None] = lambda: None,
+        outlook: OutlookAsker | None = None,
     ) -> None:
+        self._outlook = outlook
         self._check_signer = check_signer
         self._noticed = noticed
         self._changes = changes
@@ -116,6 +119,8 @@ class ChangesService(rpc.ChangesServicer):
             found = partial(approval_requests, peer.name, int(self._clock()))
             return pb.StateResponse(contents=await self._database.read(found) if peer.role == "owner" else {})
         question = read_question(request.question)
+        if question.outlook and self._outlook is not None:
+            return await self._outlook.ask(question, peer_of(context))
         answer = await self._changes.ask(question)
         if not request.contents:
             return answer

@@ -6,6 +6,7 @@ digests name, and calculate for themselves how many custodians each key can lose
 
 from __future__ import annotations
 
+import asyncio
 import operator
 import secrets
 import time
@@ -13,19 +14,38 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 
+from sqlalchemy import select
+from sqlalchemy.orm import Session
+
 from keyquorum_coordinator import __version__
+from keyquorum_coordinator.api.certificate_watch import CertificateWatch
 from keyquorum_coordinator.api.messages import ceremony_message, health_messages
+from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.background import Shared
 from keyquorum_coordinator.ceremonies.manager import Ceremonies, KeyEpoch
 from keyquorum_coordinator.custodians.circuit_breaker import CircuitState
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
+from keyquorum_coordinator.storage.database import Database, QuarantineRow
+from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2, drills_pb2
+from keyquorum_runtime.outlook.calendar import (
+    CalendarEntry,
+    joined,
+    messages,
+    of_epochs,
+    of_expiry,
+    of_roster,
+    of_undecided,
+)
+from keyquorum_runtime.outlook.prospects import Circumstances, Outlooks, Prospect, ServedEpoch, Verdict, own_ends
 
 __all__ = ["StatusReporter"]
 
@@ -48,6 +68,11 @@ class _Keys:
     """Custodians whose description is too old: it doesn't mention an epoch that they should hold."""
 
 
+def _quarantined(session: Session) -> list[str]:
+    held = select(QuarantineRow.worker).where(QuarantineRow.lifted_at.is_(None))
+    return list(session.scalars(held.distinct().order_by(QuarantineRow.worker).limit(100)))
+
+
 class StatusReporter:
     """Builds the answer to `keyquorum cluster status`.
 
@@ -63,11 +88,17 @@ class StatusReporter:
         roster_envelope: bytes,
         *,
         storage_problems: Mapping[str, str],
+        database: Database,
+        policy: CoordinatorPolicy,
+        certificates: CertificateWatch,
         independent: IndependentWitnesses | None = None,
         drills: DrillKinds | None = None,
         unconfirmed_jobs: Callable[[], Awaitable[int]] | None = None,
         clock: Callable[[], float] = time.time,
     ) -> None:
+        self._database = database
+        self._policy = policy
+        self._certificates = certificates
         self._fanout = fanout
         self._ceremonies = ceremonies
         self._certified = certified
@@ -98,7 +129,11 @@ class StatusReporter:
 
     async def _compute(self) -> tuple[pb.ClusterStatusResponse, _Keys]:
         keys = await self._present_keys()
+        refusal, ends = await self._database.call(self._policy.outlook)
         short = pb.ClusterStatusResponse(
+            refuses_jobs=refusal,
+            ends=messages(ends),
+            quarantined=await self._database.read(_quarantined),
             roster=self._roster_envelope,
             version=__version__,
             now=int(self._clock()),
@@ -111,6 +146,41 @@ class StatusReporter:
             unconfirmed_jobs=await self._unconfirmed_jobs() if self._unconfirmed_jobs is not None else 0,
         )
         return short, keys
+
+    def of_certificates(self) -> list[CalendarEntry]:
+        """The ends of the certificates that are not in the roster. Some name callers."""
+        return [of_expiry(each) for each in self._certificates.own]
+
+    async def outlook(self, asker: OutlookAsker) -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
+        """The prospects and the calendar that an operator's status would show. There are no prospects with a roster
+        that names no oldest release."""
+        links, roster = self._fanout.links, self._fanout.roster
+        refusal, own = await self._database.call(self._policy.outlook)
+        epochs, dates = {}, []
+        for each in (await self._present_keys()).stored:
+            where = each.key_id, each.epoch
+            if each.state != "destroyed" and (certified := await self._certified.of(*where)) is not None:
+                lacking = {name: "it lacks the epoch" for name, link in links.items() if where not in link.keys}
+                epochs[where] = ServedEpoch(certified.quorum, lacking, each.state == "active", certified.policy.canary)
+                dates.append((*where, certified.policy, certified.created_at, each.retired_at))
+        described = {name: link.described.ends[:256] for name, link in links.items() if link.described is not None}
+        reported = joined({name: map(CalendarEntry.read, ends) for name, ends in described.items()})
+        calendar = [*of_roster(roster), *self.of_certificates(), *own, *reported, *of_epochs(dates)]
+        if not roster.cluster_id:
+            return (), calendar
+        absent = {name: "it does not serve" for name, link in links.items() if not self._serves(link)}
+        witnesses = [each.name for each in self._ledger().witnesses if each.cosigned_at and not each.problem]
+        given = Circumstances(epochs, absent, witnesses, Verdict.of_coordinator(refusal, own))
+        question = Question(secrets.token_hex(16), outlook=True)
+        answer = await asker.ask(question, None)
+
+        def combine() -> tuple[tuple[Prospect, ...], list[CalendarEntry]]:
+            statements = Statements(roster, question, dict(answer.statements), dict(answer.problems))
+            outlooks = Outlooks(roster, statements, dict(answer.contents), answer.subjects)
+            found = outlooks.prospects(given)
+            return found, [*calendar, *own_ends(found), *of_undecided(outlooks.undecided_ends(witnesses))]
+
+        return await asyncio.to_thread(combine)
 
     async def survivable(self) -> dict[str, int]:
         """For each key id: how many more custodians, in any combination, the newest epoch can lose and still have a

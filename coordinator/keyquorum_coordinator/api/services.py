@@ -41,6 +41,7 @@ from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX, check
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
+from keyquorum_runtime.outlook.calendar import messages
 from keyquorum_runtime.rpc.ahead import ahead
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import ANY_ROLE, peer_of
@@ -140,6 +141,8 @@ class ClusterService(rpc.ClusterServicer):
             ledger=self._confirmation.report(),
         )
         answer.MergeFrom(await self._status_reporter.status(request.keys_digest))
+        if peer_of(context).role != "owner":
+            answer.ends.extend(messages(self._status_reporter.of_certificates()))
         return answer
 
     async def ListWorkers(self, request: pb.ListWorkersRequest, context: Context) -> pb.ListWorkersResponse:

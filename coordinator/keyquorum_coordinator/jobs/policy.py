@@ -45,6 +45,7 @@ from keyquorum_runtime.disk.atomic import publish, write_staged
 from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
+from keyquorum_runtime.outlook.calendar import CalendarEntry
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["KINDS", "SEAT", "CoordinatorPolicy", "install_document", "policy_signers"]
@@ -101,6 +102,12 @@ class _Documents:
 
     def list_named(self, name: str) -> ControlledList | None:
         return cast("ControlledList | None", self._find(LIST_KINDS[name]))
+
+    def needed(self) -> list[Bulletin]:
+        """The last accepted policy and the lists that it reads, even if they have ended."""
+        engine = cast("PolicyEngine | None", self._slots[POLICY_KIND].value)
+        names = [POLICY_KIND, *(LIST_KINDS[name] for name in (engine.lists if engine else ()))]
+        return [found for name in names if (found := self._slots[name].bulletin) is not None]
 
     def _find(self, name: str) -> object:
         """The parsed document in force, or None if there never was one. Raises ``EXPIRED``, ``NOT_YET_VALID``."""
@@ -192,7 +199,22 @@ class CoordinatorPolicy:
             config.path(config.bulletins), policy_signers(config), config.cluster, database, self._time.now, cluster_id
         )
         self._seat = PolicySeat(SEAT, QuorumFacts.of(quorum), documents, self._time, how_to_install=_HOW_TO_INSTALL)
+        self._documents = documents
         self._lock = threading.Lock()
+
+    def outlook(self) -> tuple[str, list[CalendarEntry]]:
+        """Why it admits nothing, or an empty text; and the ends of the documents that its decisions need."""
+        refusal, then = "", "no job or service is admitted, and no owner gets a key"
+        remedy = "Operators renew it with `keyquorum cluster apply`, or with `keyquorum bulletin renew`."
+        with self._lock:
+            try:
+                self._seat.in_force()
+            except KeyquorumError as error:
+                refusal = f"{error.reason}: {error.message}"
+            return refusal, [
+                CalendarEntry(each.expires_at, "document", f"the coordinator's {each.name}", then, remedy)
+                for each in self._documents.needed()
+            ]
 
     def check_submission(self, job: JobFacts) -> Decision:
         """Decide whether a job may be submitted. Raises as :meth:`PolicySeat.decide`, and ``STORAGE``."""

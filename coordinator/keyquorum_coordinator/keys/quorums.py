@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.storage.database import Database, KeyRow
 from keyquorum_coordinator.storage.rosters import older_rosters
 from keyquorum_core.cache import Cache
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.operators.roster import Roster
@@ -34,6 +35,8 @@ class Certified:
     quorum: Quorum
     digest: str
     roster_digest: str
+    policy: KeyPolicy
+    created_at: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,4 +96,6 @@ def _shared(quorum: Quorum) -> Quorum:
 def _read(envelope: bytes) -> Certified:
     payload = peek_payload(envelope, CERTIFICATE_TYPE, "epoch certificate", MAX_CERTIFICATE)
     plan = EpochCertificate.parse(payload).plan
-    return Certified(_shared(plan.quorum), hashlib.sha256(payload).hexdigest(), plan.roster_digest)
+    return Certified(
+        _shared(plan.quorum), hashlib.sha256(payload).hexdigest(), plan.roster_digest, plan.policy, plan.created_at
+    )

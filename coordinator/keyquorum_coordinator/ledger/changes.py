@@ -129,11 +129,12 @@ class Changes:
             next_step="Bring the missing custodians or witnesses back. The ceremony then continues by itself",
         )
 
-    async def ask(self, question: Question) -> pb.StateResponse:
+    async def ask(self, question: Question, handles: bytes = b"") -> pb.StateResponse:
         """Every custodian's statement, NOT VERIFIED. If one hangs, the others' are returned after 5 s; sooner for a
-        question about keys or the status, if a quorum agrees."""
+        question about keys or the status, if a quorum agrees. ``handles`` are the subjects of an outlook."""
         self.require_deciding()
         answer, message = pb.StateResponse(), question_message(question)
+        message.handles = handles
 
         async def ask(link: Link) -> None:
             try:
@@ -144,7 +145,7 @@ class Changes:
                     answer.problems[link.id] = "its statement is too large"
                     return
                 answer.statements[link.id] = signed.statement
-                for each in signed.attachments[:2]:
+                for each in signed.attachments[:3]:
                     if len(each) <= _MAX_ATTACHED // len(self._fanout.links):  # the caller's messages have a limit
                         answer.contents[hashlib.sha256(each).hexdigest()] = each
             except grpc.aio.AioRpcError as error:

@@ -9,7 +9,7 @@ lets a section accept an older value until a date.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any, Final
 
@@ -20,10 +20,25 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.operators.bulletin import Bulletin, BulletinKind
 
-__all__ = ["REFERENCE_VALUES", "ReferenceValues"]
+__all__ = ["REFERENCE_VALUES", "AcceptedImage", "ReferenceValues"]
 
 _WHAT = "reference values"
 _MAX_EVIDENCE_AGE = 7 * 24 * 3600
+_NEVER = 1 << 53
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptedImage:
+    """An image that can get a key before the unix second ``ends_at``. ``measurement`` is hex, or empty if unknown."""
+
+    type: str
+    name: str
+    roles: Roles
+    measurement: str
+    ends_at: int
+
+    def has_role(self, role: str) -> bool:
+        return self.roles is None or role in self.roles
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +54,8 @@ class ReferenceValues:
     """By type of evidence, as :meth:`EvidenceType.read_section` returns them."""
     grace_periods: tuple[tuple[str, int], ...] = ()
     """Everything that is accepted only ``until`` a second, in words, with that second."""
+    image_members: Mapping[tuple[str, str], tuple[str, int]] = field(default_factory=dict)
+    """By type and name: an image's measurement, and the first second at which it is refused."""
 
     @property
     def types(self) -> tuple[str, ...]:
@@ -67,6 +84,11 @@ class ReferenceValues:
         for kind, section in self.sections.items():
             for name, roles in load_type(kind).images(section):
                 yield kind, name, roles
+
+    def accepted_images(self) -> Iterator[AcceptedImage]:
+        """As :meth:`images`, with measurements and ends."""
+        for kind, name, roles in self.images():
+            yield AcceptedImage(kind, name, roles, *self.image_members.get((kind, name), ("", _NEVER)))
 
     def warnings(self) -> list[str]:
         """What operators should correct in these reference values."""
@@ -98,7 +120,16 @@ class ReferenceValues:
                 actual="none",
             )
         periods = tuple(each for kind in sections for each in _grace_periods(kind, bulletin.body[kind]))
-        return cls(bulletin.version, bulletin.digest, max_evidence_age, MappingProxyType(sections), periods)
+        images = {(kind, name): members for kind in sections for name, members in _images(bulletin.body[kind])}
+        return cls(bulletin.version, bulletin.digest, max_evidence_age, MappingProxyType(sections), periods, images)
+
+
+def _images(section: Any) -> Iterator[tuple[str, tuple[str, int]]]:
+    """Every type of evidence that names images calls their list ``images``. The section has been checked."""
+    for each in section.get("images", ()):
+        if isinstance(each, Mapping) and "name" in each:
+            measurement = str(each.get("measurement") or each.get("mrtd") or "").lower()
+            yield each["name"], (measurement, each["until"] + 1 if "until" in each else _NEVER)
 
 
 def _grace_periods(where: str, value: object) -> Iterator[tuple[str, int]]:

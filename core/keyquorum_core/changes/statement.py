@@ -46,6 +46,8 @@ class Question:
     keys: Annotated[tuple[str, ...], texts(text(KEY_ID), MAX_ASKED)] = field(default=(), kw_only=True)
     status: Bool = field(default=False, kw_only=True)
     """Also asks for the custodian's description and its list of epochs, unless that is one of ``known_lists``."""
+    outlook: Bool = field(default=False, kw_only=True)
+    """Also asks what the custodian would release."""
     known_lists: Annotated[tuple[str, ...], _DIGESTS] = field(default=(), kw_only=True)
 
     def __post_init__(self) -> None:
@@ -120,6 +122,8 @@ class Statement(JsonRecord, SignedRecord):
     description: Annotated[str, optional(text(SHA256_HEX), "")] = ""
     """If the status was asked for: the digest of the custodian's description. ``epochs`` is that of its list."""
     epochs: Annotated[str, optional(text(SHA256_HEX), "")] = ""
+    outlook: Annotated[str, optional(text(SHA256_HEX), "")] = ""
+    """If it was asked for: the digest of its verdicts on what it would release (docs/spec/outlook.md)."""
 
     @property
     def current(self) -> bool:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import copy
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager
 from functools import partial
 from typing import Final
 
@@ -61,6 +62,7 @@ class Changes:
         """Each returns changes that this custodian wants the coordinator to enter."""
         self.restricted: Callable[[str, InForce | None], InForce | None] | None = None
         """Given a topic's tag and its newest change, returns what this custodian keeps from a lost log instead."""
+        self._watch: set[str] | None = None
         self.load()
 
     @property
@@ -86,9 +88,25 @@ class Changes:
 
     def at(self, tag: str, size: int) -> InForce | None:
         """The change that was in force in the first ``size`` leaves."""
+        if self._watch is not None:
+            self._watch.add(tag)
         for digest, means, index, sha256 in self._keystore.select(_TOPIC, self._log, tag, size):
             return InForce(str(digest), str(means), number(index), partial(self.content, str(sha256)))
         return None
+
+    @contextmanager
+    def watched(self) -> Iterator[set[str]]:
+        """Collect the tags of the topics that are read meanwhile."""
+        self._watch = tags = set[str]()
+        try:
+            yield tags
+        finally:
+            self._watch = None
+
+    def tags_since(self, index: int) -> set[str]:
+        """The tags of the topics that have changed from this leaf on."""
+        query = "SELECT tag FROM change_topics WHERE log = ? AND leaf_index >= ?"
+        return {str(tag) for (tag,) in self._keystore.select(query, self._log, index)}
 
     def after(self, tag: str, index: int) -> InForce | None:
         """The topic's next change after this leaf."""

@@ -43,6 +43,10 @@ class Runs:
         row = self._log, run.grant_id, run.job_id, run.recipient_sha256, index
         self._keystore.change("INSERT OR IGNORE INTO grant_runs VALUES (?, ?, ?, ?, ?)", *row)
 
+    def total(self) -> int:
+        """The number of runs of all grants."""
+        return number(self._keystore.select("SELECT count(*) FROM grant_runs WHERE log = ?", self._log)[0][0])
+
     def require_left(self, grant: Grant, job_id: str, recipient_sha256: str) -> None:
         """Raises :class:`RefusedError` (``GRANT``) unless this run is, or can be, among the first ``grant.runs``."""
         # A coordinator could continue the ledger without the runs so far.

@@ -82,6 +82,10 @@ class RevokedGrants:
         )
         return [sign_bulletin(change, [identity])]
 
+    def count(self) -> int:
+        """It grows with each revocation."""
+        return number(self._keystore.select("SELECT count(*) FROM revoked_grants")[0][0])
+
     def has(self, owner: str, grant_id: str) -> bool:
         return bool(self._keystore.select(_FIND, owner, grant_id))
 

@@ -154,10 +154,14 @@ class DataSets:
 
     def require_own(self, signed: Manifest | KeyRequest, data: Data) -> None:
         """The identity in ``signed`` has sealed or inherited each data set that comes without a grant."""
+        self.require_user(signed.owner_identity, data)
+
+    def require_user(self, user: PublicIdentity, data: Data) -> None:
+        """As :meth:`require_own`, for this identity."""
         for header, grant in data.sets:
-            if grant is None and header.description.owner_identity != signed.owner_identity:
+            if grant is None and header.description.owner_identity != user:
                 # A later owner can get the same name.
-                self._require_inherited(header, signed.owner_identity)
+                self._require_inherited(header, user)
 
     def _require_inherited(self, header: DataSetHeader, user: PublicIdentity) -> None:
         about, epoch = header.description, self._epochs.active(header.key_id, header.epoch)

@@ -289,6 +289,37 @@ class Gate:
             found = self._delegates.require(signed, signed.delegate, self._withdrawn.current(), int(self._clock()))
             require_allowed(found, signed, headers)
 
+    # -- the same checks for a status. They release and count nothing (docs/spec/outlook.md) -----------------------
+
+    def require_asker(self, owner: str, fingerprint: str, key_id: str, epoch: int) -> PublicIdentity:
+        """Raise the error that this owner would get for this epoch now, or return the identity that has its name.
+        Without ``fingerprint``, any identity fits."""
+        known = self._control.identity(owner)
+        if fingerprint not in ("", known.fingerprint):
+            step = "The data's owner grants it again, with `keyquorum grant create`."
+            raise RefusedError(Reason.GRANT, f"it is for an earlier identity of {owner}", next_step=step)
+        self._withdrawn.current().require_standing("owner", known.fingerprint)
+        self._served(owner, key_id, epoch)
+        self._quota.check(owner, int(self._clock()))
+        return known
+
+    def over_quota(self) -> list[str]:
+        """The owners that have reached the hourly limit."""
+        return self._quota.exhausted(int(self._clock()))
+
+    def require_data(self, data: Data, asker: PublicIdentity) -> None:
+        """Raise the error that this identity's request with these data sets and grants would get now."""
+        self._data_sets.require_user(asker, data)
+        self._data_sets.check(data, self._withdrawn.current(), int(self._clock()))
+
+    def require_service(self, signed: Manifest, subject: bytes, job_id: str) -> None:
+        """Raise the error that this service would get now, on any machine. ``subject`` is the digest of ``signed``."""
+        self._control.require_signature(signed.owner, signed.owner_identity, self._withdrawn.current())
+        self.require_asker(signed.owner, "", signed.key_id, signed.epoch)
+        self._withdrawn.current().require_standing("job", job_id)
+        self._job_starts.require_possible(self._epochs.active(signed.key_id, signed.epoch), job_id, signed.issued_at)
+        self._rights.require_service(signed, subject)
+
     def flush(self) -> None:
         """Write the data that need not be on the disk before an answer. Raises ``STORAGE``."""
         self._appraisals.flush(int(self._clock()))
@@ -385,12 +416,16 @@ class Gate:
         """This custodian serves the epoch, which is active or retired. Canary keys are only for owners of drills, and
         these owners get only canary keys."""
         signed = case.verified.manifest
+        case.epoch = self._served(signed.owner, signed.key_id, signed.epoch)
+
+    def _served(self, owner: str, key_id: str, number: int) -> HeldEpoch:
         # A restored custodian could serve an epoch that the others have destroyed.
-        self._restore_state.require_served(signed.key_id, signed.epoch)
-        case.epoch = self._epochs.active(signed.key_id, signed.epoch)
+        self._restore_state.require_served(key_id, number)
+        epoch = self._epochs.active(key_id, number)
         # The coordinator holds the key of the drills' owner. It must not reach real keys with it.
-        if self._owners.for_drills(signed.owner) is not case.epoch.policy.canary:
-            raise _not_for_drills(signed.owner, case.epoch)
+        if self._owners.for_drills(owner) is not epoch.policy.canary:
+            raise _not_for_drills(owner, epoch)
+        return epoch
 
     def _check_ledger(self, case: _Case) -> None:
         """The ledger contains exactly this leaf. Its tree extends every tree that this custodian has accepted, and a

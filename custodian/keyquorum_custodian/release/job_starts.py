@@ -91,6 +91,14 @@ class JobStarts:
                 epoch, deadline, f"a first ledger entry with index {first.inclusion.index}, not below {size}"
             )
 
+    def require_possible(self, epoch: HeldEpoch, job_id: str, issued_at: int) -> None:
+        """For a status: raise what :meth:`require_in_time` would, if the first leaf is from the time ``issued_at``."""
+        if epoch.retired_at is None or self._answered(job_id, deadline := epoch.retired_at + START_GRACE):
+            return
+        log, _ = self._closed.get((epoch.key_id, epoch.epoch), (self._witness.log, 0))
+        if issued_at > deadline or log != self._witness.log:
+            raise _too_late(epoch, deadline, "a later job, or one from another ledger")
+
     def _answered(self, job_id: str, deadline: int) -> bool:
         """Whether this custodian released the job's key to the owner or to a worker by ``deadline``."""
         return bool(

@@ -132,6 +132,10 @@ class CustodianPolicy(PolicySeat):
             self._next_seat.decide(ask, approvals)  # check
         return decision
 
+    def all_in_force(self) -> list[tuple[PolicyEngine, Situation]]:
+        """As :meth:`in_force`, and then the same for a change that waits. Each must permit a request."""
+        return [self.in_force(), *([self._next_seat.in_force()] if self._upcoming.differs() else [])]
+
     def check_recipient(
         self, job: JobFacts, appraisal: Appraisal | None, *, logged: bool, approvers: Approvers | None = None
     ) -> Decision:

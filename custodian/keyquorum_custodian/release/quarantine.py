@@ -71,6 +71,11 @@ class Quarantine:
         """The number of entries in force."""
         return len({entry.number for entry in self._in_force.values()})
 
+    @property
+    def subjects(self) -> frozenset[str]:
+        """The hardware and the workers that are refused."""
+        return frozenset(self._in_force)
+
     def put(
         self,
         *,

@@ -39,6 +39,16 @@ class Quota:
                 next_step=f"{wait}, or ask the custodian's admin to raise releases_per_owner_per_hour.",
             )
 
+    def exhausted(self, now: int) -> list[str]:
+        """The owners that :meth:`check` refuses even one release."""
+        found = []
+        for owner in [owner for owner, used in self._sums.items() if used >= self._limit]:
+            try:
+                self.check(owner, now)
+            except RefusedError:
+                found.append(owner)
+        return found
+
     def count(self, owner: str, now: int, number: int = 1) -> None:
         self._times.setdefault(owner, deque()).append((now, number))
         self._sums[owner] += number

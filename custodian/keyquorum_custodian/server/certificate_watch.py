@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from prometheus_client import Gauge
-
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.outlook.ends import ends
 from keyquorum_custodian.tls_files import expiries, renew_admin
+from keyquorum_runtime.outlook.calendar import CalendarEntry, of_expiry
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.expiry import DailyWarnings
 
@@ -21,8 +22,8 @@ __all__ = ["watch_certificates"]
 _SECONDS = 60.0
 
 
-async def watch_certificates(node: Node | SealedNode, gauge: Gauge) -> None:
-    """Look once a minute, until cancelled. ``gauge`` has the label ``certificate``."""
+async def watch_certificates(node: Node | SealedNode, metrics: Metrics) -> None:
+    """Look once a minute, until cancelled. The metrics get all of this custodian's calendar."""
     daily = DailyWarnings(logger().warning)
     while True:
         now = int(node.clock())
@@ -36,5 +37,7 @@ async def watch_certificates(node: Node | SealedNode, gauge: Gauge) -> None:
         found = expiries(node.config, node.roster)
         daily.look(found, now)
         for each in found:
-            gauge.labels(each.label).set(each.expires_at)
+            metrics.certificate_expires.labels(each.label).set(each.expires_at)
+        documents = ends(node) if isinstance(node, Node) else []
+        metrics.calendar.show([*map(of_expiry, found), *map(CalendarEntry.read, documents)], now)
         await asyncio.sleep(_SECONDS)

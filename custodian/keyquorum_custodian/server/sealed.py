@@ -111,7 +111,7 @@ class SealedServer:
         )
         self._listeners.append(admin)
         self.admin_address = admin.address
-        watch = watch_certificates(node, self.metrics.certificate_expires)
+        watch = watch_certificates(node, self.metrics)
         self._tasks = [asyncio.create_task(self._expire()), asyncio.create_task(watch)]
         for warning in node.warnings():
             logger().warning(warning, custodian=config.id)

@@ -29,6 +29,7 @@ from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE
 from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node, assemble, load_roster
 from keyquorum_custodian.offload import WorkThread
+from keyquorum_custodian.outlook.verdicts import Verdicts
 from keyquorum_custodian.server.calls.advice import AdviceService
 from keyquorum_custodian.server.calls.collateral import CollateralService
 from keyquorum_custodian.server.calls.data_notices import DataNoticesService
@@ -104,7 +105,8 @@ class CustodianServer:
         self._beside = WorkThread("ceremonies")
         self._documents = WorkThread("documents")  # revocations do not wait for ceremonies
         self._collateral = CollateralService(node.collateral, self._beside, self.metrics.registry)
-        self._copies = LedgerCopiesService(node)
+        self._verdicts = Verdicts(node)
+        self._copies = LedgerCopiesService(node, self._verdicts)
         self._custodian = CustodianService(node, self.metrics, self._documents)
         self.address = ""
         self.admin_address = ""
@@ -120,7 +122,7 @@ class CustodianServer:
             custodian_pb2_grpc.add_CustodianServicer_to_server(self._custodian, server)
             custodian_pb2_grpc.add_CeremoniesServicer_to_server(CeremoniesService(node, self._beside), server)
             drills_pb2_grpc.add_CanaryFaultsServicer_to_server(drills, server)
-            add_PolicyAdviceServicer_to_server(AdviceService(node, self._beside), server)
+            add_PolicyAdviceServicer_to_server(AdviceService(node, self._beside, self._verdicts), server)
             add_CollateralKeeperServicer_to_server(self._collateral, server)
             add_FirmwareDrillServicer_to_server(drills, server)
             restoration_pb2_grpc.add_RestorationServicer_to_server(RestorationService(node), server)
@@ -172,7 +174,7 @@ class CustodianServer:
 
             self._witness = WitnessListener(node.witness, report)
             self.witness_address = await self._witness.start(node.config.witness_listen)
-        watch = watch_certificates(node, self.metrics.certificate_expires)
+        watch = watch_certificates(node, self.metrics)
         tasks = self._prepare_windows(), self._flush(), self._test_keystore(), watch
         self._tasks = [asyncio.create_task(each) for each in tasks]
         for warning in node.warnings():

@@ -234,6 +234,11 @@ class Bulletins:
         slot = self._slots.get(kind)
         return "" if slot is None or slot.accepted is None else slot.accepted.digest
 
+    def versions(self) -> tuple[str, ...]:
+        """The digests of all accepted documents, and of those that wait. They change when any document does."""
+        waiting = [self.upcoming(slot.kind) for slot in self._slots.values()]
+        return (*map(self.digest, self._slots), *("" if each is None else each.digest for each in waiting))
+
     # -- accepting -------------------------------------------------------------------------------------------------
 
     def expect(self, kind: BulletinKind[object], newest: Accepted[object] | None) -> None:

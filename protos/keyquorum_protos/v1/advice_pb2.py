@@ -23,23 +23,24 @@ _sym_db = _symbol_database.Default()
 
 
 from google.rpc import status_pb2 as google_dot_rpc_dot_status__pb2
+from keyquorum_protos.v1 import outlook_pb2 as keyquorum__protos_dot_v1_dot_outlook__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n keyquorum_protos/v1/advice.proto\x12\x0ckeyquorum.v1\x1a\x17google/rpc/status.proto\"3\n\x0e\x46oreseeRequest\x12\x10\n\x08manifest\x18\x01 \x01(\x0c\x12\x0f\n\x07headers\x18\x02 \x03(\x0c\"6\n\x0f\x46oreseeResponse\x12#\n\x07refusal\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\"\x1c\n\x1aListClassificationsRequest\"?\n\x1bListClassificationsResponse\x12\r\n\x05names\x18\x01 \x03(\t\x12\x11\n\tunlimited\x18\x02 \x01(\x08\x32\xc2\x01\n\x0cPolicyAdvice\x12\x46\n\x07\x46oresee\x12\x1c.keyquorum.v1.ForeseeRequest\x1a\x1d.keyquorum.v1.ForeseeResponse\x12j\n\x13ListClassifications\x12(.keyquorum.v1.ListClassificationsRequest\x1a).keyquorum.v1.ListClassificationsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n keyquorum_protos/v1/advice.proto\x12\x0ckeyquorum.v1\x1a\x17google/rpc/status.proto\x1a!keyquorum_protos/v1/outlook.proto\"3\n\x0e\x46oreseeRequest\x12\x10\n\x08manifest\x18\x01 \x01(\x0c\x12\x0f\n\x07headers\x18\x02 \x03(\x0c\"6\n\x0f\x46oreseeResponse\x12#\n\x07refusal\x18\x01 \x01(\x0b\x32\x12.google.rpc.Status\"\x1c\n\x1aListClassificationsRequest\"?\n\x1bListClassificationsResponse\x12\r\n\x05names\x18\x01 \x03(\t\x12\x11\n\tunlimited\x18\x02 \x01(\x08\x32\x99\x02\n\x0cPolicyAdvice\x12\x46\n\x07\x46oresee\x12\x1c.keyquorum.v1.ForeseeRequest\x1a\x1d.keyquorum.v1.ForeseeResponse\x12j\n\x13ListClassifications\x12(.keyquorum.v1.ListClassificationsRequest\x1a).keyquorum.v1.ListClassificationsResponse\x12U\n\x0cShowSubjects\x12!.keyquorum.v1.ShowSubjectsRequest\x1a\".keyquorum.v1.ShowSubjectsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'keyquorum_protos.v1.advice_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_FORESEEREQUEST']._serialized_start=75
-  _globals['_FORESEEREQUEST']._serialized_end=126
-  _globals['_FORESEERESPONSE']._serialized_start=128
-  _globals['_FORESEERESPONSE']._serialized_end=182
-  _globals['_LISTCLASSIFICATIONSREQUEST']._serialized_start=184
-  _globals['_LISTCLASSIFICATIONSREQUEST']._serialized_end=212
-  _globals['_LISTCLASSIFICATIONSRESPONSE']._serialized_start=214
-  _globals['_LISTCLASSIFICATIONSRESPONSE']._serialized_end=277
-  _globals['_POLICYADVICE']._serialized_start=280
-  _globals['_POLICYADVICE']._serialized_end=474
+  _globals['_FORESEEREQUEST']._serialized_start=110
+  _globals['_FORESEEREQUEST']._serialized_end=161
+  _globals['_FORESEERESPONSE']._serialized_start=163
+  _globals['_FORESEERESPONSE']._serialized_end=217
+  _globals['_LISTCLASSIFICATIONSREQUEST']._serialized_start=219
+  _globals['_LISTCLASSIFICATIONSREQUEST']._serialized_end=247
+  _globals['_LISTCLASSIFICATIONSRESPONSE']._serialized_start=249
+  _globals['_LISTCLASSIFICATIONSRESPONSE']._serialized_end=312
+  _globals['_POLICYADVICE']._serialized_start=315
+  _globals['_POLICYADVICE']._serialized_end=596
 # @@protoc_insertion_point(module_scope)

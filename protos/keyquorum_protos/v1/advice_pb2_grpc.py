@@ -4,6 +4,7 @@ import grpc
 import warnings
 
 from keyquorum_protos.v1 import advice_pb2 as keyquorum__protos_dot_v1_dot_advice__pb2
+from keyquorum_protos.v1 import outlook_pb2 as keyquorum__protos_dot_v1_dot_outlook__pb2
 
 GRPC_GENERATED_VERSION = '1.85.1'
 GRPC_VERSION = grpc.__version__
@@ -47,6 +48,11 @@ class PolicyAdviceStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsResponse.FromString,
                 _registered_method=True)
+        self.ShowSubjects = channel.unary_unary(
+                '/keyquorum.v1.PolicyAdvice/ShowSubjects',
+                request_serializer=keyquorum__protos_dot_v1_dot_outlook__pb2.ShowSubjectsRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_outlook__pb2.ShowSubjectsResponse.FromString,
+                _registered_method=True)
 
 
 class PolicyAdviceServicer:
@@ -68,6 +74,13 @@ class PolicyAdviceServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ShowSubjects(self, request, context):
+        """Shows the documents of stored subjects, so that a statement can have verdicts on them (docs/spec/outlook.md).
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_PolicyAdviceServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -80,6 +93,11 @@ def add_PolicyAdviceServicer_to_server(servicer, server):
                     servicer.ListClassifications,
                     request_deserializer=keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsResponse.SerializeToString,
+            ),
+            'ShowSubjects': grpc.unary_unary_rpc_method_handler(
+                    servicer.ShowSubjects,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_outlook__pb2.ShowSubjectsRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_outlook__pb2.ShowSubjectsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -139,6 +157,33 @@ class PolicyAdvice:
             '/keyquorum.v1.PolicyAdvice/ListClassifications',
             keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_advice__pb2.ListClassificationsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ShowSubjects(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.PolicyAdvice/ShowSubjects',
+            keyquorum__protos_dot_v1_dot_outlook__pb2.ShowSubjectsRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_outlook__pb2.ShowSubjectsResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -6,6 +6,7 @@ isort:skip_file
 from collections import abc as _abc
 from grpc import aio as _aio
 from keyquorum_protos.v1 import advice_pb2 as _advice_pb2
+from keyquorum_protos.v1 import outlook_pb2 as _outlook_pb2
 import abc as _abc_1
 import grpc as _grpc
 import sys
@@ -39,6 +40,8 @@ class PolicyAdviceStub:
     Foresee: _grpc.UnaryUnaryMultiCallable[_advice_pb2.ForeseeRequest, _advice_pb2.ForeseeResponse]
     """Whether this custodian would refuse a job or service to every worker."""
     ListClassifications: _grpc.UnaryUnaryMultiCallable[_advice_pb2.ListClassificationsRequest, _advice_pb2.ListClassificationsResponse]
+    ShowSubjects: _grpc.UnaryUnaryMultiCallable[_outlook_pb2.ShowSubjectsRequest, _outlook_pb2.ShowSubjectsResponse]
+    """Shows the documents of stored subjects, so that a statement can have verdicts on them (docs/spec/outlook.md)."""
 
 @_typing.type_check_only
 class PolicyAdviceAsyncStub(PolicyAdviceStub):
@@ -51,6 +54,8 @@ class PolicyAdviceAsyncStub(PolicyAdviceStub):
     Foresee: _aio.UnaryUnaryMultiCallable[_advice_pb2.ForeseeRequest, _advice_pb2.ForeseeResponse]  # type: ignore[assignment]
     """Whether this custodian would refuse a job or service to every worker."""
     ListClassifications: _aio.UnaryUnaryMultiCallable[_advice_pb2.ListClassificationsRequest, _advice_pb2.ListClassificationsResponse]  # type: ignore[assignment]
+    ShowSubjects: _aio.UnaryUnaryMultiCallable[_outlook_pb2.ShowSubjectsRequest, _outlook_pb2.ShowSubjectsResponse]  # type: ignore[assignment]
+    """Shows the documents of stored subjects, so that a statement can have verdicts on them (docs/spec/outlook.md)."""
 
 class PolicyAdviceServicer(metaclass=_abc_1.ABCMeta):
     """What a custodian's policies would refuse, so that owners learn of mistakes early (docs/spec/policy.md). The answers
@@ -72,5 +77,13 @@ class PolicyAdviceServicer(metaclass=_abc_1.ABCMeta):
         request: _advice_pb2.ListClassificationsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_advice_pb2.ListClassificationsResponse, _abc.Awaitable[_advice_pb2.ListClassificationsResponse]]: ...
+
+    @_abc_1.abstractmethod
+    def ShowSubjects(
+        self,
+        request: _outlook_pb2.ShowSubjectsRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_outlook_pb2.ShowSubjectsResponse, _abc.Awaitable[_outlook_pb2.ShowSubjectsResponse]]:
+        """Shows the documents of stored subjects, so that a statement can have verdicts on them (docs/spec/outlook.md)."""
 
 def add_PolicyAdviceServicer_to_server(servicer: PolicyAdviceServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -29,12 +29,18 @@ class Question(_message.Message):
     STATUS_FIELD_NUMBER: _builtins.int
     KNOWN_LISTS_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
+    OUTLOOK_FIELD_NUMBER: _builtins.int
+    HANDLES_FIELD_NUMBER: _builtins.int
     nonce: _builtins.str
     """32 hex digits."""
     history: _builtins.str
     """The last decided history that the caller saw, or empty."""
     status: _builtins.bool
     """Also asks for the custodian's description and its list of epochs. The statement names both by their digests."""
+    outlook: _builtins.bool
+    """Also asks what the custodian would release. The statement names an Outlook by its digest."""
+    handles: _builtins.bytes
+    """Only from a coordinator: the joined handles of the stored subjects to judge."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Tags of topics, and digests of changes. Each list is sorted."""
@@ -59,10 +65,12 @@ class Question(_message.Message):
         status: _builtins.bool = ...,
         known_lists: _abc.Iterable[_builtins.str] | None = ...,
         keys: _abc.Iterable[_builtins.str] | None = ...,
+        outlook: _builtins.bool = ...,
+        handles: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "history", b"history", "keys", b"keys", "known_lists", b"known_lists", "nonce", b"nonce", "status", b"status", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "handles", b"handles", "history", b"history", "keys", b"keys", "known_lists", b"known_lists", "nonce", b"nonce", "outlook", b"outlook", "status", b"status", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -264,6 +272,7 @@ class StateResponse(_message.Message):
     STATEMENTS_FIELD_NUMBER: _builtins.int
     PROBLEMS_FIELD_NUMBER: _builtins.int
     CONTENTS_FIELD_NUMBER: _builtins.int
+    SUBJECTS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def statements(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """By custodian: its signed statement, or why there is none."""
@@ -274,16 +283,21 @@ class StateResponse(_message.Message):
     def contents(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """The envelopes that the caller may read, by the digests of their payloads. Also the statements' attachments."""
 
+    @_builtins.property
+    def subjects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """For an outlook: the encoded Subject of each data set, grant and service that the caller may know of."""
+
     def __init__(
         self,
         *,
         statements: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
         problems: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         contents: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        subjects: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "problems", b"problems", "statements", b"statements"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "problems", b"problems", "statements", b"statements", "subjects", b"subjects"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -153,6 +153,9 @@ class ClusterStatusResponse(_message.Message):
     WORKERS_FIELD_NUMBER: _builtins.int
     WORKER_COUNTS_FIELD_NUMBER: _builtins.int
     COLLATERAL_WARNINGS_FIELD_NUMBER: _builtins.int
+    ENDS_FIELD_NUMBER: _builtins.int
+    REFUSES_JOBS_FIELD_NUMBER: _builtins.int
+    QUARANTINED_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
     """DSSE envelope of the roster. Callers compare it with the one that they have pinned."""
     version: _builtins.str
@@ -162,6 +165,8 @@ class ClusterStatusResponse(_message.Message):
     """The number of jobs that have not ended and whose owners report that the key could not be confirmed."""
     keys_digest: _builtins.str
     """Changes whenever the epochs or the keys in a custodian's description do. Empty in earlier releases."""
+    refuses_jobs: _builtins.str
+    """Why its policy admits no job and no key request. Empty if it could."""
     @_builtins.property
     def custodians(self) -> _containers.RepeatedCompositeFieldContainer[Global___CustodianStatus]: ...
     @_builtins.property
@@ -194,6 +199,14 @@ class ClusterStatusResponse(_message.Message):
     def collateral_warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The vendors' files that are missing or expire soon, and what that stops."""
 
+    @_builtins.property
+    def ends(self) -> _containers.RepeatedCompositeFieldContainer[_custodian_pb2.End]:
+        """The ends of the coordinator's own documents and certificates. Only operators get those of other callers."""
+
+    @_builtins.property
+    def quarantined(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The first 100 workers that it has in quarantine."""
+
     def __init__(
         self,
         *,
@@ -211,10 +224,13 @@ class ClusterStatusResponse(_message.Message):
         workers: _abc.Iterable[Global___WorkerStatus] | None = ...,
         worker_counts: _abc.Mapping[_builtins.str, _builtins.int] | None = ...,
         collateral_warnings: _abc.Iterable[_builtins.str] | None = ...,
+        ends: _abc.Iterable[_custodian_pb2.End] | None = ...,
+        refuses_jobs: _builtins.str = ...,
+        quarantined: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "drills", b"drills", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

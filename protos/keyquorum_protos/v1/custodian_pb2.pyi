@@ -652,7 +652,7 @@ class End(_message.Message):
     THEN_FIELD_NUMBER: _builtins.int
     REMEDY_FIELD_NUMBER: _builtins.int
     kind: _builtins.str
-    """document, grace, collateral"""
+    """document, grace, collateral, certificate"""
     what: _builtins.str
     at: _builtins.int
     """In Unix seconds."""

@@ -16,6 +16,7 @@ def question_message(question: Question) -> pb.Question:
         history=question.history,
         keys=question.keys,
         status=question.status,
+        outlook=question.outlook,
         known_lists=question.known_lists,
     )
 
@@ -29,5 +30,6 @@ def read_question(message: pb.Question) -> Question:
         message.history,
         keys=tuple(message.keys),
         status=message.status,
+        outlook=message.outlook,
         known_lists=tuple(message.known_lists),
     )

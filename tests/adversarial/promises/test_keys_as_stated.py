@@ -264,8 +264,8 @@ async def test_a_coordinator_cannot_change_what_a_custodian_attached(scene, monk
     changes = scene.running.server.changes
     honest = changes.ask
 
-    async def ask(question):
-        answer = await honest(question)
+    async def ask(question, *handles):
+        answer = await honest(question, *handles)
         for digest, data in list(answer.contents.items()):
             answer.contents[digest] = data.replace(b"key-1", b"key-9")
         return answer

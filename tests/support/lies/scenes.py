@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import io
+import json
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -26,7 +27,7 @@ from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.operator.client import decide, fetch_approvals
 from tests.support.agents import describe
 from tests.support.cluster import KEY
-from tests.support.lies.stage import CUSTODIANS, Person
+from tests.support.lies.stage import CUSTODIANS, CommandFailedError, Person
 from tests.support.software import write
 
 Way = Callable[[Person], object]
@@ -128,6 +129,17 @@ def _key_with_files(me: Person) -> None:
     me.facts.plain, me.facts.encrypted = _file(me, "plaintext"), me.path()
     me.client.encrypt(me.name, me.facts.plain, me.facts.encrypted, **RESEARCH)
     me.facts.job, me.facts.service = _job(me), describe(me.path(), me.name)
+
+
+def _status(me):
+    """Another scene may have left something that cannot be released. The status is printed all the same."""
+    try:
+        return me.run("cluster status")
+    except CommandFailedError as error:
+        printed = json.loads(str(error) or "{}")
+        if "keys" not in printed:
+            raise
+        return printed
 
 
 def _copy(me: Person) -> Path:
@@ -259,7 +271,7 @@ KEYS = [
             "key list": lambda me: {each["key_id"]: each["epoch"] for each in me.run("key list")["keys"]}.get(me.name),
             "key export": _command("key export {name} --out {out}", _says("epoch")),
             "cluster status": lambda me: max(
-                (each["epoch"] for each in me.run("cluster status")["keys"] if each["key_id"] == me.name), default=0
+                (each["epoch"] for each in _status(me)["keys"] if each["key_id"] == me.name), default=0
             ),
             "data encrypt": _command(
                 "data encrypt {plain} {out} --key {name} --classification research", _says("epoch")

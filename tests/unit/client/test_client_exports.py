@@ -60,6 +60,7 @@ NAMES = [
     "Profile",
     "Progress",
     "ProgressCallback",
+    "Prospect",
     "PublicIdentity",
     "Reason",
     "RefusedError",

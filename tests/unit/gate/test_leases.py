@@ -19,9 +19,9 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.release.presentation import sign_presentation
 from keyquorum_core.release.protocol import Leaf, LeaseTerms, open_share
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.outlook import ends as outlook
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.release.quarantine import Quarantine, worker_subject
-from keyquorum_custodian.server.calls import outlook
 from tests.support.custodian import Committee, build_committee
 from tests.support.vendor import (
     CREATED_AT,

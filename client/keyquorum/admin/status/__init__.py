@@ -7,7 +7,8 @@
 - ``verified``: remembers verified certificates for the next status
 - ``workers``: the state of workers
 - ``erasures``: when retired epochs are erased, and what depends on them
-- ``calendar``: everything that ends
+- ``prospects``: whether each key, classification, data set, grant and service would work
+- ``calendar``: the calendar as an iCalendar file
 - ``ends``: collects the calendar's entries
 - ``findings``: problems that need attention
 """

@@ -1,6 +1,6 @@
-"""The status of a cluster: which custodians serve, and how many more of them each key can lose.
+"""The status of a cluster: which custodians serve, what they would release, and how many more of them it can lose.
 
-It is for people and alarms. Custodians sign their health and their epochs for each status. Latencies, workers, running
+It is for people and alarms. Custodians sign their health, epochs and verdicts for each status. Latencies, workers,
 ceremonies, drills and the reason why a custodian is silent are only what the coordinator reports. With a roster that
 names no oldest release, custodians sign nothing, and only the certificates are verified.
 """
@@ -14,10 +14,10 @@ from dataclasses import dataclass, field
 from itertools import islice
 
 from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
-from keyquorum.admin.status.calendar import CalendarEntry
 from keyquorum.admin.status.ends import calendar_of
 from keyquorum.admin.status.findings import Finding, find, outlook_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
+from keyquorum.admin.status.prospects import Judged, ask, judge, prospect_findings
 from keyquorum.admin.status.stated import Stated
 from keyquorum.admin.status.verified import VerifiedEpochs
 from keyquorum.admin.status.workers import WorkerHealth, worker_findings, workers_health
@@ -26,8 +26,10 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.known_keys import KnownKeys, Unconfirmed
 from keyquorum.cluster.profile import Profile
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.outlook.calendar import CalendarEntry, of_expiry, of_roster
+from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.rpc.claimed import as_claimed, shown
-from keyquorum_runtime.tls.expiry import Expiry
+from keyquorum_runtime.tls.expiry import Expiry, own_expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
 __all__ = ["ClusterStatus", "cluster_status"]
@@ -82,6 +84,23 @@ class ClusterStatus:
     """Whether only custodians that have just signed their health count as serving. False with an older roster."""
     calendar: tuple[CalendarEntry, ...] = ()
     """Everything in the cluster that ends, the earliest first."""
+    prospects: tuple[Prospect, ...] = ()
+    """Whether each key, classification, stored data set, grant and service would be released. An operator gets those of
+    all owners. Empty with a roster that names no oldest release."""
+
+    @property
+    def headline(self) -> str:
+        """The whole status in a few words."""
+        if self.ledger.state in ("behind", "forked"):
+            return f"LEDGER {self.ledger.state.upper()}"
+        if self.healthy:
+            unused = any(each.state == "fails" for each in self.prospects)
+            return f"everything {'in use ' * unused}can be released" if self.prospects else "every key has a quorum"
+        needed = [key for key in self.keys if key.active and not key.canary]
+        if not self.quorum_reachable or not all(key.survival is not None and key.survival.quorum for key in needed):
+            return "NO QUORUM"
+        idle = {key.key_id for key in needed} & {each.about for each in self.findings if each.critical}
+        return "A KEY TAKES NO NEW WORK" if idle else "SOMETHING CANNOT BE RELEASED"
 
     @property
     def not_promised(self) -> tuple[str, ...]:
@@ -90,8 +109,7 @@ class ClusterStatus:
 
     @property
     def healthy(self) -> bool:
-        """Whether every key that new jobs use has a quorum, except canary keys, workers can get keys, and the
-        ledger is complete."""
+        """Whether every key, stored data set, grant and service can be released, and the ledger is complete."""
         return not any(each.critical for each in self.findings)
 
     @property
@@ -118,6 +136,7 @@ class ClusterStatus:
             "roster": self.roster.as_dict(),
             "expires": {each.label: each.expires_at for each in self.ending},
             "calendar": [each.as_dict() for each in self.calendar],
+            "prospects": [each.as_dict() for each in self.prospects],
             "quorum_reachable": self.quorum_reachable,
             "jurisdictions": [
                 {
@@ -160,9 +179,9 @@ async def cluster_status(
     last = certificates.last
     request = pb.ClusterStatusRequest(keys_digest=last.digest)
     message = shown(await connection.unary(connection.cluster.Status, request, patient=patient))
-    stated = None
+    stated = outlooks = None
     if profile.roster.cluster_id:
-        reading = await Changes(connection, profile).status(last.lists, patient=patient)
+        reading, outlooks = await ask(Changes(connection, profile), profile, last.lists, patient=patient)
         stated = await asyncio.to_thread(Stated, profile.quorum, reading.statements, reading.attachments, last.lists)
     last = certificates.last = await last.updated(message, connection, profile, certificates, stated, patient=patient)
     custodians, keys = last.custodians, last.keys
@@ -189,8 +208,22 @@ async def cluster_status(
     ending = tuple(each for each in roster_expiries(profile.roster) if each.due(now))
     workers = workers_health(message)
     pinned = hmac.compare_digest(message.roster, profile.roster_envelope)
-    calendar = calendar_of(profile.roster, custodians, keys)
-    of_keys = (*of_keys, *outlook_findings(custodians, calendar, profile.quorum, now))
+    judged = Judged() if outlooks is None else await asyncio.to_thread(judge, outlooks, custodians, keys, message)
+    callers = [of_expiry(own_expiry(each.tls), "caller") for each in (profile.owner, profile.operator) if each]
+    more = [*judged.ends, *map(CalendarEntry.read, message.ends[:256]), *callers]
+    calendar = calendar_of(profile.roster, custodians, keys, more)
+    in_roster = set(of_roster(profile.roster))  # `ending` has their findings
+    others = [each for each in calendar if each.kind not in ("roster", "certificate") or each not in in_roster]
+    of_keys = (
+        *of_keys,
+        *(
+            [Finding(True, "coordinator", f"it admits nothing: {message.refuses_jobs[:512]}")]
+            if message.refuses_jobs
+            else []
+        ),
+        *prospect_findings(judged.prospects, now),
+        *outlook_findings(custodians, others, profile.quorum, now, message.quarantined[:100]),
+    )
     skew = 1000 * (message.now - now)
     return ClusterStatus(
         now=now,
@@ -208,6 +241,7 @@ async def cluster_status(
         unconfirmed=unconfirmed,
         ending=ending,
         calendar=calendar,
+        prospects=judged.prospects,
         unconfirmed_jobs=message.unconfirmed_jobs,
         workers=workers,
         worker_counts=dict(message.worker_counts),

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from functools import cache
 
 from keyquorum.admin.operators.ceremonies import CeremonyRecord
-from keyquorum.admin.status.calendar import CalendarEntry
 from keyquorum.admin.status.health import (
     CustodianHealth,
     Drill,
@@ -18,6 +17,7 @@ from keyquorum.admin.status.health import (
 )
 from keyquorum.cluster.files.known_keys import Unconfirmed
 from keyquorum_core.quorum import Quorum
+from keyquorum_runtime.outlook.calendar import CalendarEntry
 from keyquorum_runtime.timestamps import duration, utc
 from keyquorum_runtime.tls.expiry import Expiry
 
@@ -25,13 +25,15 @@ __all__ = ["Finding", "find", "idle_findings", "key_findings", "outlook_findings
 
 _LEDGER_WARNING = 300  # by default, custodians stop releasing keys when a quorum's cosignatures are 600 s old
 _ROTATION_WARNING = 3600
+_REPORTED_ELSEWHERE = ("collateral", "rotation", "erasure", "grant", "service")
+"""The kinds of ends whose findings say more than the calendar: what is missing, or what depends on them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
     """A problem that needs attention.
 
-    ``critical`` means that a key for new jobs cannot be released, or that this is unknown. ``about`` names the affected
+    ``critical`` means that something cannot be released, or that this is unknown. ``about`` names the affected
     key, custodian or other part of the cluster.
     """
 
@@ -131,9 +133,13 @@ def find(
 
 
 def outlook_findings(
-    custodians: Sequence[CustodianHealth], calendar: Sequence[CalendarEntry], quorum: Quorum, now: int
+    custodians: Sequence[CustodianHealth],
+    calendar: Sequence[CalendarEntry],
+    quorum: Quorum,
+    now: int,
+    quarantined: Sequence[str],
 ) -> Iterator[Finding]:
-    """What the custodians say about workers, and the near ends of their documents."""
+    """What the custodians say about workers, and the near ends. The coordinator has ``quarantined`` these workers."""
     serving = [each for each in custodians if each.serving]
     for_workers = [each.custodian for each in serving if not each.refuses_workers]
     stopped = quorum.is_qualified([each.custodian for each in serving]) and not quorum.is_qualified(for_workers)
@@ -143,8 +149,11 @@ def outlook_findings(
     if held := [f"{each.custodian} ({each.quarantines})" for each in custodians if each.quarantines]:
         step = "Their admins run: keyquorum-custodian quarantine list"
         yield Finding(False, "quarantine", f"these custodians refuse some workers: {', '.join(held)}. {step}")
+    if quarantined:
+        names, step = ", ".join(each[:128] for each in quarantined), "Its admin runs: keyquorum-coordinator worker list"
+        yield Finding(False, "quarantine", f"the coordinator gives no jobs to {names}. {step}")
     for entry in calendar:
-        if entry.kind in ("document", "grace") and entry.is_near(now):
+        if entry.kind not in _REPORTED_ELSEWHERE and entry.is_near(now):
             yield Finding(False, entry.what, entry.says(now))
     if trusting := [each.custodian for each in custodians if each.trusts_development_hardware]:
         text = f"it is trusted by {', '.join(trusting)}, and protects nothing. Never use it with real data"

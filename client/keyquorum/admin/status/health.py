@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 
-from keyquorum.admin.status.calendar import CalendarEntry
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError
@@ -14,6 +13,7 @@ from keyquorum_core.survival import Survival
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2
+from keyquorum_runtime.outlook.calendar import CalendarEntry
 
 __all__ = [
     "CustodianHealth",
@@ -147,10 +147,7 @@ def custodian_health(entry: RosterCustodian, said: pb.CustodianStatus | None, no
         },
         operator_recovery=_recovery(described) if described.HasField("operator_recovery") else None,
         ledger_warnings=tuple(each[:512] for each in described.ledger_warnings[:8]),
-        ends=tuple(
-            CalendarEntry(each.at, each.kind[:16], each.what[:200], each.then[:200], each.remedy[:200])
-            for each in described.ends[:256]
-        ),
+        ends=tuple(map(CalendarEntry.read, described.ends[:256])),
         refuses_workers=described.refuses_workers[:512],
         quarantines=described.quarantines,
     )

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.admin.status.calendar import CalendarEntry, icalendar, in_order
+from keyquorum.admin.status.calendar import icalendar
 from keyquorum.cli.ui import output
+from keyquorum_runtime.outlook.calendar import CalendarEntry, in_order
 from keyquorum_runtime.timestamps import moment, span
 
 if TYPE_CHECKING:
@@ -26,14 +27,14 @@ def calendar(
 ) -> None:
     """List everything that ends, the earliest first.
 
-    The list has the roster, certificates, the custodians' documents, grace periods, collateral, and each key's next
-    rotation and erasure. For an owner, it also has the grants and services that the coordinator lists.
+    The list has the roster, certificates, documents, grace periods, collateral, each key's next rotation and erasure,
+    grants and services. An owner sees its own grants and services, and an operator sees all.
     """
     if ics and as_json:
         raise typer.BadParameter("choose either --ics or --json")
     with output.client_of(profile, passphrase_file) as client:
         status, cluster = client.status(), client.profile.cluster
-        own = [] if client.profile.owner is None else list(_of_owner(client))
+        own = [] if status.verified or client.profile.owner is None else list(_of_owner(client))
     entries = in_order([*status.calendar, *own])
     for silent in (
         each for each in status.custodians if not each.described_at or (status.verified and not each.verified)
@@ -52,6 +53,7 @@ def calendar(
 
 
 def _of_owner(client: Client) -> Iterator[CalendarEntry]:
+    """With a roster that names no oldest release, the status has no grants and services."""
     for record in client.grants():
         if record.state in ("active", "pending"):
             what = f"grant {record.id} of {record.owner}/{record.name} to {record.grant.to}"
@@ -59,5 +61,5 @@ def _of_owner(client: Client) -> Iterator[CalendarEntry]:
             yield CalendarEntry(record.grant.not_after, "grant", what, "its jobs cannot open the data", remedy)
     for service in client.services():
         if service.state in ("active", "pending"):
-            remedy = "Create it again with `keyquorum service create`."
+            remedy = "Run `keyquorum service update DIR --until 90d`."
             yield CalendarEntry(service.not_after, "service", f"service {service.name}", "its agents stop it", remedy)

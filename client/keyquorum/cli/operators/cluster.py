@@ -28,15 +28,18 @@ def status(
     max_skew: Annotated[
         float, typer.Option(min=1, max=3600, help="Warn about clocks that are off by more than this many seconds.")
     ] = 5.0,
+    everything: Annotated[
+        bool, typer.Option("--all", help="List each key, classification, data set, grant and service.")
+    ] = False,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Show the health of jurisdictions, custodians and keys.
+    """Show what works now, how many losses it survives, and when it stops.
 
-    For each key, the status says how many more custodians it can lose. Custodians sign their health and their keys.
-    What is only the coordinator's word is marked with *. Exit status 1 if a key has no quorum or takes no new work,
-    or if workers can get no keys.
+    Custodians judge each key, classification, stored data set, grant and service, and sign their answers. Nothing is
+    released for this. What is only the coordinator's word is marked with *. Exit status 1 if something cannot be
+    released.
     """
     if watch and not as_json and not sys.stdout.isatty():
         raise typer.BadParameter("--watch needs a terminal; use --watch --json to write to a file or pipe")
@@ -52,7 +55,7 @@ def status(
     if as_json and not watch:
         output.emit(found.as_dict())
     elif not as_json:
-        _print(found)
+        _print(found, everything=everything)
     if not found.healthy:
         raise typer.Exit(1)
 
@@ -105,9 +108,9 @@ def _draw(look: Look, every: float) -> None:
             live.update(shown, refresh=True)
 
 
-def _print(found: ClusterStatus) -> None:
+def _print(found: ClusterStatus, *, everything: bool) -> None:
     from rich.console import Console
 
     from keyquorum.cli.ui.cluster import view
 
-    Console(width=None if sys.stdout.isatty() else 140).print(view(found))
+    Console(width=None if sys.stdout.isatty() else 140).print(view(found, everything=everything))

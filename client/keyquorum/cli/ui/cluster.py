@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import groupby
 
 from rich import box
 from rich.console import Group, RenderableType
@@ -12,21 +13,29 @@ from rich.text import Text
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum_core.errors import KeyquorumError, printable
+from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.timestamps import span, utc
 
 __all__ = ["away", "view"]
 
 _ROWS = 100
-_SIGNED = "Custodians have just signed their states and keys. * The coordinator's word, or that of no quorum."
+_PLURALS = {
+    "key": "keys",
+    "classification": "classifications",
+    "data": "data sets",
+    "grant": "grants",
+    "service": "services",
+}
+_SIGNED = "Custodians have just signed their states, keys and verdicts. * The coordinator's word, or that of no quorum."
 _SOURCES = (
     "This command verified the certificates behind committees, quorum rules and losses. The coordinator reported"
     " everything else; it is not verified."
 )
 
 
-def view(status: ClusterStatus) -> RenderableType:
-    """The complete status."""
-    return Group(*_parts(status))
+def view(status: ClusterStatus, *, everything: bool = False) -> RenderableType:
+    """The complete status. With ``everything``, each prospect has a row of its own."""
+    return Group(*_parts(status, everything=everything))
 
 
 def away(status: ClusterStatus, error: KeyquorumError, since: int) -> RenderableType:
@@ -35,12 +44,8 @@ def away(status: ClusterStatus, error: KeyquorumError, since: int) -> Renderable
     return Group(news, Text("trying again; this is the last known status:", style="red"), *_parts(status))
 
 
-def _parts(status: ClusterStatus) -> Iterator[RenderableType]:
-    state = Text("every key has a quorum", style="green") if status.healthy else Text("NO QUORUM", style="bold red")
-    if not status.healthy and status.quorum_reachable and all(map(_has_quorum, status.keys)):
-        state = Text("A KEY TAKES NO NEW WORK", style="bold red")
-    if status.ledger.state in ("behind", "forked"):
-        state = Text(f"LEDGER {status.ledger.state.upper()}", style="bold red")
+def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[RenderableType]:
+    state = Text(status.headline, style="green" if status.healthy else "bold red")
     yield Text.assemble(f"{utc(status.now)} UTC · ", state, f" · coordinator {printable(status.version)}")
     roster, ledger = status.roster, status.ledger
     vouched = f"cosigned {span(status.now - ledger.witnessed_at)} ago" if ledger.witnessed_at else "not cosigned"
@@ -63,6 +68,12 @@ def _parts(status: ClusterStatus) -> Iterator[RenderableType]:
     )
     if len(status.keys) > _ROWS:
         yield Text(f"{len(status.keys) - _ROWS} more epochs, which can lose at least as many: see --json", style="dim")
+    if status.prospects and everything:
+        yield _table(("would it work?", "now", "can lose", "stops (UTC), or why not"), map(_prospect, status.prospects))
+    elif status.prospects:
+        kinds = groupby(status.prospects, lambda each: each.kind)
+        summary = [_prospects(kind, list(alike), status.now) for kind, alike in kinds]
+        yield _table(("would it work?", "now", "can lose", "the first stops"), summary)
     if status.ceremonies:
         rows = [
             (
@@ -89,8 +100,22 @@ def _parts(status: ClusterStatus) -> Iterator[RenderableType]:
     yield Text(_SIGNED if status.verified else _SOURCES, style="dim")
 
 
-def _has_quorum(key: KeyHealth) -> bool:
-    return not key.active or key.canary or (key.survival is not None and key.survival.quorum)
+def _prospects(kind: str, prospects: Sequence[Prospect], now: int) -> Sequence[Text]:
+    """One row for all of a kind. The findings name those that need attention."""
+    working = [each for each in prospects if each.works]
+    failing = any(each.state in ("fails", "unknown") for each in prospects)
+    count = Text(f"{len(working)} of {len(prospects)}", style="bold red" if failing else "green")
+    if not working:
+        return Text(_PLURALS[kind]), count, Text("-"), Text("-")
+    losses, first = min(each.losses for each in working), min(working, key=lambda each: each.stops_at)
+    stops = f"in {span(first.stops_at - now)}, on {utc(first.stops_at)[:10]}: {printable(first.stops_because)}"
+    return Text(_PLURALS[kind]), count, Text(_any(losses), style="green" if losses else "yellow"), Text(stops)
+
+
+def _prospect(each: Prospect) -> Sequence[Text]:
+    state = Text(each.state, style={"works": "green", "ended": "dim"}.get(each.state, "bold red"))
+    stops = f"{utc(each.stops_at)[:16]}: {each.stops_because}" if each.works else each.cause
+    return Text(printable(each.label)), state, Text(_any(each.losses) if each.works else "-"), Text(printable(stops))
 
 
 def _shown(keys: Sequence[KeyHealth]) -> Sequence[KeyHealth]:

@@ -127,9 +127,10 @@ class Grants:
         digests = manifest.options.data_sets
         if not digests:
             return []
-        return await self._database.read(lambda session: [self._input(session, manifest, each) for each in digests])
+        return await self._database.read(lambda session: [self.input(session, manifest, each) for each in digests])
 
-    def _input(self, session: Session, manifest: Manifest, digest: str) -> pb.DataInput:
+    def input(self, session: Session, manifest: Manifest, digest: str) -> pb.DataInput:
+        """One of :meth:`inputs`, inside the caller's transaction."""
         stored = session.scalar(select(DataSetRow.header).filter_by(digest=digest, complete=True))
         if stored is None:
             path = next(mount for mount, each in manifest.options.data.items() if each == digest)

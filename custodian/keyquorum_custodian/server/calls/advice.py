@@ -19,19 +19,25 @@ from keyquorum_core.policy.foresight import require_possible
 from keyquorum_core.release.key_request import open_owned, peek_request
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.offload import Work
+from keyquorum_custodian.outlook.stored import read_stored
+from keyquorum_custodian.outlook.verdicts import Verdicts
 from keyquorum_protos.v1 import advice_pb2 as pb
 from keyquorum_protos.v1 import advice_pb2_grpc as rpc
+from keyquorum_protos.v1.outlook_pb2 import ShowSubjectsRequest, ShowSubjectsResponse
+from keyquorum_runtime.outlook.subjects import HANDLE, split_handles
 from keyquorum_runtime.rpc.errors import to_status
 
 __all__ = ["AdviceService"]
 
+_MAX_SHOWN = 100
 _Context = Any
 
 
 class AdviceService(rpc.PolicyAdviceServicer):
     """``work`` runs the slow steps, so that releases do not wait."""
 
-    def __init__(self, node: Node, work: Work) -> None:
+    def __init__(self, node: Node, work: Work, verdicts: Verdicts) -> None:
+        self._verdicts = verdicts
         self._node = node
         self._work = work
 
@@ -58,6 +64,15 @@ class AdviceService(rpc.PolicyAdviceServicer):
         engine, _ = self._node.policy.in_force()
         names = known_classifications(engine.policies)
         return pb.ListClassificationsResponse(names=sorted(names or ()), unlimited=names is None)
+
+    async def ShowSubjects(self, request: ShowSubjectsRequest, context: _Context) -> ShowSubjectsResponse:
+        within(len(request.documents), "number of subjects", 0, _MAX_SHOWN)
+        handles, read = split_handles(request.handles), {}
+        for each in request.documents:
+            within(len(each.handle), "length of a handle", HANDLE, HANDLE)
+            read[each.handle] = await self._work(read_stored, each)  # one at a time, so that ceremonies need not wait
+        self._verdicts.keep(read)
+        return ShowSubjectsResponse(missing=b"".join(self._verdicts.missing(handles)[:_MAX_SHOWN]))
 
 
 def _read(envelope: bytes, owner: PublicIdentity, headers: Sequence[bytes]) -> tuple[Manifest, list[DataSetHeader]]:

@@ -17,7 +17,7 @@ from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__
 from keyquorum_custodian.keys.certificates import Certificates
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.server.calls import outlook
+from keyquorum_custodian.outlook import ends as outlook
 from keyquorum_custodian.server.calls.operator_recovery import state_message
 from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
 from keyquorum_protos.v1 import custodian_pb2 as pb

@@ -12,11 +12,13 @@ from keyquorum_core.ledger.merkle import MAX_SIZE
 from keyquorum_core.ledger.segments import Segment
 from keyquorum_custodian.ledger.copies import FILE, MAX_LEAVES, LeafCopies
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.outlook.verdicts import Verdicts
 from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_protos.v1 import ledger_copies_pb2_grpc as rpc
 from keyquorum_protos.v1.changes_pb2 import Question
+from keyquorum_runtime.outlook.subjects import split_handles
 from keyquorum_runtime.rpc.changes import read_question
 
 __all__ = ["LedgerCopiesService"]
@@ -27,7 +29,8 @@ _Context = Any
 class LedgerCopiesService(rpc.LedgerCopiesServicer):
     """The calls of coordinators. The witness is used in this thread, and the file with the copies in others."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, verdicts: Verdicts) -> None:
+        self._verdicts = verdicts
         self._witness = node.witness
         self._node = node
         self._description = Description(node)
@@ -73,11 +76,15 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
 
     async def State(self, request: Question, context: _Context) -> pb.SignedStatement:
         question, attachments = read_question(request), []
+        outlook = await self._verdicts.outlook(split_handles(request.handles)) if question.outlook else b""
         statement = state(self._node, question)
         if question.status:
             described, digest, listed = self._description.attachments()
             statement = replace(statement, description=hashlib.sha256(described).hexdigest(), epochs=digest)
             attachments = [described] if digest in question.known_lists else [described, listed]
+        if outlook:
+            statement = replace(statement, outlook=hashlib.sha256(outlook).hexdigest())
+            attachments.append(outlook)
         signed = await asyncio.to_thread(statement.sign, self._node.keystore.identity())
         return pb.SignedStatement(statement=signed, attachments=attachments)
 

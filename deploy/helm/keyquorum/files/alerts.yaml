@@ -84,11 +84,25 @@ groups:
           summary: The vendors' collateral needs attention. Run keyquorum cluster status.
           manual: docs/collateral.md
       - alert: KeyquorumCoordinatorCertificateExpires
-        expr: keyquorum_coordinator_certificate_expires - time() < 21 * 86400
+        expr: keyquorum_coordinator_calendar_due{kind=~"roster|certificate"} > 0
         labels: {severity: warning}
         annotations:
-          summary: Less than three weeks are left for {{ $labels.certificate }}.
+          summary: It is time to renew {{ $labels.what }}.
           manual: docs/certificates.md
+      - alert: KeyquorumSomethingEnds
+        expr: keyquorum_coordinator_calendar_due{kind=~"document|grace|ledger|service"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The end of {{ $labels.what }} is near. Run keyquorum cluster calendar.
+          manual: docs/status.md#the-calendar
+      - alert: KeyquorumSomethingCannotBeReleased
+        expr: keyquorum_coordinator_prospects{kind=~"key|data|grant|service", state=~"fails|unknown"} > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Something of the kind {{ $labels.kind }} cannot be released. Run keyquorum cluster status.
+          manual: docs/status.md
   - name: keyquorum-custodian
     rules:
       - alert: KeyquorumLedgerAlarm
@@ -167,16 +181,16 @@ groups:
           summary: The custodian refuses a file in its folder. Run keyquorum-custodian status.
           manual: docs/acceptance.md
       - alert: KeyquorumDocumentExpires
-        expr: (keyquorum_custodian_bulletin_expires > 0) - time() < 14 * 86400
+        expr: keyquorum_custodian_calendar_due{kind=~"document|grace"} > 0
         labels: {severity: warning}
         annotations:
-          summary: Less than two weeks are left for {{ $labels.kind }}.
+          summary: The end of {{ $labels.what }} is near.
           manual: docs/acceptance.md
       - alert: KeyquorumCustodianCertificateExpires
-        expr: keyquorum_custodian_certificate_expires - time() < 21 * 86400
+        expr: keyquorum_custodian_calendar_due{kind=~"roster|certificate"} > 0
         labels: {severity: warning}
         annotations:
-          summary: Less than three weeks are left for {{ $labels.certificate }}.
+          summary: It is time to renew {{ $labels.what }}.
           manual: docs/certificates.md
   - name: keyquorum-admission
     rules:

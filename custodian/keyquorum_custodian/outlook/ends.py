@@ -8,6 +8,7 @@ from typing import Final
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_custodian.node import Node
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
@@ -21,12 +22,13 @@ _CONSEQUENCES: Final = {
     "revocations": _NOTHING,
     "export-list": "nothing is released if the policy reads this list",
     "sanctions-list": "nothing is released if the policy reads this list",
+    ADMITTED.name: "owners who joined with `keyquorum join` get nothing",
     REFERENCE_VALUES.name: _NO_WORKERS,
     INVENTORY.name: _NO_WORKERS,
     "issuers": "workloads get no keys",
 }
 _RENEW: Final = "Operators renew it with `keyquorum cluster apply`, or with `keyquorum bulletin renew`."
-_UPGRADE: Final = "Upgrade these machines, or give the reference values a later `until`."
+_UPGRADE: Final = "Upgrade these machines, or sign reference values with a later `until`: `keyquorum cluster apply`."
 
 
 def obstacle(node: Node) -> str:
@@ -60,9 +62,15 @@ def ends(node: Node) -> list[pb.End]:
 
 def _ends(node: Node) -> Iterator[pb.End]:
     for kind, accepted, _ in node.bulletins.states():
-        if accepted is not None and kind in _CONSEQUENCES:
+        if accepted is not None:
             what = f"{kind.replace('-', ' ')}, version {accepted.version}"
-            yield pb.End(kind="document", what=what, at=accepted.expires_at, then=_CONSEQUENCES[kind], remedy=_RENEW)
+            yield pb.End(
+                kind="document",
+                what=what,
+                at=accepted.expires_at,
+                then=_CONSEQUENCES.get(kind, "requests that need it are refused"),
+                remedy=_RENEW,
+            )
     reference = node.bulletins.accepted(REFERENCE_VALUES)
     for what, until in () if reference is None else reference.value.grace_periods:
         then = "workers that still need it lose their leases, and get no keys"

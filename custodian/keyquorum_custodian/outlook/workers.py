@@ -1,0 +1,163 @@
+"""The workers that this custodian's documents would accept: a machine of the inventory with an accepted image.
+
+There is no evidence here. So what only evidence shows, such as firmware levels, counts in a worker's favour.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from keyquorum_core.attestation.inventory import INVENTORY, HardwareId, Machine
+from keyquorum_core.attestation.reference import REFERENCE_VALUES, AcceptedImage, ReferenceValues
+from keyquorum_core.attestation.roles import AGENT, WORKER
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.evidence_types import EVIDENCE_TYPES
+from keyquorum_core.policy.facts import NEVER_INSPECTED, WorkerFacts
+from keyquorum_custodian.node import Node
+from keyquorum_runtime.timestamps import moment
+
+__all__ = ["Candidate", "Wanted", "Workers"]
+
+_OF_THE_MACHINE: Final = frozenset({"region", "provider", "model", "inspected_by", "inspection_age_days"})
+_GPU: Final = EVIDENCE_TYPES["nvidia-gpu"].hardware
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """What a subject asks of a worker. ``regions`` and ``images`` have lists that must each allow it, unless empty."""
+
+    role: str | None = None
+    regions: Sequence[Collection[str]] = ()
+    images: Sequence[Collection[str]] = ()
+    evidence_types: Collection[str] = ()
+    machines: Sequence[Mapping[str, str]] = ()
+    """The registers that a service names."""
+
+
+@dataclass(frozen=True, slots=True)
+class Candidate:
+    """A kind of machine with an image."""
+
+    machine: Machine
+    image: AcceptedImage
+
+    def facts(self, now: int) -> WorkerFacts:
+        """Only the attributes in :attr:`Workers.known` have their true values."""
+        machine, inspection = self.machine, self.machine.inspection
+        return WorkerFacts(
+            hardware="",
+            region=machine.region,
+            provider=machine.provider,
+            evidence=(),
+            model=machine.model,
+            images=(self.image.name,) if self.image.name else (),
+            inspected_by="" if inspection is None else inspection.by,
+            inspection_age_days=NEVER_INSPECTED if inspection is None else inspection.age_days(now),
+        )
+
+
+class Workers:
+    """The candidates under the present documents, revocations and quarantine. Raises as :meth:`Bulletins.get`."""
+
+    def __init__(self, node: Node) -> None:
+        self._clock = node.clock
+        self._revocations = node.withdrawn.current()
+        self._references = [node.bulletins.get(REFERENCE_VALUES).value]
+        listed = node.bulletins.get(INVENTORY).value.machines
+        # A change that waits for a review already restricts.
+        if (values := node.bulletins.upcoming(REFERENCE_VALUES)) is not None:
+            self._references.append(values.value)
+        if (inventory := node.bulletins.upcoming(INVENTORY)) is not None:
+            later = {hardware: _kind_of(each) for hardware, each in inventory.value.machines.items()}
+            listed = {hardware: each for hardware, each in listed.items() if later.get(hardware) == _kind_of(each)}
+        self._images = _common_images(self._references)
+        self._machines: dict[tuple[Machine, str], KeyquorumError | None] = {}
+        """Each kind of machine and hardware, with the reason why none of them gets keys."""
+        for hardware, machine in listed.items():
+            where = replace(machine, name="", owner=""), hardware.kind
+            if hardware.kind not in _GPU and (where not in self._machines or self._machines[where] is not None):
+                self._machines[where] = self._refusal(node, hardware)
+        one_type = len({each.type for each in self._images}) == 1
+        self.known = _OF_THE_MACHINE | {"images"} if one_type else _OF_THE_MACHINE
+        """The attributes of a worker that follow from a candidate. With several types, it could have several images."""
+        self.role_of_jobs = WORKER if any(each.has_role(WORKER) for each in self._images) else None
+        """None in a cluster that runs only services."""
+
+    def _refusal(self, node: Node, hardware: HardwareId) -> KeyquorumError | None:
+        try:
+            node.quarantine.require_hardware([hardware])
+            self._revocations.require_standing("hardware", str(hardware))
+        except KeyquorumError as error:
+            return error.with_traceback(None)
+        return None
+
+    def candidates(self, wanted: Wanted) -> Iterator[Candidate]:
+        """At least one candidate; those whose image lasts longest come first. Raises :class:`RefusedError`."""
+        for reference in self._references:
+            for kind in wanted.evidence_types:
+                reference.section(kind)
+        images = self._usable(wanted)
+        near = {
+            where: refusal
+            for where, refusal in self._machines.items()
+            if all(where[0].region in each for each in wanted.regions if each)
+            if any(_runs_on(image, where[1]) for image in images)
+        }
+        if not near:
+            step = "Operators add a machine to the inventory, or the owner allows another region."
+            raise RefusedError(Reason.REGION, "the inventory has no machine in its regions", next_step=step)
+        if all(refusals := list(near.values())) and (first := refusals[0]) is not None:
+            message = f"every machine for it is revoked or in quarantine: {first.message}"
+            raise RefusedError(first.reason, message, next_step=first.next_step, details={"target": "hardware"})
+        for image in images:
+            for (machine, kind), refusal in near.items():
+                if refusal is None and _runs_on(image, kind):
+                    yield Candidate(machine, image)
+
+    def _usable(self, wanted: Wanted) -> list[AcceptedImage]:
+        fitting = [
+            each
+            for each in self._images
+            if wanted.role is None or each.has_role(wanted.role)
+            if all(each.name in names for names in wanted.images if names)
+            if not wanted.machines or any(_is_named(each, registers) for registers in wanted.machines)
+            if self._revocations.find("measurement", f"{each.type}:{each.measurement}") is None
+        ]
+        fitting.sort(key=lambda each: -each.ends_at)
+        now = self._clock()
+        if usable := [each for each in fitting if now < each.ends_at]:
+            return usable
+        message = f"no accepted image may run it as {'an agent' if wanted.role == AGENT else 'a job'}"
+        if fitting:
+            message = f"the grace period of its last image, {fitting[0].name}, ended on {moment(fitting[0].ends_at)}"
+        step = "Operators accept its image in the reference values, or the owner names an accepted one."
+        raise RefusedError(Reason.MEASUREMENT, message, next_step=step)
+
+
+def _kind_of(machine: Machine) -> Machine:
+    return replace(machine, inspection=None)
+
+
+def _common_images(references: Sequence[ReferenceValues]) -> list[AcceptedImage]:
+    """The images that all these reference values accept, each until its first end."""
+    ends = [{replace(each, ends_at=0): each.ends_at for each in one.accepted_images()} for one in references]
+    return [
+        replace(image, ends_at=min(each[image] for each in ends))
+        for image in ends[0]
+        if all(image in each for each in ends)
+    ]
+
+
+def _runs_on(image: AcceptedImage, hardware: str) -> bool:
+    """A cloud's type of evidence brings no hardware of its own."""
+    own = EVIDENCE_TYPES[image.type].hardware
+    return not own or hardware in own
+
+
+def _is_named(image: AcceptedImage, registers: Mapping[str, str]) -> bool:
+    """Whether a machine with this image could have these registers."""
+    values = {"image": image.name, "measurement": image.measurement, "mrtd": image.measurement}
+    own = {name.partition(".")[2]: value for name, value in registers.items() if name.partition(".")[0] == image.type}
+    return bool(own) and all(values[name] == value for name, value in own.items() if values.get(name))

@@ -1,0 +1,432 @@
+"""Combines the custodians' verdicts: would a quorum release this now, after how many losses, and until when?
+
+The rules are in docs/spec/outlook.md. The caller must have verified the statements that name the outlooks.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, fields
+from functools import cache
+from itertools import combinations
+from typing import Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.quorum import Quorum
+from keyquorum_core.release.answers import by_custodian
+from keyquorum_core.survival import survival
+from keyquorum_protos.v1 import outlook_pb2 as pb
+from keyquorum_runtime.outlook.calendar import CalendarEntry
+from keyquorum_runtime.outlook.subjects import ANY, ANY_KEY, KINDS, MAX_SUBJECTS, classification
+from keyquorum_runtime.timestamps import LAST_SECOND
+
+__all__ = ["STATES", "Circumstances", "Outlook", "Outlooks", "Prospect", "ServedEpoch", "Verdict", "own_ends"]
+
+STATES: Final = ("works", "fails", "ended", "unknown")
+_NOUNS: Final = {"data": "data set"}
+_ANY_CLASSIFICATION: Final = classification(ANY)
+_UNDECIDED: Final = "too few custodians or witnesses vouch for the ledger"
+_BRING_BACK: Final = "Bring the missing custodians or witnesses back."
+
+
+@dataclass(frozen=True, slots=True)
+class Prospect:
+    """Whether a key, classification, stored data set, grant or service would be released now.
+
+    ``kind`` is ``key``, ``classification``, ``data``, ``grant`` or ``service``. A grant has the ``name``, key and epoch
+    of its data set. Times are unix seconds, and 0 for none.
+    """
+
+    kind: str
+    id: str
+    owner: str
+    name: str
+    grantee: str
+    key_id: str
+    epoch: int
+    not_after: int
+    """Its own end."""
+    classification: str
+    export_control: str
+    regions: tuple[str, ...]
+    images: tuple[str, ...]
+    """The only images that may get it. Empty if it names none."""
+    data: tuple[str, ...]
+    """The digests of the data sets that it opens."""
+    epochs: tuple[int, ...]
+    """All epochs of its key that it needs."""
+    state: str
+    """``works``, ``fails``, ``ended`` (on purpose: it is revoked, or has no runs left) or ``unknown``."""
+    losses: int
+    """How many more custodians it can lose, whichever they are. -1 unless it works."""
+    jurisdiction_losses: int
+    serving: tuple[str, ...]
+    refusals: Mapping[str, str]
+    """Why each other custodian would not release it."""
+    cause: str
+    """Why it does not work, or why some custodians would not release it. Empty if all would."""
+    next_step: str
+    stops_at: int
+    """When it stops working if no one acts."""
+    stops_because: str
+
+    @property
+    def works(self) -> bool:
+        """Whether a quorum would release it now."""
+        return self.state == "works"
+
+    @property
+    def label(self) -> str:
+        """Its name in a sentence, such as ``service alice/model``."""
+        if self.kind == "grant":
+            return f"grant {self.id[:8]} of {self.owner}/{self.name} to {self.grantee}"
+        return f"{_NOUNS.get(self.kind, self.kind)} {f'{self.owner}/' if self.owner else ''}{self.name}"
+
+    def as_dict(self) -> dict[str, object]:
+        """The same data as a dictionary for JSON."""
+        return {name: getattr(self, name) for name in _MEMBERS} | {"refusals": dict(self.refusals)}
+
+
+_MEMBERS: Final = tuple(each.name for each in fields(Prospect))
+
+
+def own_ends(prospects: Iterable[Prospect]) -> Iterator[CalendarEntry]:
+    """The own ends of the grants and services that no one has ended."""
+    for each in prospects:
+        if each.state == "ended":
+            continue
+        if each.kind == "grant":
+            remedy = f"{each.owner} runs `keyquorum grant create {each.name} --to {each.grantee}` with the same limits."
+            yield CalendarEntry(each.not_after, "grant", each.label, "its jobs cannot open the data", remedy)
+        elif each.kind == "service":
+            remedy = f"{each.owner} runs `keyquorum service update DIR --until 90d`."
+            yield CalendarEntry(each.not_after, "service", each.label, "its agents stop it", remedy)
+
+
+class Verdict(NamedTuple):
+    """One custodian's word about one subject. ``refusal`` is empty if it would release."""
+
+    refusal: str
+    next_step: str = ""
+    intended: bool = False
+    until: int = 0
+    end: str = ""
+
+    @staticmethod
+    def of_coordinator(refusal: str, ends: Iterable[CalendarEntry]) -> Verdict:
+        """From the reason why the coordinator's policy admits nothing, and from the coordinator's own ends."""
+        if refusal:
+            return Verdict(f"the coordinator admits nothing: {refusal[:300]}", "See `keyquorum cluster calendar`.")
+        until, end = min(((each.at, f"{each.what} ends") for each in ends if each.kind == "document"), default=(0, ""))
+        return Verdict("", until=until, end=end)
+
+
+_PENDING: Final = Verdict("it has not judged it yet", "Run `keyquorum cluster status` again in a minute.")
+_UNREAD: Final = Verdict("it was shown no valid documents for it", "Tell the coordinator's admin.")
+_UNNAMED: Final = Verdict("POLICY: its policy does not name it", "Give all custodians the same classifications.")
+
+
+@dataclass(frozen=True, slots=True)
+class Outlook:
+    """One custodian's answer: by subject, the encoded needs and the verdict."""
+
+    said: Mapping[bytes, tuple[bytes, Verdict]]
+    pending: int
+
+    @staticmethod
+    def parse(data: bytes) -> Outlook:
+        """Raises :class:`MalformedError`."""
+        try:
+            message = pb.Outlook.FromString(data)
+            if max(map(len, (message.subjects, message.needs, message.verdicts))) > 2 * MAX_SUBJECTS:
+                raise MalformedError(Reason.TOO_LARGE, "the outlook is too long")
+            needs, verdicts = list(message.needs), [_verdict(each) for each in message.verdicts]
+            rows = zip(message.subjects, message.needs_of, message.verdict_of, strict=True)
+            return Outlook({subject: (needs[n], verdicts[v]) for subject, n, v in rows}, message.pending)
+        except (DecodeError, IndexError, ValueError):
+            raise MalformedError(Reason.MALFORMED, "the outlook cannot be read") from None
+
+
+def _verdict(said: pb.Verdict) -> Verdict:
+    refusal = f"{said.reason[:40]}: {said.message[:300]}" if said.reason else ""
+    return Verdict(refusal, said.next_step[:300], said.intended, min(said.until, LAST_SECOND), said.end[:200])
+
+
+@dataclass(frozen=True, slots=True)
+class ServedEpoch:
+    """An epoch's rule, and why each custodian of it that does not serve it is ``lacking``."""
+
+    quorum: Quorum
+    lacking: Mapping[str, str] = field(hash=False)
+    active: bool
+    canary: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Circumstances:
+    """What the verdicts do not say.
+
+    ``absent`` has the custodians that do not serve, each with the reason. ``witnesses`` are the independent ones that
+    cosign. ``admission`` is the coordinator's own verdict on every new job and key request.
+    """
+
+    epochs: Mapping[tuple[str, int], ServedEpoch]
+    absent: Mapping[str, str]
+    witnesses: Collection[str] = ()
+    admission: Verdict = field(default=Verdict(""))
+
+
+class _Result(NamedTuple):
+    """The last members of a :class:`Prospect`."""
+
+    state: str
+    losses: int
+    jurisdiction_losses: int
+    serving: tuple[str, ...]
+    refusals: Mapping[str, str]
+    cause: str
+    next_step: str
+    stops_at: int
+    stops_because: str
+
+
+class Outlooks:
+    """The outlooks that these statements name. ``claimed`` are the stored subjects that the coordinator lists."""
+
+    def __init__(
+        self, roster: Roster, statements: Statements, attachments: Mapping[str, bytes], claimed: Iterable[bytes]
+    ) -> None:
+        self._roster, self._quorum, self._statements = roster, roster.quorum_of(), statements
+        self._claimed = [each for each, _ in zip(claimed, range(MAX_SUBJECTS), strict=False)]
+        self._problems = dict(statements.problems)
+        self._outlooks: dict[str, Outlook] = {}
+        parse = cache(Outlook.parse)
+        for name, statement in statements.current.items():
+            data = attachments.get(statement.outlook, b"")
+            try:
+                # The coordinator carries the attachment, and the signature covers only its digest.
+                if hashlib.sha256(data).hexdigest() != statement.outlook:
+                    raise MalformedError(Reason.DIGEST, "its verdicts are missing")
+                self._outlooks[name] = parse(data)
+            except MalformedError as error:
+                self._problems[name] = error.message
+
+    @property
+    def pending(self) -> int:
+        """How many verdicts the custodians still owe. Another question may get them."""
+        return sum(each.pending for each in self._outlooks.values())
+
+    def undecided_ends(self, witnesses: Collection[str]) -> dict[str, int]:
+        """When each custodian stops, because those who answer cannot decide. Empty if they can."""
+        if self._decides([*self._statements.valid, *witnesses]):
+            return {}
+        return {name: each.decided_at + each.max_decision_age + 1 for name, each in self._statements.current.items()}
+
+    def _decides(self, voters: Iterable[str]) -> bool:
+        trust = self._roster.log_trust()
+        return trust is not None and trust.decides(voters)
+
+    def prospects(self, given: Circumstances) -> tuple[Prospect, ...]:
+        """The prospects of all keys for new jobs, and of all classifications and stored subjects."""
+        undecided, ids = self.undecided_ends(given.witnesses), self._quorum.ids
+        active = {key_id: epoch for (key_id, epoch), each in sorted(given.epochs.items()) if each.active}
+        combine = cache(_Combination(self._quorum, given, undecided, self._decided_losses(given)).of)
+        outlooks = [None if name in given.absent else self._outlooks.get(name) for name in ids]
+        saying = [{} if each is None else each.said for each in outlooks]
+        silent = [
+            (None, Verdict(given.absent.get(name) or self._problems.get(name, "no statement"), _BRING_BACK))
+            if each is None
+            else (None, _PENDING if each.pending else _UNREAD)
+            for name, each in zip(ids, outlooks, strict=True)
+        ]
+        unnamed = [
+            otherwise if each is None else each.said.get(_ANY_CLASSIFICATION, (None, _UNNAMED))
+            for each, otherwise in zip(outlooks, silent, strict=True)
+        ]
+        agreed, found = cache(self._agreed), []
+        for encoded, subject in self._subjects(given, active):
+            kind, key_id = subject.kind, subject.key_id
+            defaults = unnamed if kind == "classification" else silent
+            needs, verdicts = agreed(tuple([each.get(encoded, no) for each, no in zip(saying, defaults, strict=True)]))
+            epochs = needs.epochs or ((subject.epoch,) if subject.epoch else ())
+            # A job under a grant uses the newest epoch, and must also open the data's.
+            newest = active.get(key_id, 0) if kind in ("key", "grant") and not needs.decrypts else None
+            epochs = tuple(sorted({*epochs, newest})) if newest else epochs
+            result = combine(kind, key_id, epochs, newest, needs.counts_runs, verdicts)
+            if (not_after := min(subject.not_after, LAST_SECOND)) and not_after <= result.stops_at:
+                result = result._replace(stops_at=not_after, stops_because=f"the {kind} ends")
+            labels = needs.classification, needs.export_control, needs.regions, needs.images, needs.data
+            names = subject.id[:64], subject.owner[:64], subject.name[:64], subject.grantee[:64], key_id[:64]
+            found.append(Prospect(kind, *names, subject.epoch, not_after, *labels, epochs, *result))
+        return tuple(sorted(found, key=lambda each: (KINDS.index(each.kind), each.owner, each.name, each.id)))
+
+    def _subjects(self, given: Circumstances, active: Mapping[str, int]) -> Iterator[tuple[bytes, pb.Subject]]:
+        for key_id, epoch in active.items():
+            if not given.epochs[key_id, epoch].canary:
+                yield ANY_KEY, pb.Subject(kind="key", id=key_id, name=key_id, key_id=key_id, epoch=epoch)
+        claimed = dict.fromkeys(self._claimed, True)
+        others = {each for outlook in self._outlooks.values() for each in outlook.said.keys() - claimed.keys()}
+        # The coordinator cannot hide what a quorum has judged, and one custodian cannot invent anything.
+        stated = {each: False for each in others if self._is_stated(each)}
+        for encoded, by_coordinator in (claimed | stated).items():
+            try:
+                subject = pb.Subject.FromString(encoded)
+            except DecodeError:
+                continue
+            if subject.kind in KINDS[2 if by_coordinator else 1 :]:
+                yield encoded, subject
+
+    def _is_stated(self, subject: bytes) -> bool:
+        return self._quorum.is_qualified([name for name, each in self._outlooks.items() if subject in each.said])
+
+    def _agreed(self, said: tuple[tuple[bytes | None, Verdict], ...]) -> tuple[_Needs, tuple[Verdict, ...]]:
+        """The needs that most custodians state. One that states others has judged other documents."""
+        counted = Counter(needs for needs, _ in said if needs is not None)
+        if len(counted) > 1:  # liars can be the most, but no quorum
+            for needs in counted:
+                names = [name for name, each in zip(self._quorum.ids, said, strict=True) if each[0] == needs]
+                counted[needs] += len(said) * self._quorum.is_qualified(names)
+        most = max(counted, key=counted.__getitem__, default=b"")
+        return _Needs.parse(most), tuple(verdict if needs in (most, None) else _UNREAD for needs, verdict in said)
+
+    def _decided_losses(self, given: Circumstances) -> Callable[[bool, int], int]:
+        """How many custodians, or jurisdictions, can be lost before the rest cannot decide. At most ``most``."""
+        voters = set(self._statements.valid)
+        places = {each.jurisdiction for each in self._quorum.committee}
+        by_place = [{each.id for each in self._quorum.committee if each.jurisdiction == place} for place in places]
+
+        @cache
+        def losses(of_jurisdictions: bool, most: int) -> int:
+            groups = by_place if of_jurisdictions else [{name} for name in voters]
+            for count in range(1, most + 1):
+                rests = (voters.difference(*lost) for lost in combinations(groups, count))
+                if not all(self._decides([*rest, *given.witnesses]) for rest in rests):
+                    return count - 1
+            return most
+
+        return losses
+
+
+class _Needs(NamedTuple):
+    classification: str = ""
+    export_control: str = ""
+    regions: tuple[str, ...] = ()
+    images: tuple[str, ...] = ()
+    data: tuple[str, ...] = ()
+    epochs: tuple[int, ...] = ()
+    counts_runs: bool = False
+    decrypts: bool = False
+
+    @staticmethod
+    def parse(data: bytes) -> _Needs:
+        try:
+            said = pb.Needs.FromString(data)
+        except DecodeError:
+            return _Needs()
+        regions, images, digests = (
+            tuple(x[:256] for x in each[:64]) for each in (said.regions, said.images, said.data)
+        )
+        labels = said.classification[:32], said.export_control[:64]
+        return _Needs(*labels, regions, images, digests, tuple(said.epochs[:16]), said.counts_runs, said.decrypts)
+
+
+class _Combination:
+    """Applies the quorum rules to the verdicts on one subject."""
+
+    def __init__(
+        self,
+        quorum: Quorum,
+        given: Circumstances,
+        undecided: Mapping[str, int],
+        decided_losses: Callable[[bool, int], int],
+    ) -> None:
+        self._quorum = quorum
+        self._given = given
+        self._undecided = undecided
+        self._decided_losses = decided_losses
+        self._survival = cache(survival)
+
+    def of(
+        self,
+        kind: str,
+        key_id: str,
+        epochs: tuple[int, ...],
+        newest: int | None,
+        counts_runs: bool,
+        verdicts: tuple[Verdict, ...],
+    ) -> _Result:
+        """``newest`` is the active epoch, or 0, if the subject needs new jobs. ``verdicts`` are in the rule's order."""
+        said = dict(zip(self._quorum.ids, verdicts, strict=True))
+        held = [found for each in epochs if (found := self._given.epochs.get((key_id, each))) is not None]
+        for epoch, served in zip(epochs, held, strict=False):
+            for name in [name for name, each in said.items() if not each.refusal]:
+                # Only the custodians of the epoch that the request names are asked, and can open its other epochs.
+                why = served.lacking.get(name, "") if name in served.quorum.ids else f"it is not in epoch {epoch}"
+                if why:
+                    said[name] = Verdict(why, "" if name in served.quorum.ids else _AGAIN.get(kind, ""))
+        rules = [each.quorum for each in held] or [self._quorum]
+        serving = tuple(name for name, each in said.items() if not each.refusal)
+        refusals = {name: each.refusal for name, each in said.items() if each.refusal}
+        steps = Counter(each.next_step for each in said.values() if each.refusal and each.next_step)
+        cause, next_step = by_custodian(refusals), max(steps, key=steps.__getitem__, default="")
+        state = self._state(said, rules)
+        obstacle = self._obstacle(kind, key_id, newest, counts_runs=counts_runs, unheld=len(held) < len(epochs))
+        if obstacle.refusal and state in ("works", "unknown"):
+            state, cause, next_step = "fails", obstacle.refusal, obstacle.next_step
+        if state != "works":
+            return _Result(state, -1, -1, serving, refusals, cause, next_step, 0, "")
+        survivals = [self._survival(each, serving) for each in rules]
+        losses, places = min(x.losses for x in survivals), min(x.jurisdiction_losses for x in survivals)
+        if counts_runs:
+            losses, places = self._decided_losses(False, losses), self._decided_losses(True, places)
+        stop = self._stop(kind, {name: said[name] for name in serving}, rules)
+        return _Result(state, losses, places, serving, refusals, cause, next_step, *stop)
+
+    def _state(self, said: Mapping[str, Verdict], rules: Sequence[Quorum]) -> str:
+        if _meets(rules, [name for name, each in said.items() if not each.refusal]):
+            return "works"
+        # A liar must not make a failure look intended.
+        if self._quorum.is_qualified([name for name, each in said.items() if each.refusal and each.intended]):
+            return "ended"
+        hopeful = [name for name, each in said.items() if not each.refusal or each == _PENDING]
+        return "unknown" if _meets(rules, hopeful) else "fails"
+
+    def _obstacle(self, kind: str, key_id: str, newest: int | None, *, counts_runs: bool, unheld: bool) -> Verdict:
+        """What stops a subject that a quorum would release."""
+        rotate = f"An operator runs `keyquorum key rotate {key_id} --fresh`."
+        if unheld:
+            return Verdict(f"no quorum is known to hold its epoch of key {key_id}")
+        if newest == 0:
+            return Verdict(f"key {key_id} has no active epoch", rotate)
+        if newest and self._given.epochs[key_id, newest].quorum != self._quorum:
+            return Verdict(f"key {key_id} takes no new jobs, because the custodians or their rule have changed", rotate)
+        if counts_runs and self._undecided:
+            return Verdict(f"a new run cannot be counted: {_UNDECIDED}", _BRING_BACK)
+        return Verdict("") if kind == "service" else self._given.admission
+
+    def _stop(self, kind: str, serving: Mapping[str, Verdict], rules: Sequence[Quorum]) -> tuple[int, str]:
+        """The first time at which those who still serve are no quorum."""
+        ends = {name: (each.until or LAST_SECOND, each.end) for name, each in serving.items()}
+        for name in ends.keys() & self._undecided.keys():
+            ends[name] = min(ends[name], (self._undecided[name], _UNDECIDED))
+        order = sorted(ends, key=ends.__getitem__)
+        found = next(ends[name] for at, name in enumerate(order) if not _meets(rules, order[at + 1 :]))
+        admission = self._given.admission
+        return min(found, (admission.until, admission.end)) if admission.until and kind != "service" else found
+
+
+_AGAIN: Final = {
+    "data": "Its owner runs `keyquorum data rewrap`.",
+    "grant": "The data's owner runs `keyquorum data rewrap`.",
+    "service": "Its owner runs `keyquorum data rewrap` for its data sets, and then `keyquorum service update DIR`.",
+}
+
+
+def _meets(rules: Iterable[Quorum], names: Collection[str]) -> bool:
+    return all(each.is_qualified(names) for each in rules)
