@@ -99,10 +99,20 @@ class Statements:
                 f"no quorum of custodians agrees on {what}",
                 expected=self._quorum.words(),
                 actual="; ".join(", ".join(names) for names in stating.values()) or "no statement",
-                next_step="Try again. `keyquorum cluster status` shows which custodians are missing.",
+                next_step=self._next_step(),
                 details=self.problems,
             )
         return found[0]
+
+    def _next_step(self) -> str:
+        """What helps if no quorum agrees."""
+        if self._quorum.is_qualified(self.current):
+            return "Try again in a moment: a change may be on its way. If this repeats, tell the operators."
+        if self.other_roster():
+            return "The custodians use another roster. Get it from an operator, and run `keyquorum roster follow`."
+        if self._quorum.is_qualified(self.valid):
+            return "Bring back the custodians or witnesses that do not cosign. `keyquorum cluster status` names them."
+        return "Try again. `keyquorum cluster status` shows which custodians are missing."
 
     def newest(self, topic: Topic) -> Stated:
         """The change that the next one must replace. Raises ``NO_QUORUM``."""

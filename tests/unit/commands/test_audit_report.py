@@ -203,7 +203,7 @@ def test_a_log_that_makes_up_its_time_is_shown_as_it_is(tmp_path: Path, capsys: 
     assert run(["audit", "report", *at.offline, "--out", str(tmp_path / "out")]) == 0
     assert "after the year 9999" in (tmp_path / "out/report.html").read_text()
     assert run(["ledger", "checkpoint", *at.offline]) == 0
-    assert "4611686018427387904" in capsys.readouterr().out
+    assert "after the year 9999" in capsys.readouterr().out
 
 
 def test_an_empty_log_has_an_empty_report(tmp_path: Path) -> None:
