@@ -16,7 +16,7 @@ __all__ = ["by_custodian", "details_for_people", "grouped"]
 _ROOM: Final = 560  # characters for all causes together: with the rest of an error, half a screen
 _MOST: Final = 4  # causes that get more than their reason code
 _REFUSAL: Final = re.compile(r"[A-Z][A-Z_]+: ")
-_VALUES: Final = re.compile(r"; (?:expected|got) ")
+_VALUES: Final = re.compile(r"(?=; (?:expected|got) )")
 
 
 def grouped(refusals: Mapping[str, str]) -> list[tuple[list[str], str]]:
@@ -26,13 +26,25 @@ def grouped(refusals: Mapping[str, str]) -> list[tuple[list[str], str]]:
         groups = _group(refusals, lambda name, text: _reason(text))
     largest = sorted(groups, key=len, reverse=True)[:_MOST]
     texts = [_text(names, refusals) if names in largest else _reason(refusals[names[0]]) for names in groups]
-    room = _ROOM
-    for left, index in enumerate(sorted(range(len(texts)), key=lambda each: len(texts[each]))):
-        share = room // (len(texts) - left)
-        if groups[index] in largest and len(texts[index]) > share:
-            texts[index] = texts[index][: share - 1] + "…"
-        room -= len(texts[index])
+    for index, room in enumerate(_shares(texts, _ROOM)):
+        if groups[index] in largest:
+            # A long list of expected values must not push out the value that came.
+            parts = _VALUES.split(texts[index], maxsplit=2)
+            texts[index] = "".join(map(_cut, parts, _shares(parts, room)))
     return list(zip(groups, texts, strict=True))
+
+
+def _shares(texts: list[str], room: int) -> list[int]:
+    """How many characters each text may have. What a short one does not need goes to the longer ones."""
+    shares = [0] * len(texts)
+    for done, index in enumerate(sorted(range(len(texts)), key=lambda each: len(texts[each]))):
+        shares[index] = min(len(texts[index]), room // (len(texts) - done))
+        room -= shares[index]
+    return shares
+
+
+def _cut(text: str, room: int) -> str:
+    return text if len(text) <= room else text[: max(0, room - 1)] + "…"
 
 
 def by_custodian(refusals: Mapping[str, str]) -> str:

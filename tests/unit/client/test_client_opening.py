@@ -145,7 +145,7 @@ async def test_three_down_of_five_is_a_clear_refusal_that_names_them(
             await client.submit(job_folder(tmp_path / "job"), key="demo")
     assert caught.value.reason is Reason.NO_QUORUM
     assert set(caught.value.details) == {"ch-1", "de-2", "is-1", "job"}
-    assert "de-2 could not be reached" in caught.value.message
+    assert "ch-1, de-2, is-1 (UNAVAILABLE: this custodian could not be reached)" in caught.value.message
 
 
 async def test_when_all_custodians_refuse_for_one_reason_that_is_the_reason(

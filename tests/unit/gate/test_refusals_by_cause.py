@@ -61,6 +61,11 @@ def test_custodians_with_one_cause_are_named_together_although_their_words_diffe
     )
 
 
+def test_a_long_list_of_expected_values_leaves_room_for_the_one_that_came() -> None:
+    said = by_custodian({"a": f"MEASUREMENT: another image; expected {'e' * 900}; got {'0' * 96}", "b": "no answer"})
+    assert said.endswith(f"e…; got {'0' * 96}); b (no answer)")
+
+
 def test_two_causes_with_one_reason_code_stay_apart() -> None:
     said = by_custodian({"a": "REVOKED: the owner was revoked", "b": "REVOKED: the chip was revoked"})
     assert said == "a (REVOKED: the owner was revoked); b (REVOKED: the chip was revoked)"

@@ -12,6 +12,7 @@ from keyquorum_core.policy.facts import Request
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_core.policy.syntax import render
 from keyquorum_core.quorum import Custodian, Quorum
+from keyquorum_core.times import moment
 from tests.support import policies as p
 
 RELEASE = 'principal is Worker, action == Action::"release", resource'
@@ -53,8 +54,8 @@ def test_a_forbid_is_named_with_its_exception_and_the_value() -> None:
 
 def test_a_forbid_without_an_exception_says_what_must_not_be() -> None:
     found = said(p.engine(POLICIES), p.release(now=p.NOW + 5))
-    assert found["expected"] == f"not context.now > {p.NOW}"
-    assert found["actual"] == f"context.now = {p.NOW + 5}"
+    assert found["expected"] == f"not context.now > {moment(p.NOW)}"
+    assert found["actual"] == f"context.now = {moment(p.NOW + 5)}"
 
 
 def test_an_action_that_nothing_permits() -> None:
