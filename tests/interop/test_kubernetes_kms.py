@@ -68,10 +68,11 @@ def test_secrets_stay_readable_through_a_rotation_and_restarts(tmp_path):
 
             gateway.process.kill()
             gateway.start()
+            before = count(gateway, "kms-encrypt")
             with cluster.connect() as client:
                 client.key_rotate("etcd")
             # A probe of its health makes the API server ask for the key id sooner than once a minute.
-            until(lambda: kubernetes.get("/readyz/kms-providers") and count(gateway, "kms-encrypt") == 2, "a new key")
+            until(lambda: kubernetes.get("/readyz/kms-providers") and count(gateway, "kms-encrypt") > before, "a key")
             until(lambda: kubernetes.get("/readyz"), "the API server")
             write(kubernetes, "new")
             assert b"etcd:v2" in in_etcd(kubernetes, "new")
