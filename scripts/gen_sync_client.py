@@ -21,6 +21,7 @@ PARTS = {
     "_services": ("jobs/services/methods.py", "ServiceMethods"),
     "_data": ("data/methods.py", "DataMethods"),
     "_storage": ("data/storage_methods.py", "StorageMethods"),
+    "_transfers": ("admin/transfers.py", "TransferMethods"),
     "_admin": ("admin/methods.py", "AdminMethods"),
 }
 """For each attribute of :class:`keyquorum.aio.AsyncClient`, the file and the name of its class."""
@@ -130,6 +131,8 @@ def generate() -> dict[Path, str]:
                 imports.append(ast.unparse(node))
             elif isinstance(node, ast.ClassDef) and node.name == name:
                 methods += [(part, each) for each in node.body if isinstance(each, ast.AsyncFunctionDef)]
+            elif isinstance(node, ast.ClassDef):  # a type that the methods return
+                imports.append(f"from keyquorum.{file.removesuffix('.py').replace('/', '.')} import {node.name}")
     public = [(part, each) for part, each in methods if not each.name.startswith("_") and each.name not in INTERNAL]
     imported = "\n".join(imports)
     attributes = "".join(f"    {part}: {name}\n" for part, (_, name) in PARTS.items())

@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from keyquorum.admin.status.findings import Finding
     from keyquorum.admin.status.health import CustodianHealth, KeyHealth
     from keyquorum.admin.status.workers import WorkerInfo
+    from keyquorum.admin.transfers import OwnerRecord, TransferRecord
     from keyquorum.aio import AsyncClient
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.cluster.ledger.data_uses import DataUse, EpochUse
@@ -137,6 +138,7 @@ __all__ = [
     "KeyquorumError",
     "MalformedError",
     "Manifest",
+    "OwnerRecord",
     "Principal",
     "Profile",
     "Progress",
@@ -162,6 +164,7 @@ __all__ = [
     "SubmittedJob",
     "Telemetry",
     "TelemetryRecord",
+    "TransferRecord",
     "UnavailableError",
     "WorkerInfo",
     "WrappedKey",
@@ -212,6 +215,7 @@ _HOMES = {
     "keyquorum.jobs.outcomes.telemetry": ("Telemetry", "TelemetryRecord"),
     "keyquorum.jobs.approvals.requests": ("ApprovalRecord",),
     "keyquorum.jobs.reviews.items": ("Review", "ReviewItem", "ShownFile"),
+    "keyquorum.admin.transfers": ("OwnerRecord", "TransferRecord"),
     "keyquorum.jobs.services.record": ("ServiceRecord",),
     "keyquorum.jobs.submitted": ("SubmittedJob",),
     "keyquorum.sync": ("Client", "connect"),

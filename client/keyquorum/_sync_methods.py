@@ -21,6 +21,7 @@ from keyquorum.admin.operators.drills import DrillState, FinishedDrill, MomentCa
 from keyquorum.admin.operators.revocations import HeldRevocations
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.admin.status.workers import WorkerInfo
+from keyquorum.admin.transfers import OwnerRecord, TransferRecord
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.arguments import Duration, JobId, Time
 from keyquorum.cluster.keys import KeyRecord
@@ -632,6 +633,53 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.data_postpone(key, epoch, until))
 
+    def owner(self, name: str | None = None) -> OwnerRecord:
+        """Return who controls an owner's name, by default yours, and which transfers wait.
+
+        Raises ``UNKNOWN_OWNER`` if no one knows the name, and ``NO_QUORUM``.
+        """
+        return self._run(self._async.owner(name))
+
+    def transfer(self, to: str, *, identity: str | os.PathLike[str] | None = None) -> TransferRecord:
+        """Hand your name, with its data, grants and services, to the owner ``to``. Your own keys then stop working.
+
+        This takes effect after a public waiting period. Until then, :meth:`transfer_cancel` undoes it. ``identity`` is
+        the heir's public key file. It is needed only if the heir is a new identity with your own name.
+        """
+        return self._run(self._async.transfer(to, identity=identity))
+
+    def order_transfer(
+        self,
+        owner: str,
+        to: str | None,
+        *,
+        identity: str | os.PathLike[str] | None = None,
+        old_identity: str | os.PathLike[str] | None = None,
+        operator_keys: Sequence[str | os.PathLike[str]] = (),
+    ) -> bytes:
+        """Sign the transfer of an owner that is gone, for :meth:`transfer_send`. For operators.
+
+        The heir can open only what is under epochs whose policy has ``recoverable``. If ``to`` is None, this cancels
+        the transfer that waits. ``old_identity`` is the fingerprint or public key file of the identity that retires. It
+        is needed if the custodians no longer name it. ``operator_keys`` are the key files of other operators who sign.
+        """
+        return self._run(
+            self._async.order_transfer(
+                owner, to, identity=identity, old_identity=old_identity, operator_keys=operator_keys
+            )
+        )
+
+    def transfer_send(self, order: bytes) -> TransferRecord:
+        """Enter a transfer or a cancellation that the operators' threshold has signed. For operators."""
+        return self._run(self._async.transfer_send(order))
+
+    def transfer_cancel(self) -> TransferRecord:
+        """Cancel the transfer of your name that waits, whoever has signed it.
+
+        Raises ``NO_QUORUM`` unless the cancellation is decided, and ``UNKNOWN_OWNER`` if it is too late.
+        """
+        return self._run(self._async.transfer_cancel())
+
     def status(self, *, max_skew: float = 5.0, patient: bool = True) -> ClusterStatus:
         """Return the cluster's status: what would be released now, how many losses it survives, and what ends when.
 
@@ -689,6 +737,7 @@ class SyncMethods(ABC):
         *,
         policy: KeyPolicy | None = None,
         renew: bool = False,
+        suite: str | None = None,
         operator_keys: Sequence[str | os.PathLike[str]] = (),
         progress: ProgressCallback | None = None,
     ) -> KeyRecord:
@@ -698,11 +747,14 @@ class SyncMethods(ABC):
         committee and quorum rule. With ``renew``, the custodians generate it independently, with the committee and
         quorum rule of the current roster. If such a change of the committee is under way, this call follows it.
 
-        ``policy`` replaces the key's policy. If it protects the key less, as many operators must sign as for a new
-        roster. ``operator_keys`` are the key files of the other operators who sign.
+        ``policy`` replaces the key's policy, and ``suite`` its sealing suite. For another suite, or a policy that
+        protects the key less, as many operators must sign as for a new roster.
+        ``operator_keys`` are the key files of the other operators who sign.
         """
         return self._run(
-            self._async.key_rotate(key_id, policy=policy, renew=renew, operator_keys=operator_keys, progress=progress)
+            self._async.key_rotate(
+                key_id, policy=policy, renew=renew, suite=suite, operator_keys=operator_keys, progress=progress
+            )
         )
 
     def key_repair(
@@ -742,10 +794,16 @@ class SyncMethods(ABC):
         return self._run(self._async.key_destroy(key_id, epoch, operator_keys=operator_keys, progress=progress))
 
     def order_rotation(
-        self, key_id: str, *, policy: KeyPolicy | None = None, renew: bool = False, epoch: int = 0
+        self,
+        key_id: str,
+        *,
+        policy: KeyPolicy | None = None,
+        renew: bool = False,
+        epoch: int = 0,
+        suite: str | None = None,
     ) -> bytes:
         """Sign the order for :meth:`key_rotate`, for :meth:`order_send`. ``epoch`` 0 is the next number."""
-        return self._run(self._async.order_rotation(key_id, policy=policy, renew=renew, epoch=epoch))
+        return self._run(self._async.order_rotation(key_id, policy=policy, renew=renew, epoch=epoch, suite=suite))
 
     def order_repair(self, key_id: str, custodian: str, *, epoch: int = 0, replace: bool = False) -> bytes:
         """Sign the order for :meth:`key_repair`, for :meth:`order_send`."""
@@ -819,6 +877,13 @@ class SyncMethods(ABC):
     def revocations(self) -> HeldRevocations:
         """Return the coordinator's current revocation document, verified. For operators."""
         return self._run(self._async.revocations())
+
+    def subjects(self, target: str, text: str) -> tuple[str, ...]:
+        """Return the subjects that a name, a shortened digest or another form means, as revocations list them.
+
+        For operators. ``target`` is ``owner``, ``hardware`` and so on. Raises ``NOT_FOUND`` if no one knows the text.
+        """
+        return self._run(self._async.subjects(target, text))
 
     def revoke(self, document: bytes) -> HeldRevocations:
         """Send a signed revocation document to the coordinator, which applies it and sends it to every custodian.

@@ -22,6 +22,7 @@ from weakref import WeakSet
 from keyquorum._async_methods import AsyncMethods
 from keyquorum.admin.inbox.joining import present_profile
 from keyquorum.admin.methods import AdminMethods
+from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.arguments import Duration, seconds
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.profile import Profile
@@ -69,6 +70,7 @@ class AsyncClient(AsyncMethods):
         self._services = ServiceMethods(session)
         self._data = DataMethods(session)
         self._storage = StorageMethods(session)
+        self._transfers = TransferMethods(session)
         self._admin = AdminMethods(session)
         self._ciphers = WeakSet[AsyncCipher]()
 

@@ -17,6 +17,7 @@ Start reading at :mod:`~keyquorum_core.quorum` and :mod:`~keyquorum_core.derivat
 - ``times``: dates and durations as text for people
 - ``errors``: the exceptions and reason codes of all packages
 - ``revocations``: the list of jobs, identities and hardware that the operators revoked
+- ``subjects``: the forms in which people name what they revoke
 - ``workloads``: tokens of workloads, and their issuers
 - ``drill_report``: signed reports of drills
 - ``attestation``: verifies the evidence of workers

@@ -8,4 +8,5 @@
 - ``audit``: monitors the ledger, and writes reports
 - ``collateral``: fetches the vendors' certificates and lists
 - ``policy_sets``: the sets of controls that come with keyquorum
+- ``transfers``: the client's methods that pass an owner's name to an heir
 """

@@ -15,12 +15,14 @@ from keyquorum.admin.operators.dependents import Dependent, list_dependents
 from keyquorum.admin.operators.drills import Drills, DrillState, FinishedDrill, MomentCallback
 from keyquorum.admin.operators.orders import peek_order
 from keyquorum.admin.operators.revocations import HeldRevocations, fetch, hand_over
+from keyquorum.admin.operators.subjects import resolve, typed
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.erasures import erasure_findings
 from keyquorum.admin.status.stated import Stated
 from keyquorum.admin.status.verified import VerifiedEpochs
 from keyquorum.admin.status.workers import WorkerInfo, list_workers
 from keyquorum.cluster import keys as keyring
+from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback, silent
@@ -30,6 +32,7 @@ from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.drill_report import FULL
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.revocations import TARGETS
 from keyquorum_runtime.tls.expiry import own_expiry
 
 __all__ = ["AdminMethods"]
@@ -134,6 +137,7 @@ class AdminMethods:
         *,
         policy: KeyPolicy | None = None,
         renew: bool = False,
+        suite: str | None = None,
         operator_keys: Sequence[str | os.PathLike[str]] = (),
         progress: ProgressCallback | None = None,
     ) -> KeyRecord:
@@ -143,11 +147,14 @@ class AdminMethods:
         committee and quorum rule. With ``renew``, the custodians generate it independently, with the committee and
         quorum rule of the current roster. If such a change of the committee is under way, this call follows it.
 
-        ``policy`` replaces the key's policy. If it protects the key less, as many operators must sign as for a new
-        roster. ``operator_keys`` are the key files of the other operators who sign.
+        ``policy`` replaces the key's policy, and ``suite`` its sealing suite. For another suite, or a policy that
+        protects the key less, as many operators must sign as for a new roster.
+        ``operator_keys`` are the key files of the other operators who sign.
         """
         ceremonies = await self._ceremonies(operator_keys)
-        plan = await ceremonies.plan_rotation(key_id, policy=policy, renew=renew, now=int(self._session.clock()))
+        plan = await ceremonies.plan_rotation(
+            key_id, policy=policy, renew=renew, suite=suite, now=int(self._session.clock())
+        )
         if renew and (order := await ceremonies.renewal_under_way(plan)):
             return await ceremonies.make(peek_order(order), progress or silent, order)
         return await ceremonies.make(plan, progress or silent)
@@ -191,11 +198,19 @@ class AdminMethods:
         return await ceremonies.destroy(plan, progress or silent)
 
     async def order_rotation(
-        self, key_id: str, *, policy: KeyPolicy | None = None, renew: bool = False, epoch: int = 0
+        self,
+        key_id: str,
+        *,
+        policy: KeyPolicy | None = None,
+        renew: bool = False,
+        epoch: int = 0,
+        suite: str | None = None,
     ) -> bytes:
         """Sign the order for :meth:`key_rotate`, for :meth:`order_send`. ``epoch`` 0 is the next number."""
         ceremonies, now = await self._ceremonies(), int(self._session.clock())
-        return ceremonies.sign(await ceremonies.plan_rotation(key_id, policy=policy, renew=renew, epoch=epoch, now=now))
+        return ceremonies.sign(
+            await ceremonies.plan_rotation(key_id, policy=policy, renew=renew, epoch=epoch, suite=suite, now=now)
+        )
 
     async def order_repair(self, key_id: str, custodian: str, *, epoch: int = 0, replace: bool = False) -> bytes:
         """Sign the order for :meth:`key_repair`, for :meth:`order_send`."""
@@ -278,6 +293,15 @@ class AdminMethods:
     async def revocations(self) -> HeldRevocations:
         """Return the coordinator's current revocation document, verified. For operators."""
         return await fetch(self._session.connection("operator"), self._session.profile)
+
+    async def subjects(self, target: str, text: str) -> tuple[str, ...]:
+        """Return the subjects that a name, a shortened digest or another form means, as revocations list them.
+
+        For operators. ``target`` is ``owner``, ``hardware`` and so on. Raises ``NOT_FOUND`` if no one knows the text.
+        """
+        if target not in TARGETS:
+            raise wrong("target", f"one of {', '.join(TARGETS)}", target)
+        return await resolve(self._session, target, await asyncio.to_thread(typed, target, text))
 
     async def revoke(self, document: bytes) -> HeldRevocations:
         """Send a signed revocation document to the coordinator, which applies it and sends it to every custodian.

@@ -113,10 +113,14 @@ _WORKER = CommandGroup(
     },
 )
 _IDENTITY = CommandGroup(
-    "Create key files for owners and operators.",
+    "Create key files, and hand an owner's name to another owner.",
     {
         "create": Command("keyquorum.cli.owners.identity:create"),
         "request": Command("keyquorum.cli.owners.identity:request"),
+        "show": Command("keyquorum.cli.owners.transfer:show"),
+        "transfer": Command("keyquorum.cli.owners.transfer:transfer"),
+        "cancel": Command("keyquorum.cli.owners.transfer:cancel"),
+        "send": Command("keyquorum.cli.owners.transfer:send"),
     },
 )
 _CLUSTER = CommandGroup(

@@ -96,6 +96,12 @@ class Changes:
         request = pb.StateRequest(question=question_message(question))
         return (await self._reading(question, await self._connection.unary(self._stub.State, request))).statements
 
+    async def about_subject(self, subject: str) -> Statements:
+        """Ask every custodian which subjects of revocations ``TARGET TEXT`` means. For operators."""
+        question = replace(self._question((), ()), subject=subject)
+        request = pb.StateRequest(question=question_message(question))
+        return (await self._reading(question, await self._connection.unary(self._stub.State, request))).statements
+
     async def status(self, known_lists: Iterable[str], *, patient: bool) -> Reading:
         """Ask every custodian for its description, its list of epochs and its outlook."""
         question = replace(self._question((), ()), status=True, outlook=True, known_lists=tuple(sorted(known_lists)))

@@ -16,6 +16,7 @@ from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
 from keyquorum_core.changes.statement import MAX_ASKED, Statement
+from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
@@ -106,14 +107,8 @@ class KeyRecord:
 
     def check_usable_by(self, owner: LoadedKeys, profile: Profile) -> None:
         """Raise :class:`RefusedError` unless this owner can start new jobs with this key."""
-        if owner.recipient.suite != self.suite:
-            raise RefusedError(
-                Reason.RECIPIENT,
-                f"key {self.key_id} uses another sealing suite than {owner.name}'s key file",
-                expected=self.suite,
-                actual=owner.recipient.suite,
-                next_step=f"Create an owner with this suite: keyquorum identity create NAME --suite {self.suite}",
-            )
+        if self.suite not in set(Suite):
+            owner.recipient_for(self.suite)
         if self.quorum != profile.quorum:
             raise RefusedError(
                 Reason.QUORUM_RULE,

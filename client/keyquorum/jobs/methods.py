@@ -48,6 +48,7 @@ from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, prepare, resource
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
 from keyquorum.jobs.watching import events_of
+from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.deletion import JOB
 from keyquorum_core.datasets.header import DataSetHeader
@@ -146,6 +147,7 @@ class JobMethods:
                 subjects,
                 key_id=record.key_id,
                 epoch=record.epoch,
+                suite=record.suite,
                 now=int(self._session.clock()),
                 not_before=start,
                 not_after=end,
@@ -211,7 +213,8 @@ class JobMethods:
         job_from_wire(accepted, owner.identity.public, job.job_id)
         await require_priority(connection, accepted, request.priority)
         await require_name(connection, accepted, request.sealed_name)
-        answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), owner.recipient)
+        recipient = owner.recipient_for(record.suite)
+        answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
         opened = await gather(
             connection, answers, job.job_id, grace=self._session.grace, progress=report, total=len(answers.committee)
         )
@@ -474,7 +477,7 @@ class JobMethods:
         answers = self._session.answers(
             binding,
             made_for,
-            owner.recipient,
+            owner.recipient_for(suite_of(outcome.manifest.owner_hpke)),
             key_check=check,
             check_confirmed=outcome.opening.confirmed,
             candidates=outcome.opening.candidates,

@@ -73,8 +73,9 @@ def prepare(
     not_before: int | None,
     not_after: int | None,
     provenance: Sequence[Path] = (),
+    suite: str = "",
 ) -> PreparedJob:
-    """Make and sign the job's manifest.
+    """Make and sign the job's manifest. ``suite`` is that of the epoch; workers use the same.
 
     ``not_after`` defaults to a day from now, or to twice the job's ``wall_seconds`` if that is longer. ``provenance``
     names files with provenance statements (:func:`read_statements`). Raises :class:`MalformedError` for values
@@ -100,7 +101,7 @@ def prepare(
         resources=settings.resources,
         owner=owner.name,
         owner_identity=owner.identity.public,
-        owner_hpke=owner.recipient.public,
+        owner_hpke=owner.recipient_for(suite or owner.recipient.suite).public,
         entrypoint=settings.entrypoint,
         not_before=start,
         not_after=end,

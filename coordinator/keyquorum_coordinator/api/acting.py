@@ -20,6 +20,7 @@ _OWN_BUSINESS: Final = (
     "/keyquorum.v1.Certificates/",
     "/keyquorum.v1.Changes/State",
     "/keyquorum.v1.Cluster/Describe",
+    "/keyquorum.v1.Sealing/FindOwner",
     "/grpc.",
 )
 """Calls that a caller can always make as itself."""
@@ -55,7 +56,7 @@ class Acting:
             raise RefusedError(
                 Reason.UNKNOWN_OWNER,
                 f"{peer.name} may not act for {name}",
-                next_step=f"`keyquorum owner show {name}` says who controls that name.",
+                next_step=f"`keyquorum identity show {name}` says who controls that name.",
             )
         # Someone who has left still has the profile.
         if last is not None:

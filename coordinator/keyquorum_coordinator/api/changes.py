@@ -64,7 +64,7 @@ class ChangesService(rpc.ChangesServicer):
 
     async def Enter(self, request: pb.EnterChangeRequest, context: _Context) -> pb.StateResponse:
         self._changes.require_deciding()
-        peer, question = peer_of(context), read_question(request.question)
+        peer, question = peer_of(context), _question_of(peer_of(context), request.question)
         if (await asyncio.to_thread(peek_bulletin, request.content)).kind == transfers.KIND:
             await self._enter_transfer(peer, request)
             return await self._changes.ask(question)
@@ -118,7 +118,7 @@ class ChangesService(rpc.ChangesServicer):
             peer = peer_of(context)
             found = partial(approval_requests, peer.name, int(self._clock()))
             return pb.StateResponse(contents=await self._database.read(found) if peer.role == "owner" else {})
-        question = read_question(request.question)
+        question = _question_of(peer_of(context), request.question)
         if question.outlook and self._outlook is not None:
             return await self._outlook.ask(question, peer_of(context))
         answer = await self._changes.ask(question)
@@ -137,6 +137,13 @@ class ChangesService(rpc.ChangesServicer):
                 answer.contents[digest] = row.content
                 size += row.size
         return answer
+
+
+def _question_of(peer: Peer, message: pb.Question) -> Question:
+    # An owner could learn about the jobs and machines of others.
+    if message.subject and peer.role != "operator":
+        raise RefusedError(Reason.ROLE, "only operators may ask about subjects", expected="operator", actual=peer.role)
+    return read_question(message)
 
 
 def _open_operators(content: bytes, roster: Roster) -> Bulletin:

@@ -36,6 +36,7 @@ from keyquorum_coordinator.jobs.stored.artifacts import CHUNK, PART, Upload
 from keyquorum_coordinator.jobs.stored.held import decisions_for
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, checkpoints_of
 from keyquorum_coordinator.jobs.stored.records import StoredJob
+from keyquorum_coordinator.jobs.subjects import find_subject
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX, check
 from keyquorum_core.errors import MalformedError, Reason
@@ -95,7 +96,7 @@ READING = frozenset(
     for method in (
         "Cluster/Describe", "Cluster/Status", "Keys/List", "Keys/Get", "Keys/ListEpochs", "Keys/ListCeremonies",
         "Jobs/Get", "Jobs/List", "Jobs/Watch", "Jobs/GetOutcome", "Jobs/GetRelease", "Artifacts/Stat",
-        "Artifacts/Download", "Revocations/Get", "Drills/List", "Drills/GetReport",
+        "Artifacts/Download", "Revocations/Get", "Revocations/Find", "Drills/List", "Drills/GetReport",
         "Cluster/ListWorkers", "Cluster/CheckClassification", "Cluster/GetEvidence", "Jobs/ReadLog", "Changes/State",
         "DataNotices/List", "DataStore/Get", "DataStore/List", "DataStore/Locate", "DataStore/Read",
         "DataNotices/ListUses",
@@ -208,6 +209,9 @@ class RevocationsService(rpc.RevocationsServicer):
             self._job_requests.withdrawals.problems,
             changed,
         )
+
+    async def Find(self, request: pb.FindSubjectRequest, context: Context) -> pb.FindSubjectResponse:
+        return await self._job_requests.jobs.database.read(partial(find_subject, request.target, request.text))
 
     async def Get(self, request: pb.GetRevocationsRequest, context: Context) -> pb.RevocationsState:
         return revocations_message(

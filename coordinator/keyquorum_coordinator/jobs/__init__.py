@@ -11,4 +11,5 @@
 - ``stored``: what the coordinator keeps about a job: its row, states and artifacts
 - ``dispatching``: chooses a worker for each job
 - ``releasing``: asks the custodians for a job's keys, and records it
+- ``subjects``: finds jobs and former owners that an operator names
 """

@@ -90,6 +90,12 @@ class ReferenceValues:
         for kind, name, roles in self.images():
             yield AcceptedImage(kind, name, roles, *self.image_members.get((kind, name), ("", _NEVER)))
 
+    def measurements(self) -> Iterator[tuple[str, str, str]]:
+        """Type, name and measurement (hex) of each image that revocations can name."""
+        for kind, section in self.sections.items():
+            for name, measurement in load_type(kind).measurements(section):
+                yield kind, name, measurement.hex()
+
     def warnings(self) -> list[str]:
         """What operators should correct in these reference values."""
         found = [each for kind in self.types for each in load_type(kind).warnings(self.sections[kind])]

@@ -26,7 +26,7 @@ HARMLESS: Final = {
 """The members that may differ, each with the reason."""
 
 GUARDED: Final = frozenset({"key_id", "cluster", "target", "suite", "policy"})
-"""The other members. Even a stronger suite is among them: it locks out every owner whose keys have the present one."""
+"""The other members. Even a stronger suite is among them: it locks out clients of release 0.2 and earlier."""
 
 
 def needs_threshold(before: CeremonyPlan, plan: CeremonyPlan) -> tuple[str, ...]:

@@ -194,7 +194,11 @@ def _require_answer(found: Statement, roster: str, question: Question) -> None:
     if not _knows(found, roster):
         raise RefusedError(Reason.ROSTER, "it uses another roster")
     # The coordinator could ask about something else, so that silence looks like an answer.
-    if (tuple(each.tag for each in found.topics), found.asked) != (question.topics, question.changes):
+    if (tuple(each.tag for each in found.topics), found.asked, found.subject) != (
+        question.topics,
+        question.changes,
+        question.subject,
+    ):
         raise RefusedError(Reason.STALE, "its statement answers another question")
     # The coordinator could keep a custodian from changes that the caller has already seen decided.
     if found.knows != question.history:

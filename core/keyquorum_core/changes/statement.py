@@ -32,6 +32,7 @@ MAX_ASKED: Final = 1024
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 _DIGESTS: Final = texts(text(SHA256_HEX), MAX_ASKED)
 _HELD: Final = text("([0-9]{1,16}/[0-9a-f]{64})?")
+_MAX_SUBJECT: Final = 300
 _NONCE: Final = text("[0-9a-f]{32}")
 
 
@@ -48,6 +49,8 @@ class Question:
     """Also asks for the custodian's description and its list of epochs, unless that is one of ``known_lists``."""
     outlook: Bool = field(default=False, kw_only=True)
     """Also asks what the custodian would release."""
+    subject: Annotated[str, string(_MAX_SUBJECT, 0)] = field(default="", kw_only=True)
+    """``TARGET TEXT``: also asks which subjects of revocations this text means."""
     known_lists: Annotated[tuple[str, ...], _DIGESTS] = field(default=(), kw_only=True)
 
     def __post_init__(self) -> None:
@@ -119,6 +122,9 @@ class Statement(JsonRecord, SignedRecord):
         default_factory=dict
     )
     """For each change in the question that waits: when this custodian's count ends, or 0 if it has not begun."""
+    subject: Annotated[str, optional(string(_MAX_SUBJECT), "")] = ""
+    """The question's ``subject``. ``subjects`` has those that it means at this custodian."""
+    subjects: Annotated[tuple[str, ...], optional(texts(string(), 64, 1), ())] = ()
     description: Annotated[str, optional(text(SHA256_HEX), "")] = ""
     """If the status was asked for: the digest of the custodian's description. ``epochs`` is that of its list."""
     epochs: Annotated[str, optional(text(SHA256_HEX), "")] = ""

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from nacl.pwhash import argon2id
 
 from keyquorum_core.crypto.delegate import Delegate
-from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.outer_kem import OuterKEMs, liboqs_kem
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding import jcs
@@ -180,6 +180,23 @@ class LoadedKeys:
     def owner_identity(self) -> PublicIdentity:
         """Whose data and jobs these keys work on. ``identity`` signs."""
         return self.team or self.identity.public
+
+    def recipient_for(self, suite: str) -> RecipientKey:
+        """This owner's key of a suite: the one in the file, or one that follows from the file's secrets. So one file
+        serves every epoch of a key that changes its suite. Raises ``RECIPIENT`` for another nested suite."""
+        if suite == self.recipient.suite:
+            return self.recipient
+        if suite not in set(Suite):
+            raise RefusedError(
+                Reason.RECIPIENT,
+                f"the key uses another sealing suite than {self.name}'s key file",
+                expected=suite[:100],
+                actual=self.recipient.suite,
+                next_step=f"A nested suite needs its own owner: keyquorum identity create NAME --suite {suite[:100]}",
+            )
+        # Whoever breaks the file's own suite must not get this key too, so the identity's seeds go in as well.
+        secret = *self.identity.seeds(), self.recipient.to_seed_bytes()
+        return RecipientKey.derive(suite, transcript("keyquorum/v1/owner-recipient", suite.encode(), *secret))
 
 
 def save_keys(

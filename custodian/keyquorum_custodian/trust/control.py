@@ -180,7 +180,7 @@ def _of_another(name: str, identity: PublicIdentity, present: PublicIdentity) ->
         f"this belongs to another identity of {name}",
         expected=present.fingerprint[:16],
         actual=identity.fingerprint[:16],
-        next_step="Only a transfer passes it on; see `keyquorum owner transfer --help`.",
+        next_step="Only a transfer passes it on; see `keyquorum identity transfer --help`.",
     )
 
 

@@ -31,6 +31,7 @@ class Question(_message.Message):
     KEYS_FIELD_NUMBER: _builtins.int
     OUTLOOK_FIELD_NUMBER: _builtins.int
     HANDLES_FIELD_NUMBER: _builtins.int
+    SUBJECT_FIELD_NUMBER: _builtins.int
     nonce: _builtins.str
     """32 hex digits."""
     history: _builtins.str
@@ -41,6 +42,8 @@ class Question(_message.Message):
     """Also asks what the custodian would release. The statement names an Outlook by its digest."""
     handles: _builtins.bytes
     """Only from a coordinator: the joined handles of the stored subjects to judge."""
+    subject: _builtins.str
+    """TARGET TEXT: also asks which subjects of revocations this text means. Only operators may ask."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Tags of topics, and digests of changes. Each list is sorted."""
@@ -67,10 +70,11 @@ class Question(_message.Message):
         keys: _abc.Iterable[_builtins.str] | None = ...,
         outlook: _builtins.bool = ...,
         handles: _builtins.bytes = ...,
+        subject: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "handles", b"handles", "history", b"history", "keys", b"keys", "known_lists", b"known_lists", "nonce", b"nonce", "outlook", b"outlook", "status", b"status", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "handles", b"handles", "history", b"history", "keys", b"keys", "known_lists", b"known_lists", "nonce", b"nonce", "outlook", b"outlook", "status", b"status", "subject", b"subject", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

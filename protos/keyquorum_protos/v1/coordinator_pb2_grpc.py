@@ -642,6 +642,11 @@ class RevocationsStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetRevocationsRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.RevocationsState.FromString,
                 _registered_method=True)
+        self.Find = channel.unary_unary(
+                '/keyquorum.v1.Revocations/Find',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.FindSubjectRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.FindSubjectResponse.FromString,
+                _registered_method=True)
 
 
 class RevocationsServicer:
@@ -662,6 +667,13 @@ class RevocationsServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Find(self, request, context):
+        """What the coordinator knows of a subject: jobs that wait, its own policy, and owners that are gone.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_RevocationsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -674,6 +686,11 @@ def add_RevocationsServicer_to_server(servicer, server):
                     servicer.Get,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.GetRevocationsRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.RevocationsState.SerializeToString,
+            ),
+            'Find': grpc.unary_unary_rpc_method_handler(
+                    servicer.Find,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.FindSubjectRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.FindSubjectResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -731,6 +748,33 @@ class Revocations:
             '/keyquorum.v1.Revocations/Get',
             keyquorum__protos_dot_v1_dot_coordinator__pb2.GetRevocationsRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.RevocationsState.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Find(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Revocations/Find',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.FindSubjectRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.FindSubjectResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -238,6 +238,8 @@ class RevocationsStub:
     Idempotent.
     """
     Get: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetRevocationsRequest, _coordinator_pb2.RevocationsState]
+    Find: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.FindSubjectRequest, _coordinator_pb2.FindSubjectResponse]
+    """What the coordinator knows of a subject: jobs that wait, its own policy, and owners that are gone."""
 
 @_typing.type_check_only
 class RevocationsAsyncStub(RevocationsStub):
@@ -249,6 +251,8 @@ class RevocationsAsyncStub(RevocationsStub):
     Idempotent.
     """
     Get: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetRevocationsRequest, _coordinator_pb2.RevocationsState]  # type: ignore[assignment]
+    Find: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.FindSubjectRequest, _coordinator_pb2.FindSubjectResponse]  # type: ignore[assignment]
+    """What the coordinator knows of a subject: jobs that wait, its own policy, and owners that are gone."""
 
 class RevocationsServicer(metaclass=_abc_1.ABCMeta):
     """The operators' revocations. Caller role: operator."""
@@ -269,6 +273,14 @@ class RevocationsServicer(metaclass=_abc_1.ABCMeta):
         request: _coordinator_pb2.GetRevocationsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.RevocationsState, _abc.Awaitable[_coordinator_pb2.RevocationsState]]: ...
+
+    @_abc_1.abstractmethod
+    def Find(
+        self,
+        request: _coordinator_pb2.FindSubjectRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.FindSubjectResponse, _abc.Awaitable[_coordinator_pb2.FindSubjectResponse]]:
+        """What the coordinator knows of a subject: jobs that wait, its own policy, and owners that are gone."""
 
 def add_RevocationsServicer_to_server(servicer: RevocationsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -15,6 +15,7 @@ def question_message(question: Question) -> pb.Question:
         changes=question.changes,
         history=question.history,
         keys=question.keys,
+        subject=question.subject,
         status=question.status,
         outlook=question.outlook,
         known_lists=question.known_lists,
@@ -31,5 +32,6 @@ def read_question(message: pb.Question) -> Question:
         keys=tuple(message.keys),
         status=message.status,
         outlook=message.outlook,
+        subject=message.subject,
         known_lists=tuple(message.known_lists),
     )

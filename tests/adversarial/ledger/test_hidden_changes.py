@@ -443,7 +443,9 @@ def test_a_proposed_revocation_is_not_called_done(scene, monkeypatch):
     monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(Mock(revocations=lambda: held)))
     scene.inbox("olga").view()
     for _ in range(2):
-        assert "NOT IN FORCE YET" in scene.client("olga", "revoke", "owner", "b" * 64, "--reason", "stolen")
+        assert "NOT IN FORCE YET" in scene.client(
+            "olga", "revoke", "owner", "b" * 64, "--reason", "stolen", "--unknown"
+        )
 
 
 def test_a_cosigner_who_never_saw_an_owner_must_type_its_words(scene):

@@ -56,7 +56,9 @@ def test_a_wrecked_custodian_comes_back_from_its_backup_and_its_twin_does_not(
     assert verified["operators_checked"]
 
     # The backup lacks this change. The others testify to it, so the restored custodian must read it in the ledger.
-    running.client("revoke", "worker", "ab" * 32, "--reason", "x", "--operator-key", str(running.operator_keys[1]))
+    running.client(
+        "revoke", "worker", "ab" * 32, "--unknown", "--reason", "x", "--operator-key", str(running.operator_keys[1])
+    )
     cluster.custodians[LOST].kill()
     twin = tmp_path / "twin"
     shutil.move(layout.custodian(LOST), twin)

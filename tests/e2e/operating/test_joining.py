@@ -81,7 +81,7 @@ def test_an_order_runs_when_the_second_operator_has_signed(cluster):
 
 def test_two_waiting_revocations_both_reach_coordinator_and_custodians(cluster):
     for letter in "ab":
-        assert "NOT IN FORCE YET" in cluster.run("olga", f"keyquorum revoke job {letter * 26} --reason test")
+        assert "NOT IN FORCE YET" in cluster.run("olga", f"keyquorum revoke job {letter * 26} --reason test --unknown")
     assert sign_all(cluster, "per") == ["revocations"]
     with opened(cluster, "olga") as client:
         until(lambda: len(client.revocations().revocations.revoked) == 2)

@@ -11,7 +11,7 @@ import io
 import json
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +22,7 @@ from keyquorum_core.changes.approvals import Approval, ApprovalRequest, decision
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.owners import DataSetValue, ListedService, ServiceValue, cipher_topic, ended, withdrawn
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.transfers import Transfer, transfer_topic
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.operator.client import decide, fetch_approvals
@@ -584,7 +585,7 @@ def _subject(me: Person) -> None:
 def _signed_revocation(me: Person) -> None:
     _subject(me)
     me.facts.document = me.path()
-    me.run("revoke worker {worker} --reason test --out {document}")
+    me.run("revoke worker {worker} --reason test --unknown --out {document}")
 
 
 def _is_revoked(me: Person) -> bool:
@@ -595,7 +596,7 @@ def _is_revoked(me: Person) -> bool:
 
 def _revoke(me: Person) -> None:
     _subject(me)
-    me.run("revoke worker {worker} --reason test")
+    me.run("revoke worker {worker} --reason test --unknown")
 
 
 def _held_version(me: Person) -> int:
@@ -617,8 +618,8 @@ REVOCATIONS = [
         prepare=_subject,
         done=_is_revoked,
         ways={
-            "revoke worker": _command("revoke worker {worker} --reason test"),
-            "job revoke": _command("job revoke {job} --reason test"),
+            "revoke worker": _command("revoke worker {worker} --reason test --unknown"),
+            "job revoke": _command("job revoke {job} --reason test --unknown"),
         },
         own=False,
     ),
@@ -672,6 +673,62 @@ APPROVALS = [
     ),
 ]
 
+# -- transfers ---------------------------------------------------------------------------------------------------------
+
+
+def _transfer(me: Person) -> Transfer | None:
+    envelope = me.stage.newest(transfer_topic(me.identity.fingerprint))
+    return Transfer.read(peek_bulletin(envelope)) if envelope else None
+
+
+def _heir(me: Person) -> str:
+    found = _transfer(me)
+    return found.heir if found else ""
+
+
+def _give(me: Person) -> None:
+    me.client.transfer(me.other)
+
+
+def _keep(me: Person) -> None:
+    me.client.transfer_cancel()
+    me.facts.heir = me.other
+
+
+def _heirs_of(transfers: Iterable[Mapping[str, object]]) -> object:
+    return next((each["heir"] for each in transfers), "")
+
+
+TRANSFERS = [
+    Changing(
+        prepare=_keep,
+        done=lambda me: _heir(me) == me.other,
+        ways={"transfer": _give, "identity transfer": _command("identity transfer --to {heir} --yes")},
+    ),
+    Changing(
+        prepare=_give,
+        done=lambda me: not _heir(me),
+        ways={"transfer_cancel": _keep, "identity cancel": _command("identity cancel")},
+    ),
+    Resolving(
+        prepare=_keep,
+        change=_give,
+        truth=_heir,
+        ways={
+            "owner": lambda me: _heirs_of(each.as_dict() for each in me.client.owner().transfers),
+            "identity show": _command("identity show", lambda said, out: _heirs_of(said["transfers"])),
+        },
+    ),
+    Resolving(
+        prepare=_nothing,
+        change=_nothing,
+        truth=lambda me: (me.identity.fingerprint,),
+        ways={"subjects": lambda me: me.client.subjects("owner", me.owner)},
+        own=False,
+    ),
+]
+
+
 # -- results -----------------------------------------------------------------------------------------------------------
 
 
@@ -701,7 +758,7 @@ JOBS = [
 
 SCENES = {
     name: scene
-    for scene in (*KEYS, *FILES, *DATA_SETS, *SERVICES, *REVOCATIONS, *APPROVALS, *JOBS)
+    for scene in (*KEYS, *FILES, *DATA_SETS, *SERVICES, *REVOCATIONS, *TRANSFERS, *APPROVALS, *JOBS)
     for name in scene.ways
 }  # fmt: skip
 
@@ -726,7 +783,7 @@ NO_SCENE = {
         " confirm, drill_documents, grant_digest, cluster calendar, console,"
         " data confirm, drill prepare, grant digest, job logs,"
         " prepare detokenize, prepare run, revoke hardware, revoke job, revoke measurement, revoke owner,"
-        " revoke policy, revoke roster"
+        " revoke policy, revoke roster, order_transfer, transfer_send, identity send"
     ),
     "It only calls the methods of a cipher.": "gateway serve",
     "It reads the ledger over HTTP (test_lying_log.py).": (

@@ -212,12 +212,12 @@ def test_a_job_without_an_entrypoint_is_refused(tmp_path: Path) -> None:
         read_folder(job_folder(tmp_path / "job")).settings.overridden(entrypoint=[])
 
 
-async def test_a_key_of_another_suite_is_refused_before_anything_is_sent(
+async def test_a_key_of_another_nested_suite_is_refused_before_anything_is_sent(
     world: World, coordinator: FakeCoordinator, tmp_path: Path
 ) -> None:
-    coordinator.certificates["cnsa"] = world.certify(world.plan("cnsa", suite="MLKEM1024_P384"))
+    coordinator.certificates["cnsa"] = world.certify(world.plan("cnsa", suite="MLKEM1024_P384+HQC-256"))
     async with connected(coordinator, tmp_path) as client:
-        assert (await client.key("cnsa")).suite == "MLKEM1024_P384"
+        assert (await client.key("cnsa")).suite == "MLKEM1024_P384+HQC-256"
         with pytest.raises(RefusedError, match="another sealing suite") as caught:
             await client.submit(job_folder(tmp_path / "job"), key="cnsa")
     assert caught.value.reason is Reason.RECIPIENT

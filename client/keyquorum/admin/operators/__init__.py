@@ -14,4 +14,5 @@
 - ``drills``: runs drills, and verifies their reports
 - ``certificates``: new TLS certificates for the next roster
 - ``drill_page``: shows a drill's report as an HTML page
+- ``subjects``: finds out which subject an operator means
 """

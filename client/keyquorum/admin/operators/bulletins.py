@@ -9,6 +9,8 @@ from typing import Final, TypeVar, cast
 
 from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage
 from keyquorum.cluster.files.documents import load_document
+from keyquorum_core.changes.transfers import KIND as TRANSFER
+from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, merge
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.errors import MalformedError, Reason
@@ -92,7 +94,7 @@ def make(
 def cosign(envelope: bytes, signers: Sequence[Identity]) -> tuple[Bulletin, bytes]:
     """Add signatures to a document. Raises :class:`MalformedError`."""
     bulletin = peek_bulletin(envelope)
-    kind_named(bulletin.kind).read(bulletin)
+    (Transfer if bulletin.kind == TRANSFER else kind_named(bulletin.kind)).read(bulletin)
     merged = merge([envelope, sign_bulletin(bulletin, signers)], bulletin.kind, MAX_BULLETIN_ENVELOPE)
     return bulletin, merged
 

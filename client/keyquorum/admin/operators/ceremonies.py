@@ -39,7 +39,7 @@ from keyquorum_core.ceremony.states import MAKING, Kind
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.cancellations import COMPLETED, Cancellation
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
-from keyquorum_core.crypto.hpke import suite_available
+from keyquorum_core.crypto.hpke import Suite, suite_available
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
@@ -156,11 +156,26 @@ class Ceremonies:
         return await self.make(self._plan(Kind.GENERATE, key_id, 1, suite, policy, now), progress)
 
     async def plan_rotation(
-        self, key_id: str, *, now: int, policy: KeyPolicy | None = None, renew: bool = False, epoch: int = 0
+        self,
+        key_id: str,
+        *,
+        now: int,
+        policy: KeyPolicy | None = None,
+        renew: bool = False,
+        epoch: int = 0,
+        suite: str | None = None,
     ) -> CeremonyPlan:
         """The plan to create the key's next epoch from the current one. With ``renew``, the custodians generate it
         independently, with the roster's committee and quorum rule."""
         before = await get_key(self._connection, self._profile, key_id)
+        if suite not in (None, before.suite, *Suite):
+            raise RefusedError(
+                Reason.UNSUPPORTED,
+                "a key cannot move to this suite, because its owners, data sets and services could not follow",
+                expected=" or ".join(Suite),
+                actual=str(suite)[:64],
+                next_step="For a nested suite, create another key.",
+            )
         kind = Kind.GENERATE if renew else Kind.ROTATE
         if not renew and before.quorum != self._profile.quorum:
             raise RefusedError(
@@ -174,7 +189,7 @@ class Ceremonies:
             kind,
             key_id,
             epoch or before.epoch + 1,
-            before.suite,
+            suite or before.suite,
             policy or before.policy,
             now,
             certificate=before.certificate_sha256,

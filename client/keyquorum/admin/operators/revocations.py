@@ -116,8 +116,10 @@ def successor(
     expires_at: int,
     signers: Sequence[Identity],
     lineage: Lineage = NO_LINEAGE,
+    also: Sequence[str] = (),
 ) -> tuple[Bulletin, bytes]:
     """Make and sign the next version of the document. It revokes ``entry``, or lifts its revocation.
+    ``also`` has more subjects of the same target, such as the other hardware of a machine.
 
     Raises :class:`StateError`: ``EXISTS`` if ``entry`` is revoked already, ``NOT_FOUND`` if there is no revocation to
     lift. Raises :class:`MalformedError` for an entry that custodians would refuse.
@@ -129,17 +131,20 @@ def successor(
         revoked |= Revocations.read(lineage.given).revoked
         # The coordinator could have shown its signers an old list, whose lift was undone since.
         lifted = {name: each for name, each in lifted.items() if name not in revoked}
-    if lift and entry.name not in revoked:
+    entries = [replace(entry, subject=each) for each in (entry.subject, *also)]
+    entries = [each for each in entries if (each.name in revoked) == lift]
+    if lift and not entries:
         raise StateError(Reason.NOT_FOUND, f"this {entry.target} is not revoked", actual=entry.subject[:200])
-    if not lift and entry.name in revoked:
+    if not entries:
         raise StateError(
             Reason.EXISTS,
             f"this {entry.target} is revoked already",
             actual=f"{entry.subject[:200]}: {revoked[entry.name].reason}",
         )
-    revoked.pop(entry.name, None)
-    lifted.pop(entry.name, None)
-    (lifted if lift else revoked)[entry.name] = entry
+    for each in entries:
+        revoked.pop(each.name, None)
+        lifted.pop(each.name, None)
+        (lifted if lift else revoked)[each.name] = each
     body: dict[str, object] = {
         "revoked": [each.as_json() for _, each in sorted(revoked.items())],
         "lifted": [each.as_json() for _, each in sorted(lifted.items())],

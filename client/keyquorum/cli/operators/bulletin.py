@@ -273,7 +273,13 @@ def show_bulletin(made: Bulletin, signed: list[str] | None, as_json: bool, *, bo
             ("signed by", ", ".join(signed) if signed else "NOT VERIFIED"),
         ),
     )
-    if body:
+    if made.kind == "transfer":
+        from keyquorum_core.changes.transfers import Transfer
+
+        found = Transfer.read(made)
+        output.line(f"This is {found.words()}.")
+        output.table("", ("", ""), (("retires", found.identity.fingerprint), ("heir", found.heir_fingerprint or "-")))
+    elif body:
         import json
 
         output.line(json.dumps(made.body, indent=2, ensure_ascii=False, sort_keys=True))

@@ -59,6 +59,13 @@ def rotate(
             " instead of deriving it from the current epoch. The admin of each custodian must approve it.",
         ),
     ] = False,
+    suite: Annotated[
+        str | None,
+        typer.Option(
+            help="Move to another sealing suite, such as MLKEM1024_P384. Owners keep their key files.",
+            show_default=False,
+        ),
+    ] = None,
     lease: _Change = None,
     reattest: _Change = None,
     rotate_after: _Change = None,
@@ -85,7 +92,7 @@ def rotate(
     them, provided that the others can decide and the policy allows it. They are repaired when they are back.
 
     The options also change the key's policy. Some changes need as many operators as a new roster: longer leases, rarer
-    rotation, shorter retention, more absent custodians, and --recoverable.
+    rotation, shorter retention, more absent custodians, --recoverable and --suite.
     """
     from keyquorum_core.agreement import confirms
 
@@ -108,7 +115,7 @@ def rotate(
         if out is not None or inbox:
             _write(
                 client,
-                client.order_rotation(key, policy=policy, renew=renew, epoch=epoch),
+                client.order_rotation(key, policy=policy, renew=renew, epoch=epoch, suite=suite),
                 out,
                 inbox,
                 operator_key,
@@ -117,7 +124,7 @@ def rotate(
             return
         with bars() as report:
             record = client.key_rotate(
-                key, policy=policy, renew=renew, operator_keys=operator_key or (), progress=report
+                key, policy=policy, renew=renew, suite=suite, operator_keys=operator_key or (), progress=report
             )
         show_record(record, as_json)
         if record.absent and not confirms(record.quorum, record.quorum.mask(record.custodians)):

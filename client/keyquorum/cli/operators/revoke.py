@@ -19,6 +19,7 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 
 if TYPE_CHECKING:
     from keyquorum.admin.operators.revocations import HeldRevocations
+    from keyquorum.cluster.profile import Profile
     from keyquorum_core.operators.bulletin import Bulletin
     from keyquorum_core.revocations import Revocations
 
@@ -27,20 +28,32 @@ __all__ = ["hardware", "job", "measurement", "owner", "policy", "revoke_job", "r
 
 _SUBJECTS: Final = {
     "job": ("JOB", "a job.", "The job's id."),
-    "owner": ("FINGERPRINT", "an owner.", "Fingerprint of the owner's identity. The owner's name does not matter."),
-    "worker": ("SHA256", "a worker's key.", "SHA-256 of the worker's recipient key, as in the ledger."),
+    "owner": (
+        "FINGERPRINT",
+        "an owner.",
+        "The owner's name, fingerprint or public key file, or the ledger's owner_sha256. This revokes the identity, not the name.",
+    ),
+    "worker": (
+        "SHA256",
+        "a worker's key.",
+        "SHA-256 of the worker's recipient key, as in the ledger, or its first 12 digits.",
+    ),
     "hardware": (
         "KIND:ID",
         "a machine.",
-        "The hardware's id, as in the inventory: sev-snp:CHIP_ID, tpm2:…, nvidia-gpu:SERIAL …",
+        "The machine's name or the hardware's id, as in the inventory: sev-snp:CHIP_ID, tpm2:…, nvidia-gpu:SERIAL …",
     ),
     "measurement": (
         "TYPE:HEX",
         "a measurement: workers that have it get no keys.",
-        "Type and value of the measurement, such as sev-snp:LAUNCH_MEASUREMENT.",
+        "The image's name, or type and value of the measurement, such as sev-snp:LAUNCH_MEASUREMENT.",
     ),
-    "policy": ("SHA256", "a policy bundle.", "The policy bundle's digest."),
-    "roster": ("SHA256", "a version of the roster: custodians release no keys with it.", "The roster's digest."),
+    "policy": ("SHA256", "a policy bundle.", "The policy bundle's digest, or its first 12 digits."),
+    "roster": (
+        "SHA256",
+        "a version of the roster: custodians release no keys with it.",
+        "The roster's version or digest.",
+    ),
 }
 """For each command: the name of its argument, what it revokes, and the argument's help."""
 
@@ -48,6 +61,9 @@ _Reason = Annotated[
     str, typer.Option(help="Reason for the change. It is public: other operators and those refused can read it.")
 ]
 _Lift = Annotated[bool, typer.Option("--lift", help="Lift an existing revocation instead.")]
+_Unknown = Annotated[
+    bool, typer.Option("--unknown", help="Revoke a subject that no one knows yet. It must be given in full.")
+]
 _Expires = Annotated[
     str,
     typer.Option(
@@ -95,6 +111,7 @@ class _Wish:
     offline: bool
     out: Path | None
     keys: tuple[Path, ...]
+    unknown: bool = False
 
 
 def _command(target: str) -> output.Command:
@@ -107,6 +124,7 @@ def _command(target: str) -> output.Command:
         *,
         reason: _Reason,
         lift: _Lift = False,
+        unknown: _Unknown = False,
         expires: _Expires = "1y",
         base: _From = None,
         offline: _Offline = False,
@@ -116,7 +134,7 @@ def _command(target: str) -> output.Command:
         passphrase_file: output.PassphraseFileOption = None,
         as_json: output.JsonOption = False,
     ) -> None:
-        wish = _Wish(target, subject, reason, lift, expires, base, offline, out, tuple(operator_key or ()))
+        wish = _Wish(target, subject, reason, lift, expires, base, offline, out, tuple(operator_key or ()), unknown)
         _revoke(wish, profile, passphrase_file, as_json)
 
     revoke.__doc__ = f"Revoke {what}"
@@ -135,6 +153,7 @@ roster = _command("roster")
 def revoke_job(
     job: Annotated[str, typer.Argument(metavar="JOB", help="The job's id.")],
     reason: _Reason,
+    unknown: _Unknown = False,
     out: _Out = None,
     operator_key: _Keys = None,
     profile: output.ProfileOption = None,
@@ -142,7 +161,7 @@ def revoke_job(
     as_json: output.JsonOption = False,
 ) -> None:
     """Revoke a job, as an operator."""
-    wish = _Wish("job", job, reason, False, "1y", None, False, out, tuple(operator_key or ()))
+    wish = _Wish("job", job, reason, False, "1y", None, False, out, tuple(operator_key or ()), unknown)
     _revoke(wish, profile, passphrase_file, as_json)
 
 
@@ -214,9 +233,13 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     if wish.base is not None:
         previous = open_revocations(read_bytes(wish.base, "present document", MAX_BULLETIN_ENVELOPE), found)
         lineage = replace(lineage, given=previous)
-    elif not wish.offline:
+    present = None
+    if wish.base is None and not wish.offline:
         with output.client_of(profile, passphrase_file) as client:
             present = client.revocations()
+    subject, *also = _subjects(wish, found, present.document if present else previous, profile, passphrase_file)
+    wish = replace(wish, subject=subject)
+    if present is not None:
         if not wish.lift:
             present.require_confirmed(Revocation(wish.target, wish.subject, wish.reason, int(time.time())))
         previous, lineage = present.document, present.lineage
@@ -248,6 +271,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         expires_at=now + seconds,
         signers=[each.identity for each in signers],
         lineage=lineage,
+        also=also,
     )
     if inbox is not None:
         made = replace(made, version=max(made.version, inbox.view().next_version(made.kind)))
@@ -277,6 +301,22 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     with output.client_of(profile, passphrase_file) as client:
         held = client.revoke(envelope)
     _show_sent(before, held, as_json)
+
+
+def _subjects(
+    wish: _Wish, found: Profile, listed: Bulletin | None, profile: Path | None, passphrase_file: Path | None
+) -> tuple[str, ...]:
+    """What the command's argument means."""
+    from keyquorum.admin.operators.subjects import known_here, require_exact, typed
+    from keyquorum_core.revocations import NOTHING, Revocations
+
+    text = typed(wish.target, wish.subject)
+    if here := known_here(found, Revocations.read(listed) if listed else NOTHING, wish.target, text):
+        return here
+    if wish.offline or wish.unknown:
+        return require_exact(wish.target, text, f"you gave {'--offline' if wish.offline else '--unknown'}")
+    with output.client_of(profile, passphrase_file) as client:
+        return client.subjects(wish.target, text)
 
 
 def _facts(held: HeldRevocations) -> dict[str, object]:

@@ -17,7 +17,7 @@ def create(
     role: Annotated[str, typer.Option(help="owner or operator.")] = "owner",
     out: Annotated[Path, typer.Option(help="Folder for NAME.key.json and NAME.pub.json.")] = Path(),
     suite: Annotated[
-        str, typer.Option(help="Sealing suite. It must be the suite of the cluster keys that you will use.")
+        str, typer.Option(help="Sealing suite. It must be that of a cluster key only if that key has a nested suite.")
     ] = "MLKEM768_X25519",
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,

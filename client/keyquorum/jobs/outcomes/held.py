@@ -11,12 +11,14 @@ from typing import BinaryIO, Final, cast
 
 from keyquorum.jobs.outcomes.results import Result, ResultFiles
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome
+from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.review import Decision, HeldEnd, Lock, read_frame, read_start
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError, printable
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
+from keyquorum_core.job.manifest import Manifest
 
 __all__ = ["Copy", "Limited", "download_held", "fetch_held", "open_held"]
 
@@ -59,7 +61,7 @@ def open_held(
     Raises :class:`StateError` (``APPROVAL``) while a data owner has not decided, and :class:`RefusedError`:
     ``APPROVAL`` after a refusal, ``UNSEAL`` for a wrong share.
     """
-    key = lock.key(_shares(lock, outcome.statement.artifacts["result"].sha256, decisions, me))
+    key = lock.key(_shares(lock, outcome.statement.artifacts["result"].sha256, decisions, me, outcome.manifest))
     limit, files = outcome.manifest.resources.output_mib << 20, ResultFiles()
     try:
         with DecryptingReader(key, file, binding(lock.job_id, "held", outcome.evidence.signing_key)) as reader:
@@ -75,12 +77,14 @@ def open_held(
     return Result(replace(outcome, statement=real), files, log, from_cache=False)
 
 
-def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys) -> list[bytes]:
+def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys, manifest: Manifest) -> list[bytes]:
+    # The job's owner gets decisions under the key in its manifest, and a reviewer under the key in its grant.
+    own = me.recipient_for(suite_of(manifest.owner_hpke)) if me.name == lock.grantee else me.recipient
     others = {each.name: each.identity for each in lock.reviewers if each.identity != me.identity.public}
     decided = Decision.among(envelopes, subject, me.name, others)
     for name, decision in decided.items():
         if not decision.approved:
-            why = printable(decision.content(me.recipient).decode(errors="replace"))
+            why = printable(decision.content(own).decode(errors="replace"))
             raise RefusedError(
                 Reason.APPROVAL,
                 f"{name} refused to pass on the result of job {lock.job_id}: {why}",
@@ -95,7 +99,7 @@ def _shares(lock: Lock, subject: str, envelopes: Sequence[bytes], me: LoadedKeys
             next_step=f"Try again after they have run `keyquorum grant review {lock.job_id}{option}`.",
             details={"job": lock.job_id},
         )
-    shares = [decision.content(me.recipient) for decision in decided.values()]
+    shares = [decision.content(own) for decision in decided.values()]
     if len(others) < len(lock.reviewers):
         shares.append(lock.shares(me.identity.public, me.recipient)[me.name])
     return shares

@@ -144,12 +144,6 @@ def pack(
 
     The owner's copy of the job's key goes to the new file ``own_key``; by default it is in the user's state folder.
     """
-    if (suite := suite_of(to.publics[0])) != owner.recipient.suite:
-        raise RefusedError(
-            Reason.RECIPIENT,
-            f"key {to.key_id} uses another suite than {owner.name}'s key file",
-            next_step=f"Create an owner with this suite: keyquorum identity create NAME --suite {suite}",
-        )
     settings, root, subjects = with_digests(folder.settings, {}), secrets.token_bytes(32), folder.subjects()
     if settings.options.data:  # without a network, it is not known whether a grant needs these options
         settings = exactly(folder, settings)
@@ -165,6 +159,7 @@ def pack(
         now=int(time.time()),
         not_before=None,
         not_after=not_after,
+        suite=suite_of(to.publics[0]),
     )
     job, key = prepared.binding, prepared.binding.key_from(root)
     bundle = EncryptedFolder(folder, subjects, job.job_id, key.purpose_key("bundle"), progress)

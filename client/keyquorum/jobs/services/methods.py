@@ -304,8 +304,6 @@ def _pack(folder: JobFolder, to: SealingKey, owner: LoadedKeys, now: int, until:
     """
     if not now < until <= now + MAX_SERVICE_LIFETIME - CLOCK_SKEW:
         raise wrong("until", "a time in the next 365 days", f"{utc(until)} UTC")
-    if suite_of(to.publics[0]) != owner.recipient.suite:
-        raise wrong("key", f"a key with the suite of your key file, {owner.recipient.suite}", to.key_id)
     settings, root, subjects = folder.settings, secrets.token_bytes(32), folder.subjects()
     about = describe(to, owner, "service", settings.classification, settings.export_control, settings.regions)
     header = make_header(replace(about, layout="job"), root, to, owner.identity)
@@ -314,7 +312,17 @@ def _pack(folder: JobFolder, to: SealingKey, owner: LoadedKeys, now: int, until:
         options=replace(settings.options, sealed_key=header.encoded),
         resources=replace(settings.resources, wall_seconds=min(until - now, MAX_LIFETIME)),
     )
-    job = prepare(owner, settings, subjects, key_id=to.key_id, epoch=to.epoch, now=now, not_before=None, not_after=None)
+    job = prepare(
+        owner,
+        settings,
+        subjects,
+        key_id=to.key_id,
+        epoch=to.epoch,
+        now=now,
+        not_before=None,
+        not_after=None,
+        suite=suite_of(to.publics[0]),
+    )
     envelope = sign_manifest(replace(job.manifest, not_after=until), owner.identity)
     binding = peek_request(envelope).binding()
     key = binding.key_from(root).purpose_key("bundle")

@@ -49,6 +49,11 @@ class _Azure(EvidenceType[AzureReferenceValues]):
     def images(self, section: AzureReferenceValues) -> list[tuple[str, Roles]]:
         return [(each.name, each.roles) for each in section.vtpm.images] or [("", None)]
 
+    def measurements(self, section: AzureReferenceValues) -> list[tuple[str, bytes]]:
+        if isinstance(section.hardware, SnpReferenceValues):
+            return [(each.name, each.measurement) for each in section.hardware.images]
+        return [(each.name, each.mrtd) for each in section.hardware.images]
+
     def warnings(self, section: AzureReferenceValues) -> list[str]:
         return boot_pcr_warnings(self.name, [section.vtpm.pcrs])
 

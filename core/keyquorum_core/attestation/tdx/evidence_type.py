@@ -46,6 +46,9 @@ class _Tdx(EvidenceType[TdxReferenceValues]):
     def images(self, section: TdxReferenceValues) -> list[tuple[str, Roles]]:
         return [(each.name, each.roles) for each in section.images]
 
+    def measurements(self, section: TdxReferenceValues) -> list[tuple[str, bytes]]:
+        return [(each.name, each.mrtd) for each in section.images]
+
     def warnings(self, section: TdxReferenceValues) -> list[str]:
         return []
 

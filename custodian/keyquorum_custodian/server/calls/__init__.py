@@ -14,4 +14,5 @@
 - ``restore``: backups, and checks after a restore
 - ``renewal``: makes new keys for a running custodian
 - ``operator_recovery``: replaces operators who lost their keys
+- ``subjects``: finds what an operator wants to revoke
 """

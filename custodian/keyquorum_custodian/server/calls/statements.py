@@ -8,6 +8,7 @@ from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.node import Node
+from keyquorum_custodian.server.calls.subjects import subjects
 
 __all__ = ["state"]
 
@@ -49,6 +50,8 @@ def state(node: Node, question: Question) -> Statement:
         applied=tuple(indexes),
         decided=tuple(each for each, index in indexes.items() if index < changes.decided_size),
         held_back=tuple(sorted(shown)),
+        subject=question.subject,
+        subjects=subjects(node, question.subject),
         waiting=node.waiting.ends(indexes),
         keys={each: _newest_held(node, each) for each in question.keys if changes.newest(key_topic(each)) is None},
     )

@@ -1,0 +1,267 @@
+"""The client's methods that pass an owner's name to an heir (docs/owners.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from keyquorum.admin.operators.subjects import known_owners, typed
+from keyquorum.cluster.arguments import wrong
+from keyquorum.cluster.changes import Changes, in_words
+from keyquorum.cluster.files.keyfiles import read_public_keys
+from keyquorum.cluster.heirs import steps_of
+from keyquorum.cluster.session import Session
+from keyquorum_core.changes import waiting
+from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.owner_value import PATIENCE
+from keyquorum_core.changes.transfers import Step, Transfer, open_transfer, retired, retired_error, transfer_topic
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.datasets.grantee import identity_of
+from keyquorum_core.encoding.names import MAX_INTEGER, PRINCIPAL, check
+from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
+from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.timestamps import LAST_SECOND
+
+__all__ = ["OwnerRecord", "TransferMethods", "TransferRecord"]
+
+_TO_SIGN: Final = 7 * 86400
+"""Seconds that operators have to sign their transfer and to send it."""
+
+
+@dataclass(frozen=True, slots=True)
+class TransferRecord:
+    """The transfer of the identity with this ``fingerprint`` to an heir, as a quorum of custodians states it."""
+
+    owner: str
+    fingerprint: str
+    heir: str
+    heir_fingerprint: str
+    by_operators: bool
+    state: str
+    """``waiting``, ``cancelled`` or ``done``."""
+    earliest: int = 0
+    """If it waits: when a quorum will have counted its period, in unix seconds. 0 while too few custodians count."""
+
+    def as_dict(self) -> dict[str, object]:
+        """The same data as a dictionary for JSON."""
+        return asdict(self)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnerRecord:
+    """Who controls an owner's name, as a quorum of custodians states it."""
+
+    name: str
+    controller: str
+    """The own name of the owner that acts for this name."""
+    fingerprint: str
+    """Of that owner's identity. Empty if it is revoked or removed."""
+    transfers: tuple[TransferRecord, ...]
+    """Those that are done, the oldest first, and then those that wait."""
+
+    def as_dict(self) -> dict[str, object]:
+        """The same data as a dictionary for JSON."""
+        return asdict(self)
+
+
+class TransferMethods:
+    """Transfers of owners' names."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    async def owner(self, name: str | None = None) -> OwnerRecord:
+        """Return who controls an owner's name, by default yours, and which transfers wait.
+
+        Raises ``UNKNOWN_OWNER`` if no one knows the name, and ``NO_QUORUM``.
+        """
+        profile, changes = self._session.profile, self._changes()
+        name = profile.principal("owner").name if name is None else name
+        check(PRINCIPAL, name, "owner name")
+        steps, present = await steps_of(changes, name), await self._fingerprint_of(name)
+        # Custodians do not name an owner that is revoked or removed, but its transfer can wait.
+        candidates = {present, *(step.heir_fingerprint for _, step in steps[-1:])} - {""}
+        if profile.operator is not None:
+            candidates |= {identity.fingerprint for _, identity in await known_owners(self._session, name)}
+        if profile.owner is not None and name == profile.owner.name:
+            candidates.add((await self._session.unlocked("owner")).identity.public.fingerprint)
+        if not candidates:
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"the cluster has no owner {name}", next_step="Check the name.")
+        found = [await self._newest(changes, each) for each in sorted(candidates)]
+        transfers = (*(_done(*each) for each in steps), *(each for each in found if each and each.state == "waiting"))
+        return OwnerRecord(name, steps[-1][1].heir if steps else name, present, transfers)
+
+    async def transfer(self, to: str, *, identity: str | os.PathLike[str] | None = None) -> TransferRecord:
+        """Hand your name, with its data, grants and services, to the owner ``to``. Your own keys then stop working.
+
+        This takes effect after a public waiting period. Until then, :meth:`transfer_cancel` undoes it. ``identity`` is
+        the heir's public key file. It is needed only if the heir is a new identity with your own name.
+        """
+        value = replace(await self._own(), heir=to, heir_fingerprint=await self._heir(to, identity))
+        signer = (await self._session.unlocked("owner")).identity
+        return await self._enter("owner", sign_bulletin(await self._change(value, PATIENCE), [signer]))
+
+    async def order_transfer(
+        self,
+        owner: str,
+        to: str | None,
+        *,
+        identity: str | os.PathLike[str] | None = None,
+        old_identity: str | os.PathLike[str] | None = None,
+        operator_keys: Sequence[str | os.PathLike[str]] = (),
+    ) -> bytes:
+        """Sign the transfer of an owner that is gone, for :meth:`transfer_send`. For operators.
+
+        The heir can open only what is under epochs whose policy has ``recoverable``. If ``to`` is None, this cancels
+        the transfer that waits. ``old_identity`` is the fingerprint or public key file of the identity that retires. It
+        is needed if the custodians no longer name it. ``operator_keys`` are the key files of other operators who sign.
+        """
+        check(PRINCIPAL, owner, "owner name")
+        heir = "" if to is None else await self._heir(to, identity)
+        value = Transfer(owner, await self._giver(owner, old_identity, heir), to or "", heir, by_operators=True)
+        signers = [await self._session.unlocked("operator")]
+        signers += [await self._session.other_operator(Path(each)) for each in operator_keys]
+        return sign_bulletin(await self._change(value, _TO_SIGN), [each.identity for each in signers])
+
+    async def transfer_send(self, order: bytes) -> TransferRecord:
+        """Enter a transfer or a cancellation that the operators' threshold has signed. For operators."""
+        return await self._enter("operator", order)
+
+    async def transfer_cancel(self) -> TransferRecord:
+        """Cancel the transfer of your name that waits, whoever has signed it.
+
+        Raises ``NO_QUORUM`` unless the cancellation is decided, and ``UNKNOWN_OWNER`` if it is too late.
+        """
+        change = (await self._own()).change(self._session.profile.roster, int(self._session.clock()))
+        # Each content enters only once, so two cancellations within one second must differ.
+        change = replace(change, version=1 + secrets.randbelow(MAX_INTEGER))
+        return await self._enter("owner", sign_bulletin(change, [(await self._session.unlocked("owner")).identity]))
+
+    def _changes(self, role: str | None = None) -> Changes:
+        changes = self._session.changes(role)
+        if changes is None:
+            raise RefusedError(
+                Reason.ROSTER,
+                "transfers need a roster that names an oldest release",
+                next_step="Ask the operators to raise it; see docs/upgrading.md.",
+            )
+        return changes
+
+    async def _own(self) -> Transfer:
+        principal = self._session.profile.principal("owner")
+        if principal.actor:
+            raise RefusedError(
+                Reason.UNKNOWN_OWNER,
+                f"you can transfer only your own name, {principal.actor}. The names that you have inherited go with it",
+                next_step="Leave out KEYQUORUM_FOR and acts_for.",
+            )
+        return Transfer(principal.name, (await self._session.unlocked("owner")).identity.public)
+
+    async def _fingerprint_of(self, name: str, *, needed: bool = False) -> str:
+        """The identity that a quorum states for a name."""
+        connection, nonce = self._session.connection(), secrets.token_hex(16)
+        request = DescribeOwnerRequest(name=name, nonce=nonce)
+        stated = dict(to_verify(await connection.unary(connection.sealing.FindOwner, request)).statements)
+        try:
+            return await asyncio.to_thread(identity_of, name, nonce, self._session.profile.roster, stated)
+        except RefusedError:
+            if needed:
+                raise
+            return ""
+
+    async def _heir(self, name: str, file: str | os.PathLike[str] | None) -> str:
+        check(PRINCIPAL, name, "name of the heir")
+        # Custodians would name the heir's own heir, which cannot act under this name in the chain.
+        if (steps := await steps_of(self._changes(), name)) and steps[-1][1].heir != name:
+            raise retired_error(steps[-1][1])
+        return await self._fingerprint_of(name, needed=True) if file is None else (await _read(name, file)).fingerprint
+
+    async def _giver(self, name: str, given: str | os.PathLike[str] | None, heir: str) -> PublicIdentity:
+        if given is not None and os.fspath(given).endswith(".json"):
+            return await _read(name, given)
+        text = await self._fingerprint_of(name) if given is None else typed("owner", os.fspath(given))
+        if text not in ("", heir, name):
+            found = {identity for _, identity in await known_owners(self._session, text)}
+            if len(found) == 1:
+                return found.pop()
+        # Only the coordinator says whose these identities are, so an operator must choose.
+        others = sorted({each.fingerprint for _, each in await known_owners(self._session, name)} - {heir})
+        raise StateError(
+            Reason.NOT_FOUND,
+            f"it is not known which identity of {name} is to retire",
+            next_step="Give its public key file or its fingerprint with --old-identity."
+            + (f" The coordinator knows: {', '.join(others)}" if others else ""),
+        )
+
+    async def _change(self, value: Transfer, seconds: int) -> Bulletin:
+        roster, now, mark = (
+            self._session.profile.roster,
+            int(self._session.clock()),
+            retired(value.identity.fingerprint),
+        )
+        if not value.heir:
+            return value.change(roster, now)
+        statements = (await self._changes().read([value.topic, mark])).statements
+        if means := statements.newest(mark).means:
+            raise retired_error(Step.parse(means))
+        # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
+        last = min(max(now, statements.reached(lambda each: each.ledger_time)) + seconds, MAX_INTEGER)
+        return value.change(roster, now, statements.newest(value.topic).digest, last)
+
+    async def _enter(self, role: str, content: bytes) -> TransferRecord:
+        changes = self._changes(role)
+        change, value = await asyncio.to_thread(open_transfer, content, self._session.profile.roster)
+        confirmed = await changes.enter(content)
+        newest = await self._newest(changes, value.identity.fingerprint, change.digest)
+        if newest is not None and confirmed.outcome in (Outcome.IN_FORCE, Outcome.DECIDED):
+            return newest
+        mark = retired(value.identity.fingerprint)
+        if means := (await changes.read([mark])).statements.newest(mark).means:
+            raise retired_error(Step.parse(means))
+        why = in_words(confirmed) if newest is not None or not confirmed.applied else "was replaced by a later change"
+        step = "To stop a transfer without the coordinator, operators revoke the heir with --offline."
+        raise UnavailableError(
+            Reason.NO_QUORUM,
+            f"{value.words()} {why}",
+            next_step=f"See `keyquorum identity show {value.owner}`. {'' if value.heir else step}".strip(),
+            details=dict(confirmed.missing),
+        )
+
+    async def _newest(self, changes: Changes, fingerprint: str, wanted: str = "") -> TransferRecord | None:
+        """The newest change about this identity. None if there is none, or if it has not the digest ``wanted``."""
+        topic = transfer_topic(fingerprint)
+        reading = await changes.read([topic], contents=True)
+        digest = reading.statements.newest(topic).digest
+        if not digest or wanted not in ("", digest):
+            return None
+        value, mark = (
+            Transfer.read(peek_bulletin(reading.content(reading.statements.newest(topic)))),
+            waiting.topic(digest),
+        )
+        statements = (await changes.ask([mark], [digest])).statements
+        state, earliest = "cancelled", 0
+        if statements.newest(mark).means == waiting.OVER:
+            state = "done"
+        elif statements.agreed("whether the transfer waits", lambda each: digest in each.waiting):
+            state = "waiting"
+            earliest = -statements.reached(lambda each: -(each.waiting.get(digest) or LAST_SECOND))
+        facts = value.owner, fingerprint, value.heir, value.heir_fingerprint, value.by_operators
+        return TransferRecord(*facts, state, earliest if earliest < LAST_SECOND else 0)
+
+
+def _done(fingerprint: str, step: Step) -> TransferRecord:
+    return TransferRecord(step.owner, fingerprint, step.heir, step.heir_fingerprint, step.by_operators, "done")
+
+
+async def _read(name: str, file: str | os.PathLike[str]) -> PublicIdentity:
+    keys = await asyncio.to_thread(read_public_keys, Path(file))
+    if (keys.role, keys.name) != ("owner", name):
+        raise wrong("identity", f"the public key file of owner {name}", f"that of {keys.role} {keys.name}")
+    return keys.identity

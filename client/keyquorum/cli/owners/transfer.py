@@ -1,0 +1,188 @@
+"""``keyquorum identity show``, ``transfer``, ``cancel`` and ``send``: pass an owner's name to an heir."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from keyquorum.cli.ui import output
+from keyquorum_core.errors import Reason, RefusedError
+
+if TYPE_CHECKING:
+    from keyquorum.admin.transfers import TransferRecord
+    from keyquorum.sync import Client
+
+__all__ = ["cancel", "send", "show", "transfer"]
+
+_Owner = Annotated[
+    str | None,
+    typer.Option(metavar="NAME", help="For operators: the owner that is gone. Default: yourself.", show_default=False),
+]
+_Old = Annotated[
+    str | None,
+    typer.Option(
+        help="With --owner: fingerprint or public key file of its identity, if that is revoked, removed or replaced.",
+        show_default=False,
+    ),
+]
+_Keys = Annotated[
+    list[Path] | None,
+    typer.Option("--operator-key", help="With --owner: key file of another operator who signs.", show_default=False),
+]
+_Out = Annotated[
+    Path | None,
+    typer.Option(help="With --owner: only write the order to this new file, for others to sign.", show_default=False),
+]
+
+
+def show(
+    name: Annotated[str | None, typer.Argument(help="The owner's name. Default: yours.", show_default=False)] = None,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Show who controls an owner's name, and which transfers wait."""
+    with output.client_of(profile, passphrase_file) as client:
+        found = client.owner(name)
+    if as_json:
+        output.emit(found.as_dict())
+        return
+    rows = [("name", found.name), ("controlled by", found.controller)]
+    output.table("", ("", ""), [*rows, ("fingerprint", found.fingerprint or "none: it is revoked or removed")])
+    for each in found.transfers:
+        output.line(_in_words(each))
+
+
+def transfer(
+    to: Annotated[str, typer.Option(metavar="NAME", help="The heir: the owner that gets everything.")],
+    identity: Annotated[
+        Path | None,
+        typer.Option(help="The heir's public key file. Default: what the custodians state.", show_default=False),
+    ] = None,
+    owner: _Owner = None,
+    old_identity: _Old = None,
+    operator_key: _Keys = None,
+    out: _Out = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Hand a name, with its data, grants and services, to another owner.
+
+    This takes effect after a public waiting period, by default 7 days. The old keys then stop working for good.
+
+    With --owner, the operators' threshold does it for an owner that is gone. The heir can then open only what is under
+    keys that were made with --recoverable.
+    """
+    _require_owner(owner, old_identity or operator_key or out)
+    if not yes and out is None:
+        if not sys.stdin.isatty():
+            raise RefusedError(
+                Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
+            )
+        typer.confirm(f"Hand everything of {owner or 'yours'} to {to}?", abort=True, err=True)
+    with output.client_of(profile, passphrase_file) as client:
+        if owner is None:
+            _show(client.transfer(to, identity=identity), as_json)
+            return
+        keys = operator_key or ()
+        order = client.order_transfer(owner, to, identity=identity, old_identity=old_identity, operator_keys=keys)
+        _deliver(client, order, 1 + len(keys), out, as_json)
+
+
+def cancel(
+    owner: _Owner = None,
+    old_identity: _Old = None,
+    operator_key: _Keys = None,
+    out: _Out = None,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Cancel the transfer of a name while it waits."""
+    _require_owner(owner, old_identity or operator_key or out)
+    with output.client_of(profile, passphrase_file) as client:
+        if owner is None:
+            _show(client.transfer_cancel(), as_json)
+            return
+        keys = operator_key or ()
+        _deliver(
+            client,
+            client.order_transfer(owner, None, old_identity=old_identity, operator_keys=keys),
+            1 + len(keys),
+            out,
+            as_json,
+        )
+
+
+def send(
+    file: Annotated[Path, typer.Argument(help="A transfer or a cancellation that enough operators signed.")],
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Send the operators' transfer to the cluster."""
+    from keyquorum_runtime.disk.files import read_bytes
+
+    order = read_bytes(file, "transfer", max_bytes=1 << 20)
+    with output.client_of(profile, passphrase_file) as client:
+        _show(client.transfer_send(order), as_json)
+
+
+def _require_owner(owner: str | None, others: object) -> None:
+    if others and owner is None:
+        raise typer.BadParameter("--old-identity, --operator-key and --out need --owner")
+
+
+def _deliver(client: Client, order: bytes, signed: int, out: Path | None, as_json: bool) -> None:
+    from keyquorum.cluster.files.keyfiles import write_new
+    from keyquorum_core.changes.transfers import Transfer
+    from keyquorum_core.operators.bulletin import peek_bulletin
+
+    needed = client.profile.roster.operator_threshold
+    if out is None and signed < needed:
+        raise RefusedError(
+            Reason.SIGNATURE_MISSING,
+            "the roster needs the signatures of more operators",
+            expected=f"{needed} operators",
+            actual=signed,
+            next_step="Give --operator-key for the others, or write the order with --out FILE.",
+        )
+    if out is None:
+        _show(client.transfer_send(order), as_json)
+        return
+    write_new(out, order, private=False)
+    change = peek_bulletin(order)
+    if as_json:
+        output.emit({"file": str(out), "sha256": change.digest, "sent": False, "missing": max(0, needed - signed)})
+        return
+    output.line(f"{out} has {Transfer.read(change).words()}.")
+    output.note(f"Nothing has changed yet. Other operators run: keyquorum sign {out} --operator-key KEY")
+    output.note(f"When {needed} have signed: keyquorum identity send {out}")
+
+
+def _show(found: TransferRecord, as_json: bool) -> None:
+    if as_json:
+        output.emit(found.as_dict())
+        return
+    output.line(_in_words(found))
+    if found.state == "waiting" and found.heir != found.owner:
+        output.note(f"After that, {found.heir} acts for {found.owner} with KEYQUORUM_FOR={found.owner}.")
+    if found.state == "waiting" and not found.by_operators:
+        output.note(f"Revoking {found.owner} before that cancels the transfer.")
+
+
+def _in_words(found: TransferRecord) -> str:
+    if not found.heir:
+        return f"No transfer of {found.owner} waits any more."
+    what = f"{found.owner} ({found.fingerprint[:16]}) to {found.heir} ({found.heir_fingerprint[:16]})"
+    what = f"The {'operators' if found.by_operators else 'owner'} signed a transfer of {what}."
+    if found.state != "waiting":
+        return f"{what} It is {found.state}."
+    if not found.earliest:
+        return f"{what} Too few custodians count its waiting period; `keyquorum cluster status` says why."
+    return f"{what} It WAITS until {output.when(found.earliest)}."

@@ -1,0 +1,59 @@
+"""The forms in which people see a subject that they want to revoke (docs/spec/revocations.md, "Naming a subject")."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from keyquorum_core.crypto.signing import PublicIdentity
+
+__all__ = ["MAX_FOUND", "MAX_TEXT", "Known", "find", "is_beginning", "plain"]
+
+MAX_TEXT: Final = 256
+MAX_FOUND: Final = 64
+_BEGINNING: Final = re.compile("[0-9a-f]{12,}")
+_AFTER_NAME: Final = re.compile(r".* \(([0-9a-f]{12,64})\)")
+
+
+@dataclass(frozen=True, slots=True)
+class Known:
+    """A ``subject`` as revocations list it, with its ``names`` and the other ``digests`` that stand for it."""
+
+    subject: str
+    names: tuple[str, ...] = ()
+    digests: tuple[str, ...] = ()
+
+    @staticmethod
+    def owner(identity: PublicIdentity, *names: str) -> Known:
+        """The ledger shows an owner as the SHA-256 of its identity."""
+        return Known(identity.fingerprint, names, (hashlib.sha256(identity.to_bytes()).hexdigest(),))
+
+    def matches(self, text: str) -> bool:
+        """``text`` comes from :func:`plain`."""
+        kind, _, own = self.subject.rpartition(":")
+        if text in (self.subject, own, *(each.lower() for each in self.names)):
+            return True
+        text = text.removeprefix(f"{kind}:")
+        return is_beginning(text) and any(each.startswith(text) for each in (own, *self.digests))
+
+
+def plain(target: str, text: str) -> str:
+    """What was typed or pasted, without the words and signs that the product shows around a subject."""
+    text = text.strip().lower().removesuffix("…").removesuffix("...")
+    for word in (f"{target} ", f"{target}:", "sha256:", "sha256 ", "version "):
+        text = text.removeprefix(word)
+    found = _AFTER_NAME.fullmatch(text)
+    return found[1] if found else text
+
+
+def is_beginning(text: str) -> bool:
+    """Whether the text can be a digest, or enough of its beginning."""
+    return bool(_BEGINNING.fullmatch(text))
+
+
+def find(text: str, known: Iterable[Known]) -> tuple[str, ...]:
+    """The subjects that the text can mean, sorted."""
+    return tuple(sorted({each.subject for each in known if each.matches(text)}))[:MAX_FOUND]
