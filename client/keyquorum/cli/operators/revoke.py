@@ -31,7 +31,7 @@ _SUBJECTS: Final = {
     "owner": (
         "FINGERPRINT",
         "an owner.",
-        "The owner's name, fingerprint or public key file, or the ledger's owner_sha256. This revokes the identity, not the name.",
+        "The owner's name, fingerprint or public key file, or the ledger's owner_sha256.",
     ),
     "worker": (
         "SHA256",

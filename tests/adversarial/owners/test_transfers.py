@@ -1,0 +1,394 @@
+"""Real custodians count the waiting period of a transfer, and judge its heir, while others try to take the name."""
+
+import copy
+import secrets
+import shutil
+from dataclasses import replace
+
+import pytest
+
+from keyquorum.cluster.files.keyfiles import PublicKeys
+from keyquorum.data.key_requests import make_request
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue, Withdrawal
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.datasets.parts import DataInput
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.service import Service, revocation_id
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.release.key_request import peek_request
+from keyquorum_custodian.trust.owners import add_owner
+from keyquorum_custodian.trust.review import DocumentReview
+from keyquorum_local.layout import SERVICES
+from tests.support import policies
+from tests.support.ceremonies import Make, refused
+from tests.support.custodian import THREE
+from tests.support.data_sets import SECRET, key_request, sealing_key_of
+from tests.support.data_sets import Scene as DataScene
+from tests.support.scenes import gate
+from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
+from tests.support.vendor import MEASUREMENT
+
+PERIOD = 100
+
+
+class Scene(DataScene):
+    """The hospital has data under ``key-1``, and under the recoverable ``key-2``. Bob is another owner."""
+
+    def __init__(self, folder):
+        super().__init__(folder, THREE, 2)
+        committee = self.committee
+        self.old_grant = self.grant(not_after=gate.START + 9999)
+        self.bob = self.admit("bob")
+        for name in committee.ids:
+            with (committee.directory(name) / "custodian.toml").open("r+") as file:
+                text = file.read().replace("waiting_period = 604800", f"waiting_period = {PERIOD}")
+                file.truncate(file.seek(0))
+                file.write(text)
+        signers, text = [committee.operator.identity], policies.ALLOW_ALL + SERVICES
+        self.node.bulletins.accept(
+            policies.bundle(signers, custodians=["ch-1"], text=text, version=2, issued_at=gate.START)
+        )
+        let_ledger_decide(committee)
+        self.generate("key-2", recoverable=True)
+        self.recoverable = self.sealed(to=sealing_key_of(committee, "key-2"), name="scans")
+        self.heir = replace(self.bob, name="hospital")
+        self.passes(0)
+
+    def generate(self, key_id, **policy):
+        making = Make(self.committee, self.committee.plan(key_id, policy=KeyPolicy(**policy)))
+        making.confirm()
+        enter(self.committee, making.certificate)
+
+    def admit(self, name, request=""):
+        keys = replace(self.hospital, name=name, identity=Identity.generate())
+        public = PublicKeys(name, "owner", keys.identity.public, keys.recipient.public).to_bytes()
+        self.remove(name)
+        for each in self.committee.ids:
+            add_owner(self.committee.directory(each) / "owners", public, request=request)
+        return keys
+
+    def remove(self, name):
+        for each in self.committee.ids:
+            (self.committee.directory(each) / "owners" / f"{name}.json").unlink(missing_ok=True)
+
+    def passes(self, seconds):
+        self.committee.clock.now += seconds
+        show(self.committee)
+        self.node = self.committee.nodes["ch-1"]
+        self.worker, self.signing = RecipientKey.generate(), Identity.generate()
+        self.evidence = self.committee.evidence(self.worker, self.signing)
+
+    def announce(self, giver=None, heir=None, *, by_operators=False, name="hospital", entered=True):
+        giver, heir = giver or self.hospital, heir or self.bob
+        value = Transfer(name, giver.identity.public, heir.name, heir.identity.public.fingerprint, by_operators)
+        before = self.node.changes.newest(value.topic)
+        change = value.change(self.committee.roster, int(self.committee.clock()), before.digest if before else "")
+        content = sign_bulletin(change, [(self.committee.operator if by_operators else giver).identity])
+        if entered:
+            enter(self.committee, content)
+        return content
+
+    def offers(self):
+        return [each for node in self.committee.nodes.values() for each in node.waiting.offers()]
+
+    def transfer(self, *given, **named):
+        self.announce(*given, **named)
+        self.passes(PERIOD)
+        enter(self.committee, *self.offers())
+
+    def order(self, kind, body):
+        committee, before, now = self.committee, self.node.changes.newest(Topic(kind)), int(self.committee.clock())
+        version, replaces = (int(before.means) + 1, before.digest) if before else (1, "")
+        place = {"cluster_id": committee.roster.cluster_id, "replaces": replaces}
+        return sign_bulletin(
+            Bulletin("demo", kind, version, now, now + 9999, body, **place), [committee.operator.identity]
+        )
+
+    def revocation(self, keys):
+        entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "has left", "at": gate.START}
+        return self.order("revocations", {"revoked": [entry], "lifted": []})
+
+    def asks(self, keys, header=None, key_id="key-1"):
+        """What ch-1 says to a request for a data set's key, or without a header for a key that depends on the name."""
+        asked = make_request(
+            keys,
+            keys.recipient,
+            key_id=header.key_id if header else key_id,
+            epoch=1,
+            purpose="data",
+            name=header.digest if header else "files",
+            classification="personal",
+            export_control="",
+            now=int(self.committee.clock()),
+        )
+        request = key_request(self.committee, asked, keys)
+        return self.outcome(replace(request, data=(DataInput(header.encoded),) if header else ()))
+
+    def outcome(self, request):
+        try:
+            self.node.gate.release(request)
+        except KeyquorumError as error:
+            return error.reason
+        return "ok"
+
+    def listed(self, signer=None, header=None, **limits):
+        """A grant to alice, which the hospital or its heir signs and lists."""
+        header, keys = header or self.header, signer or self.hospital
+        named = {"signer": keys.identity.public} if signer else {}
+        to = self.committee.owner.identity.public.fingerprint
+        grant = Grant(header.digest, "alice", gate.START, gate.START + 9999, secrets.token_hex(16), to_identity=to)
+        grant = replace(grant, listed=True, **named, **limits)
+        about = {"owner": "hospital", "identity": self.hospital.identity.public, "name": header.description.name}
+        value = DataSetValue(**about, digest=header.digest, grants=(ListedGrant.of(grant),), **named)
+        enter(self.committee, owners_change(self.committee, keys.identity, value))
+        return grant.sign(keys.identity)
+
+    def uses(self, grant, header=None):
+        header = header or self.header
+        return self.outcome(self.request(header, grant, self.job(header, key_id=header.key_id)))
+
+    def restart(self):
+        self.committee.close()
+        self.committee.open_all()
+        self.passes(0)
+
+
+@pytest.fixture(scope="module")
+def template(tmp_path_factory):
+    made = Scene(tmp_path_factory.mktemp("transfers") / "cluster")
+    made.committee.close()
+    return made
+
+
+@pytest.fixture
+def scene(template, tmp_path):
+    made, clock = copy.copy(template), gate.Clock()
+    made.committee = template.committee.copy(tmp_path / "cluster", clock)
+    made.committee.ledger = template.committee.ledger.fork()
+    made.committee.ledger.clock = clock
+    made.restart()
+    yield made
+    made.committee.close()
+
+
+# -- the waiting period ------------------------------------------------------------------------------------------------
+
+
+def test_each_custodian_counts_from_the_decision_and_across_restarts(scene):
+    committee, content = scene.committee, scene.announce(entered=False)
+    digest, two = name_of(content).digest, committee.ids[:2]
+    enter(committee, content, names=two, cosigners=two)
+    committee.clock.now += 50  # it is in a fork, which the public need not see
+    assert scene.node.waiting.ends([digest]) == {digest: 0}
+    scene.passes(0)
+    due = gate.START + 50 + PERIOD
+    assert [each.waiting for each in ask(committee, changes=[digest]).valid.values()] == [{digest: due}] * 3
+    assert "WAITING: the owner's transfer of hospital" in scene.node.ledger_warnings()[0]
+    scene.passes(PERIOD - 1)
+    scene.restart()
+    assert (scene.offers(), scene.asks(scene.heir, scene.header)) == ([], Reason.SIGNATURE)
+    scene.passes(1)
+    first, second, _ = scene.offers()
+    enter(committee, first)
+    assert scene.asks(scene.hospital, scene.header) == "ok"
+    enter(committee, second, names=two, cosigners=two)
+    refused(Reason.LEDGER_UNWITNESSED, scene.node.control.identity, "hospital")
+    scene.passes(0)
+    assert (scene.asks(scene.heir, scene.header), scene.asks(scene.hospital)) == ("ok", Reason.SIGNATURE)
+    assert (scene.offers(), scene.node.waiting.warnings()) == ([], [])
+
+
+def test_a_custodian_that_has_forgotten_counts_again_but_follows_the_others(scene, tmp_path):
+    committee, folder = scene.committee, scene.committee.directory("ch-1")
+
+    def reset():
+        committee.close()
+        shutil.rmtree(folder)
+        shutil.copytree(tmp_path / "before", folder)
+        committee.open("ch-1", shown=False)
+        committee.open_all()
+        scene.passes(0)
+
+    committee.close()
+    shutil.copytree(folder, tmp_path / "before")
+    scene.restart()
+    scene.announce()
+    scene.passes(PERIOD)
+    reset()
+    assert (scene.node.waiting.offers(), len(scene.offers())) == ([], 2)
+    enter(committee, *scene.offers())
+    reset()
+    assert scene.node.control.identity("hospital") == scene.bob.identity.public
+
+
+@pytest.mark.parametrize("how", ["cancellation", "revocation"])
+def test_what_custodians_signed_counts_for_nothing_after_a_cancellation(scene, how):
+    scene.announce()
+    scene.passes(PERIOD)
+    kept = scene.offers()
+    cancel = Transfer("hospital", scene.hospital.identity.public).change(scene.committee.roster, gate.START)
+    stop = (
+        sign_bulletin(cancel, [scene.hospital.identity]) if how == "cancellation" else scene.revocation(scene.hospital)
+    )
+    enter(scene.committee, stop, *kept)
+    assert (len(kept), scene.offers(), scene.asks(scene.heir, scene.header)) == (3, [], Reason.SIGNATURE)
+
+
+def test_a_custodian_does_not_end_a_period_while_it_is_cut_off_or_its_clock_went_back(scene):
+    scene.announce()
+    scene.committee.clock.now += 2 * 86400
+    assert scene.offers() == []
+    scene.passes(0)
+    assert len(scene.offers()) == 3
+    scene.committee.clock.now -= 3600
+    assert scene.offers() == []
+
+
+def test_a_revocation_by_hand_stops_a_transfer_that_the_coordinator_protects(scene):
+    scene.announce()
+    for node in scene.committee.nodes.values():
+        node.bulletins.accept(scene.revocation(scene.bob))
+    scene.passes(PERIOD)
+    assert scene.offers() == []
+    assert "does not agree: the operators revoked this owner" in scene.node.waiting.warnings()[0]
+
+
+def test_custodians_count_only_for_names_that_they_can_vouch_for(scene):
+    stranger = replace(scene.hospital, identity=Identity.generate())
+    scene.announce(stranger)
+    scene.announce(replace(stranger, identity=Identity.generate()), by_operators=True)
+    scene.announce(heir=replace(scene.bob, identity=Identity.generate()))
+    scene.announce(scene.committee.owner, by_operators=True, name="nobody")
+    scene.passes(PERIOD)
+    assert (scene.offers(), len(scene.node.waiting.warnings())) == ([], 4)
+    assert all("does not agree" in each for each in scene.node.waiting.warnings())
+
+
+# -- the heir ----------------------------------------------------------------------------------------------------------
+
+
+def test_an_heir_gets_data_keys_and_grants_also_when_the_owner_is_removed_and_revoked(scene):
+    grant = scene.listed()
+    scene.announce()
+    scene.remove("hospital")
+    scene.passes(PERIOD)
+    enter(scene.committee, *scene.offers(), scene.revocation(scene.hospital))
+    assert (scene.asks(scene.heir, scene.header), scene.asks(scene.heir), scene.uses(grant)) == ("ok", "ok", "ok")
+    assert scene.asks(scene.bob, scene.header) is Reason.UNKNOWN_OWNER
+    rewrapped = make_header(scene.header.description, SECRET, scene.to, scene.bob.identity)
+    forged = make_header(scene.header.description, SECRET, scene.to, Identity.generate())
+    assert (scene.asks(scene.heir, rewrapped), scene.asks(scene.heir, forged)) == ("ok", Reason.DELEGATION)
+    own = scene.listed(scene.bob)
+    assert (scene.uses(own), scene.uses(grant)) == ("ok", Reason.REVOKED)
+    stranger = Identity.generate()
+    assert scene.uses(replace(Grant.peek(own), signer=stranger.public).sign(stranger)) is Reason.UNKNOWN_OWNER
+    enter(scene.committee, scene.order("revocations", {"revoked": [
+        {"target": "owner", "subject": each.identity.public.fingerprint, "reason": "stolen", "at": gate.START}
+        for each in (scene.hospital, scene.bob)
+    ], "lifted": []}))  # fmt: skip
+    assert (scene.uses(own), scene.asks(scene.heir)) == (Reason.REVOKED, Reason.REVOKED)
+
+
+def test_a_retired_identity_changes_nothing_and_what_it_could_backdate_ends(scene):
+    grant = scene.listed(header=scene.recoverable, review_outputs=scene.hospital.recipient.public)
+    assert (scene.uses(scene.old_grant), scene.uses(grant, scene.recoverable)) == ("ok", "ok")
+    scene.transfer()
+    assert (scene.uses(scene.old_grant), scene.uses(grant, scene.recoverable)) == (Reason.REVOKED, Reason.GRANT)
+    assert scene.uses(scene.listed()) is Reason.GRANT
+    refused(Reason.UNKNOWN_OWNER, scene.node.control.person, "hospital")
+
+
+def test_a_revoked_owner_cannot_end_its_grants_for_good(scene):
+    grant = scene.listed()
+    ends = Withdrawal(owner="hospital", identity=scene.hospital.identity.public, ends=(Grant.peek(grant).id,))
+    withdrawal = owners_change(scene.committee, scene.hospital.identity, ends)
+    enter(scene.committee, scene.revocation(scene.hospital), withdrawal)
+    assert (scene.uses(grant), scene.node.changes.index_of(name_of(withdrawal).digest)) == (Reason.REVOKED, None)
+
+
+def test_a_name_follows_its_heirs_heir_and_no_later_owner_of_the_heirs_name(scene):
+    carol = scene.admit("carol")
+    scene.transfer()
+    scene.transfer(scene.bob, carol, name="bob")
+    assert scene.asks(replace(carol, name="hospital"), scene.header) == "ok"
+    assert scene.asks(scene.heir, scene.header) is Reason.SIGNATURE
+    assert scene.asks(replace(scene.admit("carol"), name="hospital")) is Reason.UNKNOWN_OWNER
+
+
+def test_only_a_listed_service_outlasts_its_owner(scene):
+    committee, alice = scene.committee, scene.committee.owner
+
+    def service(listed):
+        named = Service(name="model", machines=({"sev-snp.measurement": MEASUREMENT.hex()},), listed=listed)
+        header = scene.sealed(alice, name="service", layout="job", classification="internal")
+        return gate.signed(committee, options=JobOptions(service=named, egress=("*",), sealed_key=header.encoded))
+
+    def runs(envelope, egress=("*",)):
+        return scene.outcome(committee.worker_request(scene.evidence, envelope, scene.signing, egress=egress))
+
+    running, unlisted, job = service(True), service(False), gate.signed(committee)
+    entry = ListedService(revocation_id(peek_request(running).binding().subject), gate.START, gate.START + 9999)
+    value = ServiceValue(owner="alice", identity=alice.identity.public, name="model", services=(entry,))
+    enter(committee, owners_change(committee, alice.identity, value))
+    assert (runs(running), runs(unlisted), runs(job, ())) == ("ok", "ok", "ok")
+    scene.transfer(alice, name="alice")
+    scene.remove("alice")
+    assert (runs(running), runs(unlisted), runs(job, ())) == ("ok", Reason.REVOKED, Reason.SIGNATURE)
+    scene.remove("bob")
+    assert runs(running) is Reason.UNKNOWN_OWNER
+
+
+# -- the operators -----------------------------------------------------------------------------------------------------
+
+
+def test_operators_pass_on_only_what_a_keys_policy_allowed_before(scene):
+    stolen = scene.listed(header=scene.recoverable)
+    enter(scene.committee, scene.revocation(scene.hospital))
+    scene.transfer(by_operators=True)
+    heir = scene.heir
+    assert (scene.asks(heir, scene.recoverable), scene.asks(heir, key_id="key-2")) == ("ok", "ok")
+    assert (scene.asks(heir, scene.header), scene.asks(heir)) == (Reason.POLICY, Reason.POLICY)
+    assert (scene.uses(scene.listed(scene.bob)), scene.uses(stolen, scene.recoverable)) == (
+        Reason.POLICY,
+        Reason.REVOKED,
+    )
+    assert scene.uses(scene.listed(scene.bob, scene.recoverable), scene.recoverable) == "ok"
+    scene.generate("key-3")
+    assert scene.asks(heir, key_id="key-3") == "ok"
+    carol = scene.admit("carol")
+    scene.transfer(scene.bob, carol, name="bob")  # the heir's own signature does not widen what it has got
+    carol = replace(carol, name="hospital")
+    assert (scene.asks(carol, scene.header), scene.asks(carol)) == (Reason.POLICY, Reason.POLICY)
+
+
+def test_the_list_of_members_gives_a_name_but_not_its_keys(scene):
+    for node in scene.committee.nodes.values():
+        DocumentReview(node.config).choose("automatic")
+
+    def admitted(request):
+        enter(scene.committee, scene.order("members", {"owner dora": request}))
+        return scene.admit("dora", request)
+
+    assert scene.asks(admitted("aa" * 32)) == "ok"
+    enter(scene.committee, scene.order("members", {}))
+    later = admitted("bb" * 32)
+    assert (scene.asks(later), scene.asks(later, key_id="key-2")) == (Reason.POLICY, Reason.POLICY)
+    scene.generate("key-3")
+    assert scene.asks(later, key_id="key-3") == "ok"
+    scene.transfer(later, name="dora")
+    assert (scene.asks(replace(scene.bob, name="dora")), scene.asks(scene.bob)) == (Reason.POLICY, "ok")
+
+
+def test_a_new_identity_that_an_admin_adds_opens_no_earlier_data_set(scene):
+    later = scene.admit("hospital")
+    assert (scene.asks(later), scene.asks(later, scene.header)) == ("ok", Reason.UNKNOWN_OWNER)
+    scene.transfer(heir=later, by_operators=True)
+    assert (scene.asks(later, scene.recoverable), scene.asks(later, scene.header)) == ("ok", Reason.POLICY)
