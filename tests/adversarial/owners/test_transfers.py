@@ -172,7 +172,7 @@ def template(tmp_path_factory):
 def scene(template, tmp_path):
     made, clock = copy.copy(template), gate.Clock()
     made.committee = template.committee.copy(tmp_path / "cluster", clock)
-    made.committee.ledger = template.committee.ledger.fork()
+    made.committee.ledger = template.committee.ledger.fork(template.committee.ledger.size)
     made.committee.ledger.clock = clock
     made.restart()
     yield made
