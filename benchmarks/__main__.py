@@ -34,12 +34,14 @@ from benchmarks import (
     policy,
     prepare,
     release,
+    tunnel,
 )
 from benchmarks.scale import audit, changes, gate, growth, ledger, status
 
 PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "release": release.measure,
     "key": client.measure_keys,
+    "tunnel": tunnel.measure,
     "transfer": client.measure_transfers,
     "gate": gate.measure,
     "attestation": lambda scratch: attestation.measure(),

@@ -420,7 +420,7 @@ class CoordinatorServer:
             self.ledger_url = await self._reader.start(self.config.ledger_listen, *self.config.ledger_tls)
         await asyncio.to_thread(self.cosignatures.load, int(self._clock()))
         self.fanout.tunnels.arrived = lambda custodian: self.fanout.links[custodian].heard()
-        await self.fanout.tunnels.start()
+        self.fanout.tunnels.start()
         await self.fanout.start()
         await self.outbox.write(self._roster_leaf(), self._trust.roster.digest)
         self._server = server

@@ -27,7 +27,7 @@ from keyquorum_custodian.enrolment import ADMIN_CERTIFICATE, ADMIN_KEY, CARD, TL
 from keyquorum_runtime.disk.atomic import publish, replace_file, sync_file, write_staged
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
-from keyquorum_runtime.tls.certificates import DAY, dates_of, is_authority, self_signed
+from keyquorum_runtime.tls.certificates import RENEW_BEFORE, dates_of, is_authority, self_signed
 from keyquorum_runtime.tls.expiry import Expiry, expiry_of, warnings
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 from keyquorum_runtime.tls.tls_files import TlsFiles
@@ -50,8 +50,6 @@ __all__ = [
 NEXT: Final = "next"
 _MAX: Final = 64 << 10
 _ADMIN: Final = "the TLS certificate of this custodian's admin"
-_BEFORE: Final = 425 * DAY
-"""New certificates are made this early because rosters last a year: the next regular roster can then include them."""
 _FILES: Final = (ADMIN_KEY, ADMIN_CERTIFICATE, CARD, TLS_KEY, TLS_CERTIFICATE)
 
 
@@ -119,10 +117,13 @@ def make_offer(config: CustodianConfig, entry: RosterCustodian, identity: Identi
     ``entry`` is the custodian's entry in the roster. Raises ``STORAGE``.
     """
     present = entry.tls_certificate.encode()
-    if is_authority(present) and dates_of(present)[1] - now > _BEFORE:
+    if is_authority(present) and dates_of(present)[1] - now > RENEW_BEFORE:
         return b""
-    known = offered(config, entry)
-    if known:
+    if known := offered(config, entry):
+        found = open_card(known, cluster=config.cluster).custodian
+        if found.address != entry.address:  # the key stays, because a coordinator can still show the earlier card
+            known = make_card(EnrolmentCard(config.cluster, found.moved(entry.address), now), identity)
+            replace_file(config.path(NEXT) / CARD, known, mode=0o600)
         return known
     made = self_signed(config.cluster, "custodian", config.id, now=now)
     renewed = replace(entry, tls_certificate=made.certificate.decode())
@@ -136,8 +137,8 @@ def offered(config: CustodianConfig, entry: RosterCustodian) -> bytes:
     with contextlib.suppress(KeyquorumError):
         card = read_bytes(config.path(NEXT) / CARD, "the new card", 1 << 20)
         found = open_card(card, cluster=config.cluster).custodian
-        others_same = found == replace(entry, tls_certificate=found.tls_certificate)
-        if others_same and found != entry and has_next(config, found.tls_certificate):
+        others_same = found.is_among([replace(entry, tls_certificate=found.tls_certificate)])
+        if others_same and found.tls_certificate != entry.tls_certificate and has_next(config, found.tls_certificate):
             return card
     return b""
 
@@ -151,7 +152,7 @@ def renew_admin(config: CustodianConfig, now: int) -> None:
     if not key.is_file():
         return
     present = read_bytes(certificate, _ADMIN, _MAX)
-    if dates_of(present)[1] - now > _BEFORE:
+    if dates_of(present)[1] - now > RENEW_BEFORE:
         return
     made = enrolment.admin_identity(config, now)
     replace_file(certificate, made.certificate + present, mode=0o600)

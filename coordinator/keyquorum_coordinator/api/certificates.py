@@ -25,6 +25,7 @@ from keyquorum_runtime.rpc.guard import Peer, peer_of
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.certificates import (
     DAY,
+    RENEW_BEFORE,
     CertificateAuthority,
     TlsIdentity,
     dates_of,
@@ -43,7 +44,6 @@ REFUSED: Final = "callers-refused.json"
 """For each caller, the moment before which its certificates were withdrawn. `issue-cert --replace` writes it."""
 _SEEN: Final = "callers.json"
 _FORGET_AFTER: Final = 30 * DAY
-_RENEW_BEFORE: Final = 425 * DAY
 _MAX_SEEN: Final = 100_000
 _MAX_FILE: Final = 16 << 20
 _CALLER: Final = re.compile(r"(?:owner|operator|worker) [a-z0-9-]{1,64}", re.ASCII)
@@ -85,7 +85,7 @@ def next_certificate(config: CoordinatorConfig, roster: Roster, now: int) -> byt
             replace_file(paths[1], read_bytes(following[1], "the next TLS key", 64 << 10), mode=0o600)
             replace_file(paths[0], made)
         return b""
-    if is_authority(present) and dates_of(present)[1] - now > _RENEW_BEFORE:
+    if is_authority(present) and dates_of(present)[1] - now > RENEW_BEFORE:
         return b""
     if not made:
         identity = self_signed(config.cluster, "coordinator", config.name, now=now)

@@ -14,7 +14,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1 import tunnels_pb2_grpc as rpc
 from keyquorum_runtime.rpc.guard import Peer, peer_of
-from keyquorum_runtime.tls.certificates import has_subject, is_issued_by
+from keyquorum_runtime.tls.certificates import is_issued_by, is_root_of
 
 __all__ = ["CARRY", "TUNNEL_ROLES", "TunnelsService"]
 
@@ -51,7 +51,8 @@ class TunnelsService(rpc.TunnelsServicer):
     def _roots_of(self, custodian: str) -> list[bytes]:
         found = self._fanout.certificates_of(custodian) if custodian in self._custodians else ()
         # TLS tries only one root with each subject. A root with another member's subject could lock that member out.
-        return [each for each in found if has_subject(each, "custodian", custodian)]
+        # So could one that TLS cannot read, because it then skips all later ones.
+        return [each for each in found if is_root_of(each, "custodian", custodian)]
 
     async def Carry(self, request_iterator: Any, context: Any) -> None:  # type: ignore[override]
         await self._fanout.tunnels.carry(peer_of(context).name, context)

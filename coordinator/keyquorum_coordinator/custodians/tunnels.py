@@ -14,13 +14,12 @@ import struct
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from typing import Any, Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1.tunnels_pb2 import TunnelData
-from keyquorum_runtime.listeners.tunnel import CHUNK, INSTANCE_BYTES, LocalSocket, copy_in, copy_out, until_first
+from keyquorum_runtime.listeners.tunnel import INSTANCE_BYTES, LocalSocket, copy_in, copy_out, streams_of, until_first
 
 __all__ = ["MAX_TUNNELS", "Tunnels"]
 
@@ -29,13 +28,11 @@ MAX_TUNNELS: Final = 16
 _WAIT_SECONDS: Final = 2.5  # for a tunnel; gRPC gives a connection 3 s
 _EXPECTED_SECONDS: Final = 2.0  # after the start; a custodian tries to connect once a second
 
-_Local = tuple[asyncio.StreamReader, asyncio.StreamWriter]
-
 
 class _Tunnel:
     def __init__(self) -> None:
-        self.ready = False
-        self.local: _Local | None = None
+        self.ready = self.copying = False
+        self.local: socket.socket | None = None
         self.taken = asyncio.Event()
         self.evicted = asyncio.Event()
 
@@ -44,14 +41,56 @@ class _Entrance:
     """One custodian's socket, and its tunnels with the newest last."""
 
     def __init__(self) -> None:
-        self.socket = LocalSocket()
-        self.server: asyncio.Server | None = None
+        self.name = LocalSocket()
         self.tunnels: list[_Tunnel] = []
-        self.changed = asyncio.Event()
+        self._listener: socket.socket | None = None
+        self._waiting: dict[socket.socket, asyncio.TimerHandle] = {}
+        self._expected_until = 0.0
 
-    def ready(self) -> _Tunnel | None:
-        # An older one may belong to a connection that is dead, which takes up to 25 s to notice.
-        return next((each for each in reversed(self.tunnels) if each.ready), None)
+    def open(self) -> None:
+        self._expected_until = time.monotonic() + _EXPECTED_SECONDS
+        listener = self._listener = socket.socket(socket.AF_UNIX)
+        listener.setblocking(False)
+        listener.bind(self.name.path)
+        listener.listen()
+        asyncio.get_running_loop().add_reader(listener, self._accept, listener)
+
+    def close(self) -> None:
+        if self._listener is not None:
+            asyncio.get_running_loop().remove_reader(self._listener)
+            self._listener.close()
+            self._listener = None
+            self.name.remove()
+        for local in list(self._waiting):
+            self._refuse(local)
+        for tunnel in self.tunnels:
+            tunnel.evicted.set()
+
+    def match(self) -> None:
+        """Give waiting connections the ready tunnels. An older tunnel may be dead, which takes 25 s to notice."""
+        ready = [each for each in reversed(self.tunnels) if each.ready]
+        for local, tunnel in zip(list(self._waiting), ready, strict=False):
+            self._waiting.pop(local).cancel()
+            tunnel.ready, tunnel.local = False, local
+            tunnel.taken.set()
+
+    def _accept(self, listener: socket.socket) -> None:
+        try:
+            local, _ = listener.accept()
+        except OSError:  # gRPC tries again
+            return
+        # A missing custodian must not delay releases, so a connection waits only if a tunnel is expected.
+        expected = self.tunnels or time.monotonic() < self._expected_until
+        # Another process on this machine could use up the tunnels.
+        if not (expected and _is_own(local)):
+            local.close()
+            return
+        self._waiting[local] = asyncio.get_running_loop().call_later(_WAIT_SECONDS, self._refuse, local)
+        self.match()
+
+    def _refuse(self, local: socket.socket) -> None:
+        self._waiting.pop(local).cancel()
+        local.close()
 
 
 class Tunnels:
@@ -62,7 +101,6 @@ class Tunnels:
         self.arrived: Callable[[str], None] = lambda custodian: None
         self._entrances = {each.id: _Entrance() for each in roster.custodians if not each.has_port}
         self._instance = secrets.token_bytes(INSTANCE_BYTES)
-        self._expected_until = 0.0
         self._closed = False
 
     @property
@@ -71,7 +109,7 @@ class Tunnels:
 
     def target(self, custodian: str) -> str:
         """What gRPC connects to, in place of the custodian's address."""
-        return self._entrances[custodian].socket.target
+        return self._entrances[custodian].name.target
 
     def absence(self, custodian: str) -> KeyquorumError | None:
         """The error for a custodian that has no open port, and no tunnel either."""
@@ -86,20 +124,14 @@ class Tunnels:
     def _of(self, custodian: str) -> list[_Tunnel]:
         return self._entrances[custodian].tunnels
 
-    async def start(self) -> None:
-        self._expected_until = time.monotonic() + _EXPECTED_SECONDS
+    def start(self) -> None:
         for each in self._entrances.values():
-            each.server = await asyncio.start_unix_server(partial(self._connect, each), each.socket.path, limit=CHUNK)
+            each.open()
 
     def close(self) -> None:
         self._closed = True
-        for entrance in self._entrances.values():
-            if entrance.server is not None:
-                entrance.server.close()
-                entrance.socket.remove()
-            for tunnel in entrance.tunnels:
-                tunnel.evicted.set()
-            entrance.changed.set()
+        for each in self._entrances.values():
+            each.close()
 
     async def carry(self, custodian: str, context: Any) -> None:
         """Serve one call of an authenticated custodian. Raises :class:`KeyquorumError`."""
@@ -118,9 +150,8 @@ class Tunnels:
         finally:
             with suppress(ValueError):
                 entrance.tunnels.remove(tunnel)
-            entrance.changed.set()
-            if tunnel.local is not None:
-                tunnel.local[1].close()
+            if tunnel.local is not None and not tunnel.copying:
+                tunnel.local.close()
 
     async def _use(self, custodian: str, tunnel: _Tunnel, context: Any) -> None:
         await context.write(TunnelData(instance=self._instance))
@@ -128,42 +159,18 @@ class Tunnels:
             return
         first = self.absence(custodian) is not None
         tunnel.ready = True
-        self._entrances[custodian].changed.set()
+        self._entrances[custodian].match()
         if first:
             self.arrived(custodian)
         await tunnel.taken.wait()
-        if tunnel.local is not None:
-            await until_first(copy_out(tunnel.local[0], context.write), copy_in(context.read, tunnel.local[1]))
-
-    async def _connect(self, entrance: _Entrance, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Give a local connection a tunnel, or close it."""
-        tunnel = None
-        try:
-            # Another process on this machine could use up the tunnels.
-            if _is_own(writer):
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(_WAIT_SECONDS):
-                        tunnel = await self._ready(entrance)
-        finally:
-            if tunnel is None:
-                writer.close()
-        if tunnel is not None:
-            tunnel.ready, tunnel.local = False, (reader, writer)
-            tunnel.taken.set()
-
-    async def _ready(self, entrance: _Entrance) -> _Tunnel | None:
-        """Waits only if a tunnel is expected, so that a missing custodian delays no release."""
-        while (found := entrance.ready()) is None and not self._closed:
-            if not entrance.tunnels and time.monotonic() > self._expected_until:
-                break
-            entrance.changed.clear()
-            await entrance.changed.wait()
-        return found
+        tunnel.copying = True
+        async with streams_of(sock=tunnel.local) as (reader, writer):
+            await until_first(copy_out(reader, context.write), copy_in(context.read, writer))
 
 
-def _is_own(writer: asyncio.StreamWriter) -> bool:
+def _is_own(local: socket.socket) -> bool:
     """Whether this process made the connection. Other systems than Linux protect the socket by its file's mode."""
     if not hasattr(socket, "SO_PEERCRED"):
         return True
-    found = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
+    found = local.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
     return bool(struct.unpack("3i", found)[0] == os.getpid())

@@ -18,7 +18,15 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1.tunnels_pb2 import TunnelData
 from keyquorum_protos.v1.tunnels_pb2_grpc import TunnelsStub
-from keyquorum_runtime.listeners.tunnel import CHUNK, INSTANCE_BYTES, LocalSocket, copy_in, copy_out, until_first
+from keyquorum_runtime.listeners.tunnel import (
+    CHUNK,
+    INSTANCE_BYTES,
+    LocalSocket,
+    copy_in,
+    copy_out,
+    streams_of,
+    until_first,
+)
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.tls.certificates import TlsSource, dns_name, name_of
@@ -34,6 +42,7 @@ _RETRY_SECONDS: Final = 1.0
 _SEARCH_SECONDS: Final = 5.0
 _GREETING_SECONDS: Final = 15.0
 _FLUSH_SECONDS: Final = 1.0
+_ENDED: Final = (grpc.aio.AioRpcError, KeyquorumError, asyncio.InvalidStateError)
 _OPTIONS: Final = (
     ("grpc.max_receive_message_length", CHUNK + 1024),
     # Each attempt is a new connection, to any of the name's addresses. So it can find another coordinator.
@@ -53,6 +62,10 @@ class Dialer:
         self._identity = identity
         self._cluster = roster.cluster
         self._roots = tuple(each.encode() for each in roster.coordinator_tls)
+        self._names: dict[str, None] = {}
+        for root in self._roots:
+            with suppress(Exception):  # no coordinator can use a certificate without a name
+                self._names[name_of(root)] = None
         self._found: dict[str, set[bytes]] = {each: set() for each in addresses}
         self._connected: set[bytes] = set()
         self._lost = {each: asyncio.Event() for each in addresses}
@@ -81,8 +94,7 @@ class Dialer:
         """Connect again and again, because a load balancer can have more coordinators at any time."""
         pause, lost = _FIRST_PAUSE, self._lost[address]
         # A caller must name its server, and the roster does not say which coordinator has which address.
-        names = dict.fromkeys(map(name_of, self._roots))
-        for name in itertools.cycle(names):
+        for name in itertools.cycle(self._names):
             lost.clear()
             self._found[address] &= self._connected
             try:
@@ -94,7 +106,7 @@ class Dialer:
             except Exception as error:
                 report("connecting to a coordinator", secrets.token_hex(8), error)
             await asyncio.sleep(_FIRST_PAUSE)
-            longest = _SEARCH_SECONDS if self.coordinators()[address] else _RETRY_SECONDS / len(names)
+            longest = _SEARCH_SECONDS if self.coordinators()[address] else _RETRY_SECONDS / len(self._names)
             with suppress(TimeoutError):
                 await asyncio.wait_for(lost.wait(), min(pause, longest))
             pause = _FIRST_PAUSE if lost.is_set() else min(2 * pause, _SEARCH_SECONDS)
@@ -121,7 +133,7 @@ class Dialer:
         in_use: set[asyncio.Task[None]] = set()
         try:
             found = instance
-            with suppress(grpc.aio.AioRpcError, KeyquorumError, asyncio.InvalidStateError):  # the next attempt says why
+            with suppress(*_ENDED):  # the next attempt says why
                 while found == instance:
                     await call.write(TunnelData())
                     if not isinstance(first := await call.read(), TunnelData):
@@ -141,24 +153,18 @@ class Dialer:
             await channel.close(_GREETING_SECONDS if in_use and not _cancelled() else None)
 
     async def _carry(self, call: Any, first: bytes) -> None:
-        try:
-            reader, writer = await asyncio.open_unix_connection(self.socket.path, limit=CHUNK)
-        except OSError:  # the listener has stopped
-            call.cancel()
-            return
-
-        async def answers() -> None:
+        async def answers(reader: asyncio.StreamReader) -> None:
             await copy_out(reader, call.write)
             await call.done_writing()
             await asyncio.sleep(_FLUSH_SECONDS)  # the coordinator ends the call when it has read everything
 
         try:
-            writer.write(first)
-            with suppress(grpc.aio.AioRpcError, KeyquorumError, asyncio.InvalidStateError):
-                await until_first(answers(), copy_in(call.read, writer))
+            with suppress(OSError, *_ENDED):
+                async with streams_of(path=self.socket.path) as (reader, writer):
+                    writer.write(first)
+                    await until_first(answers(reader), copy_in(call.read, writer))
         finally:
             call.cancel()
-            writer.close()
 
     def _note(self, address: str, error: KeyquorumError) -> None:
         if self.coordinators()[address]:

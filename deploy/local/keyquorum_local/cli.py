@@ -110,15 +110,30 @@ def up(
         Path, typer.Option("--dir", help="Folder for the cluster's files. It is created if it is missing.")
     ] = Path("keyquorum-cluster"),
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object when the cluster is ready.")] = False,
+    stop_names: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--stop", metavar="NAME", help="In another terminal: stop a process of the cluster, such as ch-1."
+        ),
+    ] = None,
+    start_names: Annotated[
+        list[str] | None, typer.Option("--start", metavar="NAME", help="In another terminal: start it again.")
+    ] = None,
 ) -> None:
     """Run a cluster on this machine until you press Ctrl-C.
 
     Prints the settings for `keyquorum` commands in another terminal. The files stay in the folder: run the command
-    again to continue with the same cluster.
+    again to continue with the same cluster. To try a failure, use --stop and --start with the same --dir, or kill a
+    process. The others keep running.
     """
     with _all_roles():
         from keyquorum_local.cluster import Cluster
+        from keyquorum_local.control import LOOK_SECONDS, Supervisor, supervising
         from keyquorum_local.layout import create, open_layout
+
+    if stop_names or start_names:
+        _stop_and_start(directory, stop_names or [], start_names or [], as_json)
+        return
 
     console = Console(stderr=True, highlight=False)
 
@@ -135,7 +150,7 @@ def up(
 
     for each in (signal.SIGINT, signal.SIGTERM):
         signal.signal(each, end)
-    with Cluster(layout, step=step) as cluster:
+    with supervising(layout), Cluster(layout, step=step) as cluster:
         facts = {
             "profile": str(layout.profile),
             "passphrase_file": str(layout.owner_passphrase),
@@ -149,13 +164,26 @@ def up(
             typer.echo(f"export KEYQUORUM_PROFILE={layout.profile}")
             typer.echo(f'export KEYQUORUM_PASSPHRASE="$(cat {layout.owner_passphrase})"')
             console.print("\nkeyquorum key create demo\nkeyquorum job submit DIR --key demo --region eu --wait")
-            console.print("keyquorum key create canary --canary --retain 0s\nkeyquorum drill run full\n")
+            console.print("keyquorum key create canary --canary --retain 0s\nkeyquorum drill run full")
+            first = layout.custodians[0][0]
+            console.print(
+                _plain(f"keyquorum up --dir {directory} --stop {first}    # later: --start {first}\n"), soft_wrap=True
+            )
             console.print("Press Ctrl-C to stop the cluster. Its files are kept.")
-        while not stop.wait(1.0):
-            dead = [process for process in cluster.processes if not process.alive]
-            if dead:
-                raise UnavailableError(
-                    Reason.UNAVAILABLE,
-                    f"{', '.join(process.name for process in dead)} stopped unexpectedly",
-                    next_step=f"Read the logs in {layout.logs}, then run this command again",
-                )
+        supervisor = Supervisor(cluster, lambda text: console.print(_plain(text), soft_wrap=True))
+        while not stop.wait(LOOK_SECONDS):
+            supervisor.look()
+
+
+def _stop_and_start(directory: Path, stop: list[str], start: list[str], as_json: bool) -> None:
+    from keyquorum_local.control import ask
+    from keyquorum_local.layout import open_layout
+
+    layout, answers = open_layout(directory), []
+    for action, name in [*(("stop", each) for each in stop), *(("start", each) for each in start)]:
+        answers.append(answer := ask(layout, action, name))
+        if not as_json:
+            state = "running" if answer["running"] else "stopped"
+            typer.echo(f"{name} is {state}." if answer["changed"] else f"{name} was {state} already.")
+    if as_json:
+        typer.echo(json.dumps({"processes": answers}))

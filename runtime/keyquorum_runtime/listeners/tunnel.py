@@ -6,8 +6,8 @@ import asyncio
 import secrets
 import sys
 import tempfile
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -15,7 +15,7 @@ from typing import Any, Final
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.v1.tunnels_pb2 import TunnelData
 
-__all__ = ["CHUNK", "INSTANCE_BYTES", "LocalSocket", "copy_in", "copy_out", "until_first"]
+__all__ = ["CHUNK", "INSTANCE_BYTES", "LocalSocket", "copy_in", "copy_out", "streams_of", "until_first"]
 
 CHUNK: Final = 256 << 10
 INSTANCE_BYTES: Final = 16
@@ -40,6 +40,19 @@ class LocalSocket:
     def remove(self) -> None:
         if not self.path.startswith("\0"):
             Path(self.path).unlink(missing_ok=True)
+
+
+@asynccontextmanager
+async def streams_of(**place: Any) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """A local connection to a ``path``, or on a ``sock``. It is closed at the end, even if its peer reads nothing."""
+    reader, writer = await asyncio.open_unix_connection(**place, limit=CHUNK)
+    writer.transport.set_write_buffer_limits(0)  # so nothing is left after `drain`
+    try:
+        yield reader, writer
+    finally:
+        if writer.transport.get_write_buffer_size():
+            writer.transport.abort()
+        writer.close()
 
 
 async def copy_out(reader: asyncio.StreamReader, send: Callable[[TunnelData], Awaitable[None]]) -> None:

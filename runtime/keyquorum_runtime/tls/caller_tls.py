@@ -18,7 +18,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_protos.v1.certificates_pb2_grpc import CertificatesStub
 from keyquorum_runtime.disk.atomic import replace_file
-from keyquorum_runtime.tls.certificates import dates_of, same_names
+from keyquorum_runtime.tls.certificates import DAY, LONGEST_DAYS, dates_of, is_authority, is_single, same_names
 from keyquorum_runtime.tls.connections import connector, open_channel
 from keyquorum_runtime.tls.dialing import name_proxy
 from keyquorum_runtime.tls.expiry import expired_peer, own_expiry
@@ -122,8 +122,9 @@ class CallerTls:
             return
         new = answer.certificate
         try:
-            if not same_names(old, new) or dates_of(new)[1] <= dates_of(old)[1]:
-                self._report(f"{self._peer} returned a certificate that does not replace {self._files.path.name}")
+            if fault := _fault(old, new, int(self._clock())):
+                name = self._files.path.name
+                self._report(f"{self._peer} returned a certificate that does not replace {name}: it {fault}")
                 return
             # The caller could not connect with it, and would have lost the one that works.
             if not dates_of(new)[0] <= self._clock() < dates_of(new)[1]:
@@ -135,3 +136,23 @@ class CallerTls:
             self._report(f"the renewed TLS certificate could not be saved: {error.message}")
         else:
             self._report(f"renewed the TLS certificate {self._files.path.name}")
+
+
+def _fault(old: bytes, new: bytes, now: int) -> str:
+    """Why ``new`` must not overwrite the caller's only certificate. Raises :class:`MalformedError`."""
+    begins, ends = dates_of(new)
+    # The profile could not be loaded again, also for commands that need no coordinator.
+    if not is_single(new):
+        return "is not one certificate of a usual size"
+    if not same_names(old, new):
+        return "has another name"
+    # The caller would take it for its own authority, and present certificates that no coordinator accepts.
+    if is_authority(new):
+        return "is an authority"
+    # The caller would lose the time that the old one has left.
+    if begins > now or ends <= dates_of(old)[1]:
+        return "is not valid now, or does not end later"
+    # The caller would never ask again, and a stolen key would stay useful.
+    if ends - begins > (LONGEST_DAYS + 1) * DAY:
+        return "is valid for too long"
+    return ""

@@ -28,24 +28,28 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 __all__ = [
+    "AUTHORITY_DAYS",
     "DAY",
     "EARLY",
     "LONGEST_DAYS",
     "OWN_DAYS",
+    "RENEW_BEFORE",
     "CertificateAuthority",
     "TlsIdentity",
     "TlsSource",
     "check_pair",
     "dates_of",
     "dns_name",
-    "has_subject",
     "is_authority",
     "is_issued_by",
     "is_later",
+    "is_root_of",
+    "is_single",
     "issue_own",
     "name_of",
     "new_request",
     "same_names",
+    "same_subject",
     "self_signed",
     "spiffe_id",
 ]
@@ -55,9 +59,20 @@ OWN_DAYS: Final = 90
 """Lifetime of the certificates that a custodian or coordinator issues itself."""
 LONGEST_DAYS: Final = 825
 """The longest lifetime of a caller's certificate."""
-_AUTHORITY_DAYS: Final = 3650
+AUTHORITY_DAYS: Final = 3650
+RENEW_BEFORE: Final = 425 * DAY
+"""A certificate in the roster gets its successor this early, so that the next yearly roster can include it."""
 EARLY: Final = 300
 """Certificates are valid from this many seconds before they are issued, because clocks differ."""
+_MAX_SINGLE: Final = 16 << 10
+_UNUSABLE: Final = (
+    ValueError,
+    TypeError,
+    InvalidSignature,
+    UnsupportedAlgorithm,
+    x509.DuplicateExtension,
+    x509.UnsupportedGeneralNameType,
+)
 
 
 def spiffe_id(cluster: str, role: str, name: str) -> str:
@@ -89,7 +104,7 @@ class TlsIdentity:
 # -- certificates of custodians and coordinators -----------------------------------------------------------------------
 
 
-def self_signed(cluster: str, role: str, name: str, *, now: int, days: int = _AUTHORITY_DAYS) -> TlsIdentity:
+def self_signed(cluster: str, role: str, name: str, *, now: int, days: int = AUTHORITY_DAYS) -> TlsIdentity:
     """Create a self-signed P-256 certificate, which peers pin through the roster. ``now`` is in Unix seconds.
 
     It is an authority for its own name and for no other (RFC 5280 §4.2.1.10). Releases before 0.2 use it directly in
@@ -143,7 +158,7 @@ class CertificateAuthority:
         self.identity = identity
 
     @classmethod
-    def create(cls, cluster: str, *, now: int, days: int = _AUTHORITY_DAYS) -> CertificateAuthority:
+    def create(cls, cluster: str, *, now: int, days: int = AUTHORITY_DAYS) -> CertificateAuthority:
         key = ec.generate_private_key(ec.SECP256R1())
         # BoringSSL looks at one trusted certificate with each subject, and a successor is trusted together with this.
         serial = x509.NameAttribute(NameOID.SERIAL_NUMBER, secrets.token_hex(8))
@@ -237,13 +252,28 @@ def name_of(certificate: bytes) -> str:
     return names.get_values_for_type(x509.DNSName)[0].partition(".")[0]
 
 
-def has_subject(certificate: bytes, role: str, name: str) -> bool:
-    """Whether a certificate (PEM) can be read, and has the common name that this module gives to that member."""
+def is_root_of(certificate: bytes, role: str, name: str) -> bool:
+    """Whether a certificate (PEM) is well formed, signs itself, and has the common name of that member."""
     try:
-        found = _load(certificate).subject.get_attributes_for_oid(NameOID.COMMON_NAME)
-    except (MalformedError, ValueError):
+        found = _load(certificate)
+        found.verify_directly_issued_by(found)
+        common = [each.value for each in found.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
+        return found.version is x509.Version.v3 and len(found.extensions) > 0 and common == [f"{role} {name}"]
+    except (MalformedError, *_UNUSABLE):
         return False
-    return [each.value for each in found] == [f"{role} {name}"]
+
+
+def is_single(certificate: bytes) -> bool:
+    """Whether a PEM file has one certificate of a usual size, and nothing else. Raises :class:`MalformedError`."""
+    return (
+        len(certificate) <= _MAX_SINGLE and _load(certificate).public_bytes(serialization.Encoding.PEM) == certificate
+    )
+
+
+def same_subject(one: bytes, two: bytes) -> bool:
+    """Whether TLS could take two certificates (PEM) for the same issuer. Raises :class:`MalformedError`."""
+    texts = ["".join(_load(each).subject.rfc4514_string().replace("\\", "").lower().split()) for each in (one, two)]
+    return texts[0] == texts[1]
 
 
 def is_issued_by(certificate: bytes, issuers: Iterable[bytes]) -> bool:
@@ -251,7 +281,7 @@ def is_issued_by(certificate: bytes, issuers: Iterable[bytes]) -> bool:
     :class:`MalformedError`."""
     found = _load(certificate)
     for issuer in (each for pem in issuers for each in _load_all(pem)):
-        with suppress(ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm):
+        with suppress(*_UNUSABLE):
             found.verify_directly_issued_by(issuer)
             return True
     return False
@@ -260,7 +290,10 @@ def is_issued_by(certificate: bytes, issuers: Iterable[bytes]) -> bool:
 def same_names(one: bytes, two: bytes) -> bool:
     """Whether two certificates (PEM) are for the same names. Raises :class:`MalformedError`."""
     kind = x509.SubjectAlternativeName
-    names = [_load(each).extensions.get_extension_for_class(kind).value for each in (one, two)]
+    try:
+        names = [_load(each).extensions.get_extension_for_class(kind).value for each in (one, two)]
+    except (x509.ExtensionNotFound, *_UNUSABLE):
+        return False
     return names[0] == names[1]
 
 
@@ -281,7 +314,7 @@ def _load(certificate: bytes, what: str = "the peer") -> x509.Certificate:
 def _load_all(certificates: bytes, what: str = "the peer") -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(certificates)
-    except ValueError:
+    except (ValueError, x509.InvalidVersion):
         raise MalformedError(
             Reason.MALFORMED, f"the TLS certificate of {what} cannot be read", expected="a complete PEM file"
         ) from None

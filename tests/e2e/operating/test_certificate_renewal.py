@@ -21,7 +21,7 @@ slow = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes:
 
 @pytest.fixture
 def site(tmp_path):
-    with aging(tmp_path) as made:
+    with aging(tmp_path, without_port={"de-1"}) as made:
         yield made
 
 

@@ -89,7 +89,7 @@ async def serving(servicer, identity, roots, port=0, admit=lambda peer: None):
 async def coordinator(committee, *, port=0, roster=None, listens_as=None, calls_as=None):
     fanout = Fanout(roster or without_ports(committee.roster), calls_as or committee.coordinator_tls)
     service = TunnelsService(fanout, lambda: [CALLERS.identity.certificate])
-    await fanout.tunnels.start()
+    fanout.tunnels.start()
     identity = listens_as or committee.coordinator_tls
     async with serving(service, identity, service.roots, port, service.admit) as bound, fanout:
         try:
@@ -244,7 +244,7 @@ async def test_another_process_gets_no_tunnel(committee, monkeypatch):
     async with coordinator(committee) as end, custodian(committee, end.address):
         await until(lambda: end.link.connected)
         monkeypatch.setattr("keyquorum_coordinator.custodians.tunnels.os.getpid", lambda: 0)
-        reader, writer = await asyncio.open_unix_connection(end.fanout.tunnels._entrances[NAME].socket.path)
+        reader, writer = await asyncio.open_unix_connection(end.fanout.tunnels._entrances[NAME].name.path)
         assert await asyncio.wait_for(reader.read(), 30) == b""
         monkeypatch.undo()
         writer.close()

@@ -195,9 +195,9 @@ class Aging:
 
 
 @contextmanager
-def aging(folder: Path) -> Iterator[Aging]:
+def aging(folder: Path, **committee: object) -> Iterator[Aging]:
     """A running cluster of "2 of 3", with the key :data:`KEY`."""
-    made = Aging(lay_out(folder / "cluster", custodians=THREE, quorum={"at_least": 2}))
+    made = Aging(lay_out(folder / "cluster", custodians=THREE, quorum={"at_least": 2}, **committee))
     with made.cluster:
         made.client("key", "create", KEY)
         yield made

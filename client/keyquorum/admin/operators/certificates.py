@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -10,7 +11,18 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster, open_card
 from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
-from keyquorum_runtime.tls.certificates import dates_of, is_later, same_names
+from keyquorum_runtime.tls.certificates import (
+    AUTHORITY_DAYS,
+    DAY,
+    RENEW_BEFORE,
+    dates_of,
+    is_authority,
+    is_later,
+    is_root_of,
+    name_of,
+    same_names,
+    same_subject,
+)
 
 __all__ = ["CertificateOffers", "fetch_offers"]
 
@@ -56,8 +68,31 @@ async def fetch_offers(connection: Connection, roster: Roster) -> CertificateOff
                 next_step="The coordinator shows an old card. Ask that custodian's admin for the present one.",
             )
     coordinator = answer.coordinator_certificate
-    if coordinator and not any(same_names(coordinator, pem.encode()) for pem in roster.coordinator_tls):
-        raise RefusedError(
-            Reason.ROSTER, "the coordinator offers a certificate for another name", expected="a name in the roster"
-        )
+    if coordinator:
+        _check_successor(coordinator, [pem.encode() for pem in roster.coordinator_tls], int(time.time()))
     return CertificateOffers(tuple(answer.cards), coordinator.decode("ascii", "replace"))
+
+
+def _check_successor(offered: bytes, present: list[bytes], now: int) -> None:
+    """Raises :class:`RefusedError` (``ROSTER``) unless an honest coordinator could offer this certificate now."""
+
+    def refused(what: str) -> RefusedError:
+        return RefusedError(
+            Reason.ROSTER,
+            f"the coordinator offers a certificate {what}",
+            next_step="Compare the clocks, and ask the coordinator's admin. Someone else may control that machine.",
+        )
+
+    earlier = [each for each in present if same_names(offered, each)]
+    if not earlier or not is_root_of(offered, "coordinator", name_of(earlier[0])):
+        raise refused("for another name")
+    # Someone who controls the coordinator for a day could get a key of their own into any roster.
+    if all(is_authority(each) and dates_of(each)[1] - now > RENEW_BEFORE + DAY for each in earlier):
+        raise refused("although its present one does not end soon")
+    begins, ends = dates_of(offered)
+    # It would stay in all later rosters, or leave the coordinator without a valid one.
+    if not begins - DAY <= now < ends <= now + (AUTHORITY_DAYS + 1) * DAY:
+        raise refused("with wrong dates")
+    # TLS tries only one root with each subject, so it could lock out the other coordinators.
+    if any(same_subject(offered, each) for each in present):
+        raise refused("with the subject of one in the roster")
