@@ -178,7 +178,7 @@ class Dialer:
 
 async def _open(channel: grpc.aio.Channel, address: str) -> tuple[Any, bytes]:
     """A new tunnel, and the coordinator's instance. Raises :class:`KeyquorumError`."""
-    call, peer = TunnelsStub(channel).Carry(), f"the coordinator at {address}"  # type: ignore[call-arg]
+    call, peer = TunnelsStub(channel).Carry(), f"the coordinator at {address}"
     try:
         async with asyncio.timeout(_GREETING_SECONDS):
             greeting = await call.read()
