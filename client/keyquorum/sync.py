@@ -25,6 +25,7 @@ from keyquorum.cluster.session import CONFIRM_GRACE
 from keyquorum.data.small.blocking import Cipher
 from keyquorum.data.small.cipher import DEFAULT_NAME, DEFAULT_STOCK
 from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_runtime.tls.caller_tls import renewals_ended
 
 __all__ = ["Client", "connect"]
 
@@ -132,6 +133,7 @@ class Client(SyncMethods):
             self._loop.close()
 
     async def _shut_down(self) -> None:
+        await renewals_ended()
         others = asyncio.all_tasks() - {asyncio.current_task()}
         for task in others:
             task.cancel()

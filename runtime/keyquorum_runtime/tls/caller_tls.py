@@ -27,10 +27,16 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 if TYPE_CHECKING:
     from keyquorum_protos.v1.certificates_pb2_grpc import CertificatesAsyncStub
 
-__all__ = ["CallerTls"]
+__all__ = ["CallerTls", "renewals_ended"]
 
 _ASK_AGAIN_SECONDS: Final = 3600.0
 _PATIENCE_SECONDS: Final = 10.0
+_TASK: Final = "renewal of a TLS certificate"
+
+
+async def renewals_ended() -> None:
+    """Wait for the renewals in this event loop. Call it before you cancel all tasks, or short commands never renew."""
+    await asyncio.gather(*(each for each in asyncio.all_tasks() if each.get_name() == _TASK), return_exceptions=True)
 
 
 class CallerTls:
@@ -97,7 +103,7 @@ class CallerTls:
         self._asked = time.monotonic()
         begins, ends = dates_of(self._files.certificate)
         if self._clock() >= ends - (ends - begins) // 3:
-            self._renewing = asyncio.create_task(self._renew())
+            self._renewing = asyncio.create_task(self._renew(), name=_TASK)
             self._renewing.add_done_callback(self._ended)
 
     async def close(self) -> None:
@@ -126,10 +132,6 @@ class CallerTls:
                 name = self._files.path.name
                 self._report(f"{self._peer} returned a certificate that does not replace {name}: it {fault}")
                 return
-            # The caller could not connect with it, and would have lost the one that works.
-            if not dates_of(new)[0] <= self._clock() < dates_of(new)[1]:
-                self._report(f"{self._peer} returned a certificate that is not valid now")
-                return
             self._files.replace(new)
             replace_file(self._files.path.resolve(), new)
         except KeyquorumError as error:
@@ -150,7 +152,7 @@ def _fault(old: bytes, new: bytes, now: int) -> str:
     if is_authority(new):
         return "is an authority"
     # The caller would lose the time that the old one has left.
-    if begins > now or ends <= dates_of(old)[1]:
+    if not begins <= now < ends or ends <= dates_of(old)[1]:
         return "is not valid now, or does not end later"
     # The caller would never ask again, and a stolen key would stay useful.
     if ends - begins > (LONGEST_DAYS + 1) * DAY:

@@ -36,6 +36,7 @@ def test_certificates_renew_and_ends_are_announced_without_a_restart(site):
         process.popen.send_signal(signal.SIGHUP)
 
     assert "expires in 44 days" in site.findings("roster")
+    site.client("job", "list")
     assert dates_of(alice.read_bytes())[1] > dates_of(first)[1]
     assert "the roster expires in 44 days" in str(site.coordinator("status")["warnings"])
     warnings = str(site.custodian("is-1", "status")["warnings"])
