@@ -19,6 +19,7 @@ docs/client.md explains them.
 - ``gateway``: serves keys to programs for Vault and Kubernetes
 - ``functions``: runs Python functions as jobs
 - ``prepare``: removes or protects sensitive data before a job uses it
+- ``parquet``: keys for encrypted Parquet files
 - ``sync``: the synchronous client
 - ``aio``: the asynchronous client
 - ``_sync_methods``: the synchronous client's methods, generated from those of ``jobs``, ``data`` and ``admin``
@@ -57,6 +58,7 @@ if TYPE_CHECKING:
     from keyquorum.cluster.ledger.data_uses import DataUse, EpochUse
     from keyquorum.cluster.profile import Principal, Profile, load_profile
     from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+    from keyquorum.data.age.recipient import AgeRecipient
     from keyquorum.data.file import DataFile
     from keyquorum.data.keys import DataKey
     from keyquorum.data.sealed.sealing import seal
@@ -98,6 +100,7 @@ if TYPE_CHECKING:
     from keyquorum_runtime.tls.expiry import Expiry
 
 __all__ = [
+    "AgeRecipient",
     "ApprovalRecord",
     "AsyncCipher",
     "AsyncClient",
@@ -201,6 +204,7 @@ _HOMES = {
     "keyquorum.cluster.ledger.data_uses": ("DataUse", "EpochUse"),
     "keyquorum.cluster.profile": ("Principal", "Profile", "load_profile"),
     "keyquorum.cluster.progress": ("Progress", "ProgressCallback", "Stage"),
+    "keyquorum.data.age.recipient": ("AgeRecipient",),
     "keyquorum.data.file": ("DataFile",),
     "keyquorum.data.keys": ("DataKey",),
     "keyquorum.data.sealed.sealing": ("seal",),

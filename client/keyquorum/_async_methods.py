@@ -21,6 +21,7 @@ from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.ledger.data_uses import DataUse
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import ProgressCallback
+from keyquorum.data.age.recipient import AgeRecipient
 from keyquorum.data.file import DataFile
 from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
 from keyquorum.data.methods import DataMethods
@@ -434,6 +435,22 @@ class AsyncMethods:
         Raises ``NO_QUORUM`` unless a deciding set has signed it, and ``UNSUPPORTED`` if the committee is too large.
         """
         return await self._data.key_export(key_id)
+
+    async def age_recipient(
+        self, key: str, *, classification: str, export_control: str = "", until: Time | None = None
+    ) -> AgeRecipient:
+        """Make a recipient for age under the newest epoch, and have the custodians keep that epoch.
+
+        It encrypts without a network ``until`` its end, at most 366 days from now, even if the epoch is retired. The
+        default is the end of the sealing key. Raises the errors of :meth:`key_export` and :meth:`data_register`.
+        """
+        return await self._data.age_recipient(
+            key, classification=classification, export_control=export_control, until=until
+        )
+
+    async def age_file_key(self, arguments: Sequence[str], body: bytes) -> bytes | None:
+        """Open one stanza of an age file, as the plugin does. Returns None if it is for another cluster or owner."""
+        return await self._data.age_file_key(arguments, body)
 
     async def derive_key(
         self,

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes import transfers
+from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.collateral.bundle import Signers
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -72,7 +73,7 @@ from keyquorum_custodian.trust.approvals import Approvals
 from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_custodian.trust.control import Control
-from keyquorum_custodian.trust.data_notices import DataNotices
+from keyquorum_custodian.trust.data_notices import DataNotices, release_in_words
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.members import require_member
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
@@ -335,6 +336,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     control = Control(owners, reader.changes)
     waiting = WaitingPeriods(store, reader, steady, config.waiting_period)
     _vouch_for_transfers(waiting, control, withdrawn)
+    waiting.words[Notice.KIND] = release_in_words
     gate = Gate(
         config.id,
         roster_expires_at=roster.expires_at,

@@ -7,6 +7,7 @@ This module imports only the table of commands, so that ``--help`` and ``--versi
 - ``operators``: commands that run a cluster
 - ``hardware``: commands for evidence and measurements
 - ``auditors``: commands that verify the ledger
+- ``age_plugin``: the program ``age-plugin-keyquorum``
 - ``plugins``: commands that other distributions add
 - ``version``: prints the version as JSON
 - ``ui``: options and output that several commands share

@@ -58,6 +58,13 @@ _SECRET = CommandGroup(
         "release": Command("keyquorum.cli.owners.secret:release"),
     },
 )
+_AGE = CommandGroup(
+    "Make recipients and identities for age and SOPS.",
+    {
+        "recipient": Command("keyquorum.cli.owners.age:recipient"),
+        "identity": Command("keyquorum.cli.owners.age:identity"),
+    },
+)
 _GRANT = CommandGroup(
     "Let jobs of other owners open your data sets.",
     {
@@ -312,6 +319,7 @@ PROGRAM = Program(
             "Secrets",
             {
                 "secret": _SECRET,
+                "age": _AGE,
                 "approval": _APPROVAL,
                 "gateway": _GATEWAY,
             },

@@ -6,6 +6,7 @@
 - ``file``: describes a data set in a file
 - ``keys``: a data key, which encrypts and decrypts without the custodians
 - ``small``: encrypts small secrets
+- ``age``: the file keys of age
 - ``sealed``: seals and opens the bytes of a data set
 - ``storage_methods``: the client's methods that keep data available
 - ``store``: data sets in the coordinator's store

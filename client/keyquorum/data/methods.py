@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
+from keyquorum.cluster.arguments import Time
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data import encryption, key_requests, notices
+from keyquorum.data.age.asking import make_recipient, open_stanza
+from keyquorum.data.age.recipient import AgeRecipient
+from keyquorum.data.age.stanza import Stanza
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats import keyed
 from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
@@ -33,6 +38,23 @@ class DataMethods:
         Raises ``NO_QUORUM`` unless a deciding set has signed it, and ``UNSUPPORTED`` if the committee is too large.
         """
         return await opening.fetch_sealing_key(self._session, key_id, (await self._session.key(key_id)).epoch)
+
+    async def age_recipient(
+        self, key: str, *, classification: str, export_control: str = "", until: Time | None = None
+    ) -> AgeRecipient:
+        """Make a recipient for age under the newest epoch, and have the custodians keep that epoch.
+
+        It encrypts without a network ``until`` its end, at most 366 days from now, even if the epoch is retired. The
+        default is the end of the sealing key. Raises the errors of :meth:`key_export` and :meth:`data_register`.
+        """
+        return await make_recipient(self._session, key, classification, export_control, until)
+
+    async def age_file_key(self, arguments: Sequence[str], body: bytes) -> bytes | None:
+        """Open one stanza of an age file, as the plugin does. Returns None if it is for another cluster or owner."""
+        stanza, profile = Stanza.parse(arguments, body), self._session.profile
+        if (stanza.description.cluster, stanza.description.owner) != (profile.cluster, profile.principal("owner").name):
+            return None
+        return await open_stanza(self._session, stanza)
 
     async def derive_key(
         self,

@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
+from keyquorum_core.changes import waiting
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
@@ -32,7 +33,7 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.data_notice import REGISTER, SLOTS_PREFIX, DataNotice
+from keyquorum_core.job.data_notice import REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 
 __all__ = [
@@ -53,6 +54,7 @@ __all__ = [
     "judge_owners",
     "kept",
     "open_owners",
+    "releasing",
     "replaced",
     "withdrawn",
 ]
@@ -78,6 +80,11 @@ def granted(owner: PublicIdentity, data_sha256: str, to: str) -> Topic:
 def kept(owner: PublicIdentity, key_id: str, epoch: int, file_id: str) -> Topic:
     """The mark that means ``NUMBER/CHANGE`` of the notice that counts for an owner's small ciphertexts."""
     return Topic("kept", f"{key_id}/{epoch}/{file_id}", owner)
+
+
+def releasing(key_id: str, epoch: int, file_id: str) -> Topic:
+    """The mark whose change is the last notice that began to release an epoch of small ciphertexts."""
+    return Topic("releasing", f"{key_id}/{epoch}/{file_id}")
 
 
 def cipher_topic(owner: PublicIdentity, key_id: str, name: str) -> Topic:
@@ -266,11 +273,29 @@ class Notice(OwnerValue):
         if before is not None and before.means == ERASED:
             raise too_late(self.notice)
         require_in_time(change, state)
-        return Effect(self.topic, change.digest, marks=self._marks(state))
+        return Effect(self.topic, change.digest, marks=self._slot_marks(change.digest, state))
 
-    def _marks(self, state: State) -> dict[Topic, str]:
+    def _slot_marks(self, digest: str, state: State) -> dict[Topic, str]:
+        notice, marks = self.notice, dict[Topic, str]()
+        # A member could give up all small secrets of its team.
+        if notice.waits and self.delegate is not None:
+            raise RefusedError(Reason.DELEGATION, "only the owner itself can release the epochs of small secrets")
+        for file_id in notice.slot_files:
+            mark = releasing(notice.key_id, notice.epoch, file_id)
+            # Each notice cancels the release that waits. So one release at most waits for each file.
+            if (before := state.newest(mark)) is not None:
+                marks |= waiting.cancel(before.digest, state)
+            if notice.waits:
+                marks[mark] = ""
+        if notice.waits:
+            # A thief of the owner's key could have the epoch erased before anyone notices.
+            return marks | waiting.begin(digest, self.identity.fingerprint)
+        return marks | self.kept_marks(state)
+
+    def kept_marks(self, state: State) -> dict[Topic, str]:
+        """The marks that this notice sets when it takes effect."""
         notice, marks = self.notice, {}
-        for file_id in (each for each in notice.files if each.startswith(SLOTS_PREFIX)):
+        for file_id in notice.slot_files:
             mark = kept(self.identity, notice.key_id, notice.epoch, file_id)
             before = state.newest(mark)
             number, _, word = ("0" if before is None else before.means).partition("/")

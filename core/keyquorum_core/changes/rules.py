@@ -45,9 +45,12 @@ __all__ = [
 MAX_CONTENT: Final = MAX_BULLETIN_ENVELOPE
 NO_HISTORY: Final = H("keyquorum/v1/change-history").hex()
 """The history of a ledger without changes."""
-WAITING_KINDS: Final = frozenset({transfers.KIND})
+WAITING_KINDS: Final = frozenset({transfers.KIND, epochs.EPOCH})
 """The kinds of the leaves whose changes can have a waiting period."""
-WHEN_OVER: Final[dict[str, waiting.Ending]] = {transfers.KIND: transfers.take_effect}
+WHEN_OVER: Final[dict[str, waiting.Ending]] = {
+    transfers.KIND: transfers.take_effect,
+    owners.Notice.KIND: lambda change, state: owners.Notice.read(change).kept_marks(state),
+}
 """By a change's kind: what it does at the end of its waiting period."""
 
 

@@ -41,7 +41,18 @@ from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.transcript import H, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
-__all__ = ["HEADER_TYPE", "MAX_HEADER", "PART_BYTES", "REGIONS", "DataSetHeader", "Description", "make_header"]
+__all__ = [
+    "HEADER_TYPE",
+    "MAX_HEADER",
+    "PART_BYTES",
+    "REGIONS",
+    "DataSetHeader",
+    "Description",
+    "Sealed",
+    "make_header",
+    "seal_key",
+    "sign_header",
+]
 
 HEADER_TYPE: Final = "application/vnd.keyquorum.data-set.v1+json"
 MAX_HEADER: Final = 256 << 10
@@ -193,18 +204,41 @@ class DataSetHeader:
         )
 
 
-def make_header(description: Description, body_key: bytes, to: SealingKey, owner: Identity) -> DataSetHeader:
-    """Seals ``body_key`` (32 bytes) to an epoch, with new random parts. ``owner`` signs the header."""
+@dataclass(frozen=True, slots=True)
+class Sealed:
+    """A body's key, sealed to an epoch. ``table`` has the entries of all ``parts``."""
+
+    key_id: str
+    epoch: int
+    parts: int
+    wrapped_key: bytes = field(repr=False)
+    table: bytes = field(repr=False)
+
+
+def seal_key(description: Description, body_key: bytes, to: SealingKey) -> Sealed:
+    """Seals ``body_key`` (32 bytes) to an epoch, with new random parts."""
     binding = _binding(description.digest, to.key_id, to.epoch)
     parts = [secrets.token_bytes(PART_BYTES) for _ in to.publics]
     table = b"".join(
         _hash(index, part) + seal(to.publics[index], part, binding + u64be(index)) for index, part in enumerate(parts)
     )
     wrapped = _wrapping(b"".join(parts), binding).encrypt(_NONCE, body_key, None)
+    return Sealed(to.key_id, to.epoch, len(parts), wrapped, table)
+
+
+def sign_header(description: Description, sealed: Sealed, owner: Identity) -> DataSetHeader:
+    """The header of a key that was sealed for ``description``. Raises the errors of :meth:`DataSetHeader.open`."""
     signer = None if owner.public == description.owner_identity else owner.public
-    signed = _Signed(description, to.key_id, to.epoch, len(parts), hashlib.sha256(table).hexdigest(), wrapped, signer)
-    envelope = signed.sign(owner)
-    return DataSetHeader.open(len(envelope).to_bytes(4, "big") + envelope + table)
+    digest = hashlib.sha256(sealed.table).hexdigest()
+    envelope = _Signed(description, sealed.key_id, sealed.epoch, sealed.parts, digest, sealed.wrapped_key, signer).sign(
+        owner
+    )
+    return DataSetHeader.open(len(envelope).to_bytes(4, "big") + envelope + sealed.table)
+
+
+def make_header(description: Description, body_key: bytes, to: SealingKey, owner: Identity) -> DataSetHeader:
+    """Seals ``body_key`` (32 bytes) to an epoch, with new random parts. ``owner`` signs the header."""
+    return sign_header(description, seal_key(description, body_key, to), owner)
 
 
 def _binding(digest: str, key_id: str, epoch: int) -> bytes:

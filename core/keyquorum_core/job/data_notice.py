@@ -96,6 +96,16 @@ class DataNotice(JsonRecord):
                 next_step="Ask for an earlier date, and ask again before it.",
             )
 
+    @property
+    def slot_files(self) -> list[str]:
+        """Those of the files that stand for small ciphertexts."""
+        return [each for each in self.files if each.startswith(SLOTS_PREFIX)]
+
+    @property
+    def waits(self) -> bool:
+        """Whether it releases an epoch of small ciphertexts. That takes effect only after a waiting period."""
+        return self.change == DEREGISTER and bool(self.slot_files)
+
     def check_time(self, now: int) -> None:
         """Raises :class:`RefusedError` (``NOT_YET_VALID``) if the notice is from the future: no later notice would
         count."""

@@ -9,8 +9,10 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.changes import waiting
 from keyquorum_core.changes.epochs import EPOCH, ERASURE, KEY, Erasure
 from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.state import InForce
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import REGISTER
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -42,11 +44,14 @@ class Following:
             self._restricted = change.index + 1
         if followed >= changes.decided_size:
             return
-        for kind, change in changes.valid((KEY, EPOCH), followed):
+        for kind, change in changes.valid((KEY, EPOCH, waiting.KIND), followed):
             # A fork must have no lasting effect.
             if change.index >= changes.decided_size:
                 break
-            (self._activate if kind == KEY else self._release)(change.content)
+            if kind == waiting.KIND:
+                self._end_waiting(change)
+            else:
+                (self._activate if kind == KEY else self._release)(change.content)
         changes.follow_keys(changes.decided_size)
 
     def _retire(self, certificate: bytes) -> None:
@@ -79,5 +84,12 @@ class Following:
         change = peek_bulletin(envelope)
         if change.kind == ERASURE:
             Destroying(self._seat).carry_out(Erasure.read(change))
-        elif (value := Notice.read(change)).notice.change != REGISTER:
+        elif (value := Notice.read(change)).notice.change != REGISTER and not value.notice.waits:
             self._keep(value)
+
+    def _end_waiting(self, waited: InForce) -> None:
+        """Store a notice if its waiting period ends with this change."""
+        changes, digest = self._seat.changes, waiting.Waited.read(peek_bulletin(waited.content)).change
+        mark = changes.at(waiting.topic(digest).tag, waited.index + 1)
+        if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
+            self._keep(Notice.read(change))

@@ -463,7 +463,9 @@ class Gate:
         signed = case.verified.manifest
         if isinstance(signed, KeyRequest) and signed.slots:
             # Anyone who may ask for slots could ask under any epoch that was ever used.
-            check_slots(signed, len(case.epoch.indices), self._reader.changes, with_data=bool(case.request.data))
+            check_slots(
+                signed, len(case.epoch.indices), self._reader.changes, self._control, with_data=bool(case.request.data)
+            )
 
     def _check_recipient(self, case: _Case) -> None:
         """The recipient may get the share.

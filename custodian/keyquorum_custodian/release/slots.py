@@ -7,11 +7,12 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.release.slots import require_room
 from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.trust.control import Control
 
 __all__ = ["check_slots"]
 
 
-def check_slots(request: KeyRequest, seeds: int, changes: Changes, *, with_data: bool) -> None:
+def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Control, *, with_data: bool) -> None:
     """For a custodian with this many seeds. Raises ``UNSUPPORTED``, ``TOO_LARGE``, ``DIGEST`` or ``EPOCH``."""
     # Without the ledger's say, this custodian cannot know the oldest epoch that the owner allows.
     if not changes.cluster_id:
@@ -20,9 +21,12 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, *, with_data:
     # A right to use slots must not open a data set with the same name.
     if with_data:
         raise RefusedError(Reason.DIGEST, "a request for slots opens no data set")
-    topic = cipher_topic(request.owner_identity, request.key_id, request.name)
+    # A transfer of the owner's name must not lift its limit. The latest identity that has set one counts.
+    holders = request.owner_identity, *control.earlier(request.owner)
+    topics = [cipher_topic(each, request.key_id, request.name) for each in holders]
+    limits = (next(filter(None, map(read, topics)), None) for read in (changes.newest, changes.decided))
     # A higher limit counts from its leaf on. A lower one must be decided, because a fork could open old data.
-    oldest = max((int(each.means) for each in (changes.newest(topic), changes.decided(topic)) if each), default=0)
+    oldest = max((int(each.means) for each in limits if each), default=0)
     # A thief of old ciphertexts could have them opened after their owner has moved on.
     if request.epoch < oldest:
         raise RefusedError(

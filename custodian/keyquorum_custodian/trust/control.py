@@ -10,9 +10,18 @@ from collections.abc import Sequence
 
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
-from keyquorum_core.changes.transfers import Step, Transfer, recovered, retired_error, steps_from, transferred
+from keyquorum_core.changes.transfers import (
+    Step,
+    Transfer,
+    recovered,
+    retired_error,
+    steps_from,
+    transfer_topic,
+    transferred,
+)
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.ledger.changes import Changes
@@ -49,6 +58,13 @@ class Control:
         if own := self._steps_from(known):
             raise retired_error(own[-1][0])
         return known
+
+    def earlier(self, name: str) -> list[PublicIdentity]:
+        """The retired identities that had this name, the latest first."""
+        first = self._changes.newest(transferred(name))
+        retired = [] if first is None else [first.means, *(step.heir_fingerprint for step, _ in self._steps_of(name))]
+        found = (self._changes.newest(transfer_topic(each)) for each in reversed(retired[:-1]))
+        return [Transfer.read(peek_bulletin(each.content)).identity for each in found if each is not None]
 
     def is_retired(self, identity: PublicIdentity) -> bool:
         return bool(self._steps_from(identity))

@@ -18,6 +18,7 @@ from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import LONGEST_POSTPONEMENT, POSTPONE, REGISTER, SLOTS_PREFIX, DataNotice
 from keyquorum_core.legacy.signed_notices import read_notice, sign_receipt
+from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
@@ -25,7 +26,7 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.control import Control
 from keyquorum_runtime.timestamps import utc
 
-__all__ = ["DataNotices", "RegisteredOwner", "dependents", "require_no_slots", "require_unneeded"]
+__all__ = ["DataNotices", "RegisteredOwner", "dependents", "release_in_words", "require_no_slots", "require_unneeded"]
 
 _MAX_FILES: Final = 100_000
 """Files of one owner under one key. They include files that are no longer registered, until the epoch is destroyed."""
@@ -176,9 +177,8 @@ class DataNotices:
             )
         else:
             # No one has a list of small ciphertexts, so "all files" does not mean them.
-            slots = [each for each in notice.files if each.startswith(SLOTS_PREFIX)]
             counts = notice.number >= self._cleared(notice)
-            self._set(notice, notice.files if counts else slots, int(notice.change == REGISTER))
+            self._set(notice, notice.files if counts else notice.slot_files, int(notice.change == REGISTER))
 
     def _set(self, notice: DataNotice, subjects: Sequence[str], value: int) -> None:
         self._keystore.change(
@@ -242,6 +242,15 @@ def require_unneeded(keystore: Keystore, key_id: str, epoch: int, now: int) -> N
             next_step="Ask the owners to rewrap their files. If the epoch must go anyway, operators order it with"
             " `keyquorum key destroy`.",
         )
+
+
+def release_in_words(change: Bulletin) -> str:
+    """A notice that waits, as a phrase."""
+    notice = Notice.read(change).notice
+    return (
+        f"{notice.owner} gives up small secrets under key {notice.key_id} epoch {notice.epoch}"
+        " (`keyquorum secret oldest` with that epoch cancels it)"
+    )
 
 
 def require_no_slots(keystore: Keystore, plan: CeremonyPlan, absent: Sequence[str]) -> None:

@@ -161,7 +161,12 @@ def test_the_owner_ends_old_epochs(client, command):
     assert json.loads(command("secret release --key ageing --yes --json")[0])["released"] == [1]
     state = cipher.state()
     assert (state.epoch, state.oldest) == (2, 2)
-    assert [(each.epoch, each.kept) for each in state.epochs] == [(2, True), (1, False)]
+    assert [(each.epoch, each.kept, each.release_at is None) for each in state.epochs] == [
+        (2, True, True),
+        (1, True, False),
+    ]
+    cipher.set_oldest(1)
+    assert [(each.kept, each.release_at) for each in cipher.state().epochs] == [(True, None)] * 2
     assert client.derive_key("tokenize", "names", key="ageing", **RESEARCH).epoch == 2
 
 

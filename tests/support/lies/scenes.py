@@ -267,6 +267,8 @@ KEYS = [
             ),
             "secret encrypt": _command(f"secret encrypt {{plain}} {_SECRET}", _says("epoch")),
             "secret data-key": _command(f"secret data-key {_SECRET}", _says("epoch")),
+            "age_recipient": lambda me: me.client.age_recipient(me.name, **RESEARCH).epoch,
+            "age recipient": _command(f"age recipient {_SECRET} --dir {{out}}", _says("epoch")),
             "secret epochs": _command("secret epochs --key {name}", _says("epoch")),
             "key show": _command("key show {name}", _says("epoch")),
             "key list": lambda me: {each["key_id"]: each["epoch"] for each in me.run("key list")["keys"]}.get(me.name),
@@ -778,7 +780,7 @@ NO_SCENE = {
         "certificate_offers, fetch_packed, grant_review, order_destruction, telemetry, job fetch, job telemetry"
     ),
     "It uses the same calls as a scene.": (
-        "secret decrypt, secret release, secret rewrap,"
+        "age_file_key, secret decrypt, secret release, secret rewrap,"
         " approvals, approval list,"
         " confirm, drill_documents, grant_digest, cluster calendar, console,"
         " data confirm, drill prepare, grant digest, job logs,"
@@ -794,7 +796,8 @@ NO_SCENE = {
         "cluster apply, cluster plan, join, rekey, renew, sign"
     ),
     "It works on local files.": (
-        "close, data show, job pack, job unpack, prepare budget, roster change, roster follow, roster show, seal"
+        "age identity,"
+        " close, data show, job pack, job unpack, prepare budget, roster change, roster follow, roster show, seal"
     ),
 }
 """The methods and commands without a scene, by reason."""

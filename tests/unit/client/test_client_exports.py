@@ -16,6 +16,7 @@ from keyquorum.aio import AsyncClient
 from keyquorum.sync import Client
 
 NAMES = [
+    "AgeRecipient",
     "ApprovalRecord",
     "AsyncCipher",
     "AsyncClient",
@@ -94,7 +95,7 @@ NAMES = [
 METHODS = [
     *("approval_ask", "approvals", "approve"),
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",
-    "cipher",
+    "age_file_key", "age_recipient", "cipher",
     "delete",
     "derive_key", "drill_cancel", "drill_report", "drill_run", "drills", "encrypt", "job", "jobs", "key", "key_create",
     "key_destroy", "key_epochs", "key_repair", "key_rotate", "keys", "result", "revocations", "revoke", "rewrap",

@@ -6,6 +6,7 @@
 - ``data_notices``: ``data register``, ``deregister`` and ``postpone``
 - ``data_store``: ``data push``, ``list``, ``pull`` and ``remove``
 - ``secret``: encrypts and decrypts small secrets
+- ``age``: recipients and identities for age
 - ``seal``: ``seal`` and ``key export``
 - ``grant``: lets other owners' jobs open data sets
 - ``grant_review``: requests for grants, and reviews

@@ -149,7 +149,10 @@ def epochs(
     rows = []
     for each in state.epochs:
         opens = each.epoch >= state.oldest and each.state != "destroyed"
-        row: list[object] = [each.epoch, each.state, "yes" if opens else "no", "yes" if each.kept else "no"]
+        kept = "yes" if each.kept else "no"
+        if each.release_at is not None:
+            kept = f"until {output.when(each.release_at)}" if each.release_at else "until its release has waited"
+        row: list[object] = [each.epoch, each.state, "yes" if opens else "no", kept]
         if uses:
             use = asked.get(each.epoch)
             row += (0, "-") if use is None else (use.slots, output.when(use.last_at))
@@ -188,7 +191,8 @@ def release(
 ) -> None:
     """Give up the epochs that may no longer decrypt.
 
-    The key's schedule can then erase them, and their ciphertexts are lost. Run `secret oldest` first.
+    After a public waiting period, the key's schedule can erase them, and their ciphertexts are lost. Run
+    `secret oldest` first. With a lower number, it also cancels this.
     """
     if not yes:
         question = f"Ciphertexts of {name} before the oldest allowed epoch will be lost for ever. Continue?"
@@ -198,9 +202,11 @@ def release(
     if as_json:
         output.emit({"key_id": key, "name": name, "released": list(released)})
     elif released:
-        output.line(f"Key {key}: {name} no longer needs epoch {', '.join(map(str, released))}.")
+        output.line(
+            f"The release of epoch {', '.join(map(str, released))} waits. `keyquorum secret epochs` shows its date."
+        )
     else:
-        output.line("No epoch is before the oldest one that may decrypt. See `keyquorum secret oldest`.")
+        output.line("No kept epoch is before the oldest one that may decrypt. See `keyquorum secret oldest`.")
 
 
 @contextmanager

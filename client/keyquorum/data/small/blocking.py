@@ -97,5 +97,8 @@ class Cipher:
         self._run(self._async.set_oldest(epoch))
 
     def release_epochs(self) -> tuple[int, ...]:
-        """Give up the epochs before the oldest one, and return them. Their erasure ends their ciphertexts."""
+        """Give up the epochs before the oldest one, and return them. Their erasure ends their ciphertexts.
+
+        This takes effect after the custodians' waiting period. :meth:`set_oldest` with a lower number cancels it.
+        """
         return self._run(self._async.release_epochs())

@@ -254,7 +254,10 @@ class AsyncCipher:
             self._forget()
 
     async def release_epochs(self) -> tuple[int, ...]:
-        """Give up the epochs before the oldest one, and return them. Their erasure ends their ciphertexts."""
+        """Give up the epochs before the oldest one, and return them. Their erasure ends their ciphertexts.
+
+        This takes effect after the custodians' waiting period. :meth:`set_oldest` with a lower number cancels it.
+        """
         return await (await self._source()).epochs.release()
 
     # -- keys that are reused ------------------------------------------------------------------------------------------

@@ -6,11 +6,13 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 
 from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.keys import KeyRecord, list_epochs
+from keyquorum.cluster.heirs import earlier_identities
+from keyquorum.cluster.keys import list_epochs
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
 from keyquorum.data.notices import notify
-from keyquorum_core.changes.owners import cipher_topic, kept
+from keyquorum_core.changes.agreement import Stated
+from keyquorum_core.changes.owners import cipher_topic, kept, releasing
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -30,6 +32,8 @@ class CipherEpoch:
     state: str
     kept: bool
     """Whether ciphertexts may depend on it. Then it is not erased on schedule."""
+    release_at: int | None = None
+    """While its release waits: when that can take effect, in unix seconds. 0 if that is not known yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,58 +74,94 @@ class Epochs:
         self._changes = changes_of(session)
         self._file = slots_file(scope.owner, scope.name)
 
-    def _mark(self, epoch: int) -> Topic:
-        return kept(self._owner, self._scope.key_id, epoch, self._file)
+    def _mark(self, owner: PublicIdentity, epoch: int) -> Topic:
+        return kept(owner, self._scope.key_id, epoch, self._file)
 
     async def keep(self, epoch: int) -> None:
         """Make sure that no schedule erases the epoch. This must succeed before a ciphertext depends on it."""
-        mark = self._mark(epoch)
+        mark = self._mark(self._owner, epoch)
         statements = (await self._changes.read([mark])).statements
-        decided = statements.reached(lambda each: each.topic(mark.tag).decided_means.endswith(f"/{REGISTER}"))
-        # A notice that is not decided may exist only in a fork.
-        if not decided or not statements.newest(mark).means.endswith(f"/{REGISTER}"):
+        decided = statements.reached(lambda each: _is_kept(each.topic(mark.tag).decided_means))
+        # A notice that is not decided may exist only in a fork. And a thief could have begun to release the epoch.
+        if not decided or not _is_kept(statements.newest(mark).means) or await self._releases([epoch]):
             await notify(self._session, self._scope.key_id, epoch, REGISTER, [self._file])
 
-    async def _notices(self, records: Sequence[KeyRecord]) -> list[str]:
-        """For each epoch, the word of the notice that counts."""
-        words = []
-        for first in range(0, len(records), MAX_ASKED):
-            marks = [self._mark(each.epoch) for each in records[first : first + MAX_ASKED]]
-            statements = (await self._changes.read(marks)).statements
-            words += [statements.newest(each).means.partition("/")[2] for each in marks]
-        return words
+    async def _stated(self, topics: Sequence[Topic]) -> list[Stated]:
+        found = []
+        for first in range(0, len(topics), MAX_ASKED):
+            some = topics[first : first + MAX_ASKED]
+            found += map((await self._changes.read(some)).statements.newest, some)
+        return found
 
-    async def _oldest(self) -> tuple[int, int]:
+    async def _releases(self, epochs: Sequence[int]) -> dict[int, int]:
+        """The epochs whose release waits, each with the time at which a quorum's count ends, or 0."""
+        marks = await self._stated([releasing(self._scope.key_id, each, self._file) for each in epochs])
+        ends = {
+            epoch: await self._end_of(each.digest) for epoch, each in zip(epochs, marks, strict=True) if each.digest
+        }
+        return {epoch: end for epoch, end in ends.items() if end is not None}
+
+    async def _end_of(self, digest: str) -> int | None:
+        statements = (await self._changes.ask(changes=[digest])).statements
+        if not statements.agreed("the release of an epoch", lambda each: digest in each.waiting):
+            return None
+        return statements.reached(lambda each: each.waiting.get(digest, 0))
+
+    async def _holders(self) -> list[PublicIdentity]:
+        """The identities that have or had the owner's name, the latest first."""
+        return [self._owner, *reversed(await earlier_identities(self._changes, self._scope.owner))]
+
+    async def _notices(self, holders: Sequence[PublicIdentity], epochs: Sequence[int]) -> dict[int, str]:
+        """For each epoch that has one, what the notice that counts means."""
+        found: dict[int, str] = {}
+        for owner in reversed(holders):
+            marks = await self._stated([self._mark(owner, each) for each in epochs])
+            found |= {epoch: each.means for epoch, each in zip(epochs, marks, strict=True) if each.means}
+        return found
+
+    async def _oldest(self, holders: Sequence[PublicIdentity]) -> list[int]:
         """The limit in the newest change, and in the decided one."""
-        topic = cipher_topic(self._owner, self._scope.key_id, self._scope.name)
-        statements = (await self._changes.read([topic])).statements
-        return int(statements.newest(topic).means or 1), int(statements.decided(topic).means or 1)
+        topics = [cipher_topic(each, self._scope.key_id, self._scope.name) for each in holders]
+        statements = (await self._changes.read(topics)).statements
+        reads = statements.newest, statements.decided
+        return [int(next((each.means for each in map(read, topics) if each.means), 1)) for read in reads]
 
     async def state(self) -> CipherState:
-        session, scope = self._session, self._scope
+        session, scope, holders = self._session, self._scope, await self._holders()
         records = await list_epochs(session.connection("owner"), session.profile, scope.key_id)
+        alive = [each.epoch for each in records if each.state != "destroyed"]
+        notices, releases = await self._notices(holders, alive), await self._releases(alive)
         epochs = tuple(
-            CipherEpoch(each.epoch, each.created_at, each.state, word == REGISTER and each.state != "destroyed")
-            for each, word in zip(records, await self._notices(records), strict=True)
+            CipherEpoch(
+                each.epoch, each.created_at, each.state, _is_kept(notices.get(each.epoch, "")), releases.get(each.epoch)
+            )
+            for each in records
         )
         newest = max(each.epoch for each in epochs)
-        return CipherState(scope.key_id, scope.name, newest, max(await self._oldest()), epochs)
+        return CipherState(scope.key_id, scope.name, newest, max(await self._oldest(holders)), epochs)
 
     async def set_oldest(self, epoch: int) -> None:
-        scope = self._scope
-        newest = (await self._session.key(scope.key_id)).epoch
-        if not 1 <= epoch <= newest:
-            raise StateError(
-                Reason.EPOCH, f"key {scope.key_id} has no such epoch", expected=f"1…{newest}", actual=epoch
-            )
+        scope, state = self._scope, await self.state()
+        if not 1 <= epoch <= state.epoch:
+            message = f"key {scope.key_id} has no such epoch"
+            raise StateError(Reason.EPOCH, message, expected=f"1…{state.epoch}", actual=epoch)
+        allowed = [each for each in state.epochs if each.epoch >= epoch and each.state != "destroyed"]
+        used = await self._notices(await self._holders(), [each.epoch for each in allowed])
+        for each in allowed:
+            if each.release_at is not None or (each.epoch in used and not each.kept):
+                await notify(self._session, scope.key_id, each.epoch, REGISTER, [self._file])
         listing = Listing(self._session, self._changes, await self._session.unlocked("owner"))
         await listing.oldest(scope.key_id, scope.name, epoch)
 
     async def release(self) -> tuple[int, ...]:
-        """Let the schedule erase the epochs that may no longer decrypt. Returns them."""
-        oldest = min(await self._oldest())
-        state = await self.state()
-        released = sorted(each.epoch for each in state.epochs if each.epoch < oldest and each.state == "retired")
-        for epoch in released:
-            await notify(self._session, self._scope.key_id, epoch, DEREGISTER, [self._file])
-        return tuple(released)
+        """Begin to release the kept epochs that may no longer decrypt. Returns all whose release waits."""
+        oldest, state = min(await self._oldest(await self._holders())), await self.state()
+        ended = [each for each in reversed(state.epochs) if each.epoch < oldest and each.kept]
+        for each in ended:
+            if each.release_at is None:
+                await notify(self._session, self._scope.key_id, each.epoch, DEREGISTER, [self._file])
+        return tuple(each.epoch for each in ended)
+
+
+def _is_kept(means: str) -> bool:
+    return means.endswith(f"/{REGISTER}")

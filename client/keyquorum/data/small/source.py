@@ -67,7 +67,7 @@ class Source:
         self._keys = keys
         self.scope = scope
         self.digest = scope.digest
-        self.epochs = Epochs(session, scope, keys.identity.public)
+        self.epochs = Epochs(session, scope, keys.owner_identity)
         self._stock_size = stock
         self._present: tuple[KeyRecord, Stock] | None = None
         self._changing = asyncio.Lock()

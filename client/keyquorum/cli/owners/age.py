@@ -1,0 +1,56 @@
+"""``keyquorum age``: recipients and identities for age and SOPS."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from keyquorum.cli.owners.secret import ClassificationOption, ExportOption, KeyOption
+from keyquorum.cli.ui import output
+
+__all__ = ["identity", "recipient"]
+
+
+def recipient(
+    key: KeyOption,
+    classification: ClassificationOption,
+    export_control: ExportOption = "",
+    until: Annotated[
+        str | None, typer.Option(help="Its end: a date, or a duration up to 366d. Default: that of the sealing key.")
+    ] = None,
+    folder: Annotated[
+        Path | None, typer.Option("--dir", help="Where to write its public file. Default: where the plugin finds it.")
+    ] = None,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Print a recipient, to which anyone can encrypt without a network.
+
+    Others also need its public file. Until its end, it encrypts to the present epoch, even after a rotation.
+    """
+    with output.client_of(profile, passphrase_file) as client:
+        made = client.age_recipient(key, classification=classification, export_control=export_control, until=until)
+    path = made.save(folder)
+    if as_json:
+        facts = {each: getattr(made, each) for each in ("key_id", "epoch", "not_after", "digest")}
+        output.emit({"recipient": made.text, "file": str(path), **facts})
+        return
+    output.note(f"wrote {path}: key {key} epoch {made.epoch}, ends {output.when(made.not_after)}")
+    output.line(made.text)
+
+
+def identity(profile: output.ProfileOption = None, as_json: output.JsonOption = False) -> None:
+    """Print an identity, with which age asks the custodians.
+
+    It only names the profile, and contains no secret.
+    """
+    from keyquorum.data.age.plugin import identity_of
+
+    text = identity_of("" if profile is None else str(profile.absolute()))
+    if as_json:
+        output.emit({"identity": text})
+    else:
+        output.line(text)

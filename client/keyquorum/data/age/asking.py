@@ -1,0 +1,57 @@
+"""The two steps with age that need the custodians: making a recipient, and opening a file."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from keyquorum.cluster.arguments import Time, unix_time, wrong
+from keyquorum.cluster.progress import silent
+from keyquorum.cluster.session import Session
+from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile
+from keyquorum.data.age.stanza import FILE_KEY_BYTES, Stanza
+from keyquorum.data.formats.epochs import kept_epoch
+from keyquorum.data.notices import notify
+from keyquorum.data.sealed.opening import fetch_sealing_key, open_header
+from keyquorum_core.datasets.header import sign_header
+from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.job.data_notice import REGISTER
+
+__all__ = ["make_recipient", "open_stanza"]
+
+_LONGEST: Final = 366 * 86400
+
+
+async def make_recipient(
+    session: Session, key_id: str, classification: str, export_control: str, until: Time | None
+) -> AgeRecipient:
+    """See the client's ``age_recipient``."""
+    now = session.clock()
+    end = None if until is None else unix_time(until, "until", now)
+    if end is not None and not now < end <= now + _LONGEST:
+        raise wrong("until", "a time in the next 366 days", until)
+    owner, newest = await session.unlocked("owner"), await kept_epoch(session, key_id, None)
+    await session.check_usable(newest)
+    key = await fetch_sealing_key(session, key_id, newest.epoch)
+    # Custodians that lied could be needed to open every file.
+    if not key.confirmed:
+        raise UnavailableError(
+            Reason.NO_QUORUM,
+            f"the sealing key of epoch {key.epoch} is not confirmed",
+            actual=f"signatures of {', '.join(key.signers)}",
+            next_step="Try again when all custodians answer.",
+        )
+    labels = classification, export_control
+    file = RecipientFile(FILE_TYPE, owner.name, owner.owner_identity, *labels, end or key.not_after, key.encoded)
+    # No one asks the custodians while encrypting. So prove now that they open such files.
+    await open_stanza(session, await asyncio.to_thread(Stanza.of, bytes(FILE_KEY_BYTES), file, key), new_data=True)
+    made = AgeRecipient(key_id, key.epoch, file.not_after, file.payload())
+    await notify(session, key_id, key.epoch, REGISTER, [made.digest])
+    return made
+
+
+async def open_stanza(session: Session, stanza: Stanza, *, new_data: bool = False) -> bytes:
+    """The file key, from a quorum. SECRET."""
+    owner = await session.unlocked("owner")
+    header = await asyncio.to_thread(sign_header, stanza.description, stanza.sealed, owner.identity)
+    return (await open_header(session, header, silent, new_data=new_data))[:FILE_KEY_BYTES]

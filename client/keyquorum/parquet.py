@@ -1,0 +1,95 @@
+"""Keys for Parquet's modular encryption in pyarrow (docs/parquet.md). It needs the package ``pyarrow``."""
+
+from __future__ import annotations
+
+import base64
+import binascii
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import pyarrow.parquet.encryption as pe
+
+from keyquorum.cluster.arguments import wrong
+from keyquorum.data.small.blocking import Cipher
+from keyquorum.sync import Client
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+
+__all__ = ["KmsClient", "ParquetKeys"]
+
+_BITS: Final = 256
+_ASSOCIATED: Final = b"parquet"
+
+
+class KmsClient(pe.KmsClient):  # type: ignore[misc]
+    """Wraps Parquet's keys as small secrets. A master key's identifier is a name in ``ciphers``.
+
+    It wraps only keys of 256 bits. :class:`ParquetKeys` sets pyarrow up for that.
+    """
+
+    def __init__(self, ciphers: Mapping[str, Cipher]) -> None:
+        pe.KmsClient.__init__(self)
+        self._ciphers = dict(ciphers)
+
+    def _cipher(self, name: str) -> Cipher:
+        # A file names its master keys. A hostile one must not choose among the owner's other secrets.
+        if name not in self._ciphers:
+            raise RefusedError(
+                Reason.UNKNOWN_KEY,
+                "there is no cipher for this master key",
+                expected=", ".join(sorted(self._ciphers)),
+                actual=ascii(name[:64]),
+            )
+        return self._ciphers[name]
+
+    def wrap_key(self, key_bytes: bytes, master_key_identifier: str) -> str:
+        """Raises :class:`MalformedError` for a shorter key, and the errors of :meth:`Cipher.encrypt`."""
+        if 8 * len(key_bytes) != _BITS:
+            raise MalformedError(
+                Reason.MALFORMED,
+                "Parquet's key is too short",
+                expected=f"{_BITS} bits",
+                actual=f"{8 * len(key_bytes)} bits",
+                next_step=f"Configure data_key_length_bits={_BITS} and double_wrapping=False.",
+            )
+        return base64.b64encode(self._cipher(master_key_identifier).encrypt(key_bytes, _ASSOCIATED)).decode()
+
+    def unwrap_key(self, wrapped_key: str, master_key_identifier: str) -> bytes:
+        """Raises the errors of :meth:`Cipher.decrypt`."""
+        try:
+            ciphertext = base64.b64decode(wrapped_key, validate=True)
+        except (binascii.Error, ValueError):
+            raise wrong("the wrapped key", "base64", wrapped_key) from None
+        return self._cipher(master_key_identifier).decrypt(ciphertext, _ASSOCIATED)
+
+
+class ParquetKeys:
+    """The properties that pyarrow needs to write and read encrypted files.
+
+    ``classifications`` has the classification of each master key, by its name. ``settings`` are those of
+    :meth:`Client.cipher`, such as ``reuse``.
+    """
+
+    def __init__(self, client: Client, key: str, classifications: Mapping[str, str], **settings: Any) -> None:
+        ciphers = {
+            name: client.cipher(key, name=name, classification=each, **settings)
+            for name, each in classifications.items()
+        }
+        self._factory = pe.CryptoFactory(lambda _: KmsClient(ciphers))
+
+    def encryption(self, footer_key: str, column_keys: Mapping[str, Sequence[str]] | None = None) -> Any:
+        """``encryption_properties`` for one file. Without ``column_keys``, the footer's key encrypts all columns.
+
+        Otherwise they name the columns of each master key, and other columns are NOT ENCRYPTED.
+        """
+        columns = {"column_keys": {name: list(each) for name, each in (column_keys or {}).items()}}
+        configuration = pe.EncryptionConfiguration(
+            footer_key=footer_key,
+            data_key_length_bits=_BITS,
+            double_wrapping=False,  # its intermediate keys have 128 bits, and pyarrow keeps them for ten minutes
+            **(columns if column_keys else {"uniform_encryption": True}),
+        )
+        return self._factory.file_encryption_properties(pe.KmsConnectionConfig(), configuration)
+
+    def decryption(self) -> Any:
+        """``decryption_properties`` for one file. Only the keys of the columns that are read are asked for."""
+        return self._factory.file_decryption_properties(pe.KmsConnectionConfig(), pe.DecryptionConfiguration())
