@@ -34,6 +34,7 @@ from benchmarks import (
     policy,
     prepare,
     release,
+    small_secrets,
     tunnel,
 )
 from benchmarks.scale import audit, changes, gate, growth, ledger, status
@@ -52,6 +53,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "job": jobs.measure,
     "job-start": job_start.measure,
     "agent": agent.measure,
+    "small-secrets": small_secrets.measure,
     "gateway": gateway.measure,
     "ledger": ledger.measure,
     "changes": changes.measure,

@@ -17,6 +17,7 @@ from tests.fuzz.joining import JOINING
 from tests.fuzz.long_jobs import LONG_JOBS
 from tests.fuzz.reviews import REVIEWS
 from tests.fuzz.services import SERVICES
+from tests.fuzz.small_secrets import SMALL_SECRETS
 from tests.fuzz.target import Target
 from tests.fuzz.teams import TEAMS
 
@@ -38,6 +39,7 @@ TARGETS: Mapping[str, Target] = {
         *JOINING,
         *LONG_JOBS,
         *SERVICES,
+        *SMALL_SECRETS,
         *TEAMS,
     )
 }

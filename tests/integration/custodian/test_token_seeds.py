@@ -15,7 +15,7 @@ from keyquorum.data.sealed.sealing import describe
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
-from keyquorum_core.release.protocol import Leaf, open_share
+from keyquorum_core.release.protocol import Leaf, open_share, share_info
 from keyquorum_custodian.config import load_config
 from keyquorum_custodian.keystore.rekey import reseal
 from keyquorum_custodian.keystore.sealing.record import Scheme
@@ -29,6 +29,8 @@ from tests.support.ceremonies import Destroy, Make, Rebuild, derived, leave_behi
 from tests.support.custodian import PASSPHRASE, THREE, Committee, build_committee, custodian_command
 from tests.support.data_sets import key_request, sealing_key_of
 from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token, needs_softhsm
+from tests.support.scenes.changes import let_ledger_decide
+from tests.support.scenes.slots import logged, slot_request
 
 pytestmark = needs_softhsm
 ME = "ch-1"
@@ -245,6 +247,17 @@ def test_seeds_in_a_token_do_not_follow_to_another_scheme(committee: Committee, 
     store.close()
     committee.open_all()
     derived(committee, 1)
+
+
+def test_seeds_in_a_token_give_the_contributions_to_slots(committee: Committee) -> None:
+    asked, recipient = slot_request(committee, 3), committee.owner.recipient
+    let_ledger_decide(committee)
+    node, request = committee.nodes[ME], logged(committee, asked)
+    answer = asyncio.run(Answering(node, Metrics(ME, "CH")).answer_with_token(committee.message(ME, request)))
+    assert answer.HasField("share"), answer.refusal
+    share = recipient.open(answer.share.sealed, share_info(Leaf.parse(request.leaf).hash(), ME, recipient.public))
+    rows = [node.epochs.active("key-1", 1).contributions(each) for each in asked.scope.contexts(1, asked.slot_ids())]
+    assert share == b"".join(row[index] for index in sorted(rows[0]) for row in rows)
 
 
 def test_seeds_in_a_token_give_the_same_sealing_key_and_open_a_data_set(committee: Committee, clock: Clock) -> None:

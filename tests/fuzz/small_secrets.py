@@ -1,0 +1,66 @@
+"""Fuzz targets for small ciphertexts, the stock of slots, and what the plugin for age reads."""
+
+import io
+import tempfile
+from functools import cache
+from pathlib import Path
+
+from keyquorum.data.age import bech32
+from keyquorum.data.age.plugin import Conversation, identity_of, unwrap
+from keyquorum.data.age.recipient import FILE_TYPE, RecipientFile
+from keyquorum.data.age.stanza import Stanza
+from keyquorum.data.small.stock import Stock
+from keyquorum_core.datasets.header import Description, Sealed
+from keyquorum_core.release.ciphertext import Header
+from keyquorum_core.release.key_request import KeyRequest
+from keyquorum_core.release.slots import decode_columns
+from scripts.vectors.owners.make_small_vectors import ALICE, REQUEST, ciphertexts
+from tests.fuzz.target import Target
+
+
+@cache
+def stanza():
+    return Stanza(
+        Description("demo", "alice", ALICE.public, "age", "research"), Sealed("demo", 1, 2, bytes(48), bytes(80))
+    )
+
+
+def from_age(*stanzas):
+    """What age sends to decrypt a file with these stanzas."""
+    age = Conversation(io.BytesIO(), sent := io.BytesIO())
+    age.send("add-identity", identity_of("profile"))
+    for each in stanzas:
+        age.send("recipient-stanza", 0, *each.arguments, body=each.body)
+    age.send("done")
+    age.send("ok")
+    return sent.getvalue()
+
+
+def _stock(data):
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "stock").write_bytes(data)
+        stock = Stock(Path(folder, "stock"), bytes(32))
+        stock.take(3)
+        stock.save()
+
+
+SMALL_SECRETS = (
+    Target("small-ciphertext", Header.parse, lambda: [bytes.fromhex(each["ciphertext"]) for each in ciphertexts()]),
+    Target("slot-request", lambda data: KeyRequest.parse(data).slot_ids(), lambda: [REQUEST.payload()]),
+    Target("slot-share", lambda data: decode_columns(data, (0, 2), 2), lambda: [bytes(128)]),
+    Target("slot-stock", _stock, lambda: [bytes(80)], examples=20),
+    Target(
+        "bech32", lambda data: bech32.decode("a", data.decode("latin-1")), lambda: [bech32.encode("a", b"x").encode()]
+    ),
+    Target(
+        "age-recipient",
+        RecipientFile.parse,
+        lambda: [RecipientFile(FILE_TYPE, "alice", ALICE.public, "research", "", 1, b"key").payload()],
+    ),
+    Target("age-stanza", lambda data: Stanza.parse(stanza().arguments, data), lambda: [stanza().body]),
+    Target(
+        "age-messages",
+        lambda data: unwrap(Conversation(io.BytesIO(data), io.BytesIO()), lambda profile, stanza: bytes(16)),
+        lambda: [from_age(stanza())],
+    ),
+)
