@@ -17,6 +17,7 @@ PARTS = {
     "_jobs": ("jobs/methods.py", "JobMethods"),
     "_grants": ("jobs/grants/methods.py", "GrantMethods"),
     "_reviews": ("jobs/reviews/methods.py", "ReviewMethods"),
+    "_teams": ("jobs/teams/methods.py", "TeamMethods"),
     "_approvals": ("jobs/approvals/methods.py", "ApprovalMethods"),
     "_services": ("jobs/services/methods.py", "ServiceMethods"),
     "_data": ("data/methods.py", "DataMethods"),

@@ -75,8 +75,10 @@ if TYPE_CHECKING:
     from keyquorum.jobs.reviews.items import Review, ReviewItem, ShownFile
     from keyquorum.jobs.services.record import ServiceRecord
     from keyquorum.jobs.submitted import SubmittedJob
+    from keyquorum.jobs.teams.record import DelegationRecord
     from keyquorum.sync import Client, connect
     from keyquorum_core.ceremony.key_policy import KeyPolicy
+    from keyquorum_core.crypto.delegate import Delegate
     from keyquorum_core.crypto.signing import PublicIdentity
     from keyquorum_core.datasets.header import DataSetHeader
     from keyquorum_core.datasets.sealing_key import SealingKey
@@ -119,6 +121,8 @@ __all__ = [
     "DataSet",
     "DataSetHeader",
     "DataUse",
+    "Delegate",
+    "DelegationRecord",
     "Dependent",
     "DerivedKey",
     "DrillOutcome",
@@ -217,6 +221,8 @@ _HOMES = {
     "keyquorum.jobs.job": ("Job", "JobEvent"),
     "keyquorum.jobs.outcomes.results": ("JobFailedError", "Result", "ResultFiles"),
     "keyquorum.jobs.outcomes.telemetry": ("Telemetry", "TelemetryRecord"),
+    "keyquorum_core.crypto.delegate": ("Delegate",),
+    "keyquorum.jobs.teams.record": ("DelegationRecord",),
     "keyquorum.jobs.approvals.requests": ("ApprovalRecord",),
     "keyquorum.jobs.reviews.items": ("Review", "ReviewItem", "ShownFile"),
     "keyquorum.admin.transfers": ("OwnerRecord", "TransferRecord"),

@@ -39,6 +39,7 @@ from keyquorum.jobs.outcomes.telemetry import Telemetry
 from keyquorum.jobs.reviews.items import Review, ReviewItem
 from keyquorum.jobs.services.record import ServiceRecord
 from keyquorum.jobs.submitted import SubmittedJob
+from keyquorum.jobs.teams.record import DelegationRecord
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.datasets.sealing_key import SealingKey
@@ -230,6 +231,7 @@ class SyncMethods(ABC):
         runs: int = 0,
         review_outputs: bool = False,
         legacy: bool | None = None,
+        decrypt: bool = False,
     ) -> GrantRecord:
         """Let jobs of the owner ``to`` open your pushed data set. ``data`` is its name or digest.
 
@@ -240,6 +242,8 @@ class SyncMethods(ABC):
         ``images`` names the only images that may receive the data. ``runs`` limits the number of runs; 0 is no limit.
         With ``review_outputs``, results are encrypted to you. ``legacy`` writes the format of release 0.2, which has
         none of these four. It is the default while the roster permits that release, if the arguments fit it.
+
+        With ``decrypt``, ``to`` can also pull and decrypt the data itself. Such a grant can have no other limit.
 
         The grant ends your earlier grants of this data set that a job of ``to`` could use in its place.
         """
@@ -256,6 +260,7 @@ class SyncMethods(ABC):
                 runs=runs,
                 review_outputs=review_outputs,
                 legacy=legacy,
+                decrypt=decrypt,
             )
         )
 
@@ -359,6 +364,51 @@ class SyncMethods(ABC):
         ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
         """
         return self._run(self._async.grant_uses(data, log=log, ca=ca))
+
+    def team_add(
+        self,
+        name: str,
+        *,
+        until: Time,
+        actions: str | Sequence[str] | None = None,
+        issuer: str | None = None,
+        claims: Mapping[str, str] | None = None,
+        identity: str | os.PathLike[str] | None = None,
+        keys: str | Sequence[str] | None = None,
+        classifications: str | Sequence[str] | None = None,
+        names: str | Sequence[str] | None = None,
+    ) -> DelegationRecord:
+        """Let the owner ``name`` act for you, or workloads whose token of ``issuer`` has these ``claims``.
+
+        ``actions`` are some of ``submit``, ``results``, ``use-data``, ``encrypt``, ``decrypt`` and ``store``. By
+        default a person has all, and a workload only ``submit``. ``keys``, ``classifications`` and ``names`` (of your
+        secrets, derived keys and data sets) limit them. ``identity`` is the person's fingerprint or public key file;
+        without it, a quorum of custodians states it. This replaces an earlier delegation with the same name.
+        """
+        return self._run(
+            self._async.team_add(
+                name,
+                until=until,
+                actions=actions,
+                issuer=issuer,
+                claims=claims,
+                identity=identity,
+                keys=keys,
+                classifications=classifications,
+                names=names,
+            )
+        )
+
+    def team_remove(self, name: str) -> None:
+        """End a delegation. Its jobs stop when their lease is not renewed. Its data and results stay yours.
+
+        Raises ``NOT_FOUND`` if there is none, and ``NO_QUORUM`` unless its end is decided.
+        """
+        return self._run(self._async.team_remove(name))
+
+    def team(self) -> tuple[DelegationRecord, ...]:
+        """Return the owner's delegations, as a quorum of custodians states them."""
+        return self._run(self._async.team())
 
     def approval_ask(
         self,
@@ -601,6 +651,8 @@ class SyncMethods(ABC):
         progress: ProgressCallback | None = None,
     ) -> DataSet:
         """Download a stored data set into the new sealed file ``out``. A repeated call continues an interrupted one.
+
+        ``OWNER/NAME`` is a data set that its owner lets you decrypt.
 
         Raises ``NOT_FOUND`` or ``DIGEST`` if the store has lost or changed a block, ``EXISTS`` and ``STORAGE``.
         """

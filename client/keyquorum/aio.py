@@ -35,6 +35,7 @@ from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.methods import JobMethods
 from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum.jobs.services.methods import ServiceMethods
+from keyquorum.jobs.teams.methods import TeamMethods
 
 __all__ = ["AsyncClient", "connect"]
 
@@ -65,6 +66,7 @@ class AsyncClient(AsyncMethods):
         self._jobs = JobMethods(session)
         self._grants = GrantMethods(session)
         self._reviews = ReviewMethods(session)
+        self._teams = TeamMethods(session, self._grants)
         self._approvals = ApprovalMethods(session, self._jobs, self._grants)
         session.approvals = self._approvals.waiting
         self._services = ServiceMethods(session)

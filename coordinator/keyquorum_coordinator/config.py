@@ -58,7 +58,7 @@ class DrillSettings:
 class CoordinatorConfig:
     """The settings in coordinator.toml. Durations are in seconds.
 
-    - ``metrics_listen`` and ``ledger_listen``: empty to disable them
+    - ``metrics_listen``, ``ledger_listen`` and ``workloads_listen``: empty to disable them
     - ``database``, ``ledger_database`` and ``ledger_checkpoint``: SQLAlchemy URLs, or paths of SQLite files
     - ``store`` and ``ledger_tiles``: URLs of object stores, or paths of folders
     - ``ledger_batch_ms``: milliseconds that the ledger waits for more leaves before a commit. With 0, a batch has the
@@ -102,6 +102,7 @@ class CoordinatorConfig:
     max_artifact_mib: int = 262144
     max_data_gib_per_owner: int = 4096
     shutdown_grace: int = 10
+    workloads_listen: str = ""
     drills: DrillSettings = field(default_factory=DrillSettings)
 
     def path(self, name: str) -> Path:
@@ -203,6 +204,7 @@ def load_config(directory: Path) -> CoordinatorConfig:
     listen = fields.text("listen", max_length=300)
     parse_address(listen, f"{CONFIG_NAME}: listen")
     metrics, ledger = _optional_address(fields, "metrics_listen"), _optional_address(fields, "ledger_listen")
+    workloads = _optional_address(fields, "workloads_listen")
     pair = {
         name: fields.text(name, max_length=4096, allow_empty=True) if name in fields else "" for name in _LEDGER_TLS
     }
@@ -216,7 +218,7 @@ def load_config(directory: Path) -> CoordinatorConfig:
     limits = {name: fields.integer(name, low, high) for name, low, high in _LIMITS if name in fields}
     drills = _drills(fields.object("drills")) if "drills" in fields else DrillSettings()
     fields.done()
-    texts |= {"ledger_listen": ledger, **pair}
+    texts |= {"ledger_listen": ledger, "workloads_listen": workloads, **pair}
     return CoordinatorConfig(directory.absolute(), name, cluster, listen, metrics, drills=drills, **texts, **limits)  # type: ignore[arg-type]
 
 

@@ -35,6 +35,7 @@ from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.data_notices import DataNoticesService
 from keyquorum_coordinator.api.data_store import DataStoreService
+from keyquorum_coordinator.api.delegates import Delegates, listen
 from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.api.reviews import REVIEW_ROLES, ReviewsService
 from keyquorum_coordinator.api.sealing import SEALING_ROLES, SealingService
@@ -155,6 +156,8 @@ class CoordinatorServer:
         self.address = ""
         self.metrics_address = ""
         self.ledger_url = ""
+        self.workloads_address = ""
+        self._logins: grpc.aio.Server | None = None
         self._trust = trust
         self._clock = clock
         self._tasks: list[asyncio.Task[None]] = []
@@ -342,6 +345,8 @@ class CoordinatorServer:
 
     async def start(self) -> None:
         """Start to listen and to serve. Raises :class:`UnavailableError` if an address can't be used."""
+        teams = self.withdrawals.teams
+        delegates = Delegates(teams, self.config, self._trust, self.withdrawals.check_standing, self._clock)
         tunnels = TunnelsService(self.fanout, self.certificates.roots)
 
         def admit(peer: Peer) -> None:
@@ -360,7 +365,7 @@ class CoordinatorServer:
             | CHANGE_ROLES,
             observe=self.metrics.observe_call,
             report=report,
-            acting=Acting(self.withdrawals.heirs),
+            acting=Acting(self.withdrawals.heirs, delegates),
             admit=admit,
         )
         server = grpc.aio.server(interceptors=[guard, self._limits], options=_server_options())
@@ -375,6 +380,7 @@ class CoordinatorServer:
                 self.job_requests.withdrawals.check_signer,
                 self.tending.notices.changed,
                 self.outlook,
+                teams.changed,
             ),
             server,
         )
@@ -409,6 +415,9 @@ class CoordinatorServer:
                 f"can't listen on {self.config.listen}",
                 next_step="Check that the address belongs to this machine and that no other process uses the port",
             )
+        if self.config.workloads_listen:
+            self._logins, login_port = listen(delegates, self.config.workloads_listen, self._trust)
+            self.workloads_address = f"{self.config.workloads_listen.rpartition(':')[0]}:{login_port}"
         if self.config.metrics_listen:
             self.metrics_address = self.metrics.serve(self.config.metrics_listen)
         self.metrics.track_queue(self.job_requests.dispatcher)
@@ -425,6 +434,8 @@ class CoordinatorServer:
         await self.outbox.write(self._roster_leaf(), self._trust.roster.digest)
         self._server = server
         await server.start()
+        if self._logins is not None:
+            await self._logins.start()
         self.address = f"{self.config.listen.rpartition(':')[0]}:{port}"
         self._tasks = [
             asyncio.create_task(self.confirmation.run()),
@@ -533,6 +544,8 @@ class CoordinatorServer:
         await self.drills.close()
         await self.outlook.close()
         await self._health.enter_graceful_shutdown()
+        if self._logins is not None:
+            await self._logins.stop(0)
         if self._server is not None:
             stopping = asyncio.create_task(self._server.stop(grace))
             # Running calls still need the tunnels, which never end by themselves.
@@ -592,6 +605,7 @@ async def serve(directory: Path, *beside: Callable[[CoordinatorServer], Awaitabl
                     "address": server.address,
                     "metrics": server.metrics_address,
                     "ledger": server.ledger_url,
+                    "workloads": server.workloads_address,
                     "pid": os.getpid(),
                     "version": __version__,
                 }

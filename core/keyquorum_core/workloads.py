@@ -25,6 +25,7 @@ __all__ = [
     "ISSUERS",
     "LONGEST_TOKEN",
     "MAX_KEYS",
+    "WORKLOAD",
     "Issuer",
     "Issuers",
     "Login",
@@ -35,6 +36,8 @@ __all__ = [
     "token_end",
 ]
 
+WORKLOAD: Final = "workload"
+"""The role in a workload's TLS certificate."""
 COORDINATOR: Final = "coordinator"
 """In an audience, the reader of a token that is only for logging in."""
 LONGEST_TOKEN: Final = 24 * 3600
@@ -85,8 +88,14 @@ class Issuer:
     def read(name: str, fields: Fields) -> Issuer:
         check(PRINCIPAL, name, "name of an issuer")
         url = fields.text("url", max_length=512)
-        keys = tuple(map(key_of_jwk, fields.objects("keys", max_items=MAX_KEYS, min_items=1)))
+        listed = fields.objects("keys", max_items=MAX_KEYS, min_items=1)
+        # A SPIFFE bundle also has the keys of certificates.
+        keys = tuple(
+            key_of_jwk(each) for each in listed if "use" not in each or each.text("use") in ("sig", "jwt-svid")
+        )
         fields.done()
+        if not keys:
+            raise MalformedError(Reason.MALFORMED, f"issuer {name} has no key for tokens")
         if url.startswith(_SPIFFE) and (url == _SPIFFE or "/" in url.removeprefix(_SPIFFE)):
             raise MalformedError(Reason.MALFORMED, f"issuer {name}: bad url", expected="spiffe://TRUST-DOMAIN")
         return Issuer(name, url, keys)
@@ -98,12 +107,12 @@ class Issuer:
             raise RefusedError(
                 Reason.TOKEN,
                 f"the token is not signed by a key that the operators list for issuer {self.name}",
-                next_step="If the issuer has new keys, the operators must sign them: see `keyquorum issuer`.",
+                next_step="If the issuer has new keys, the operators must sign them: see docs/teams.md.",
             )
         self._require_own(token)
-        named = token.claims.get("aud") if isinstance(token.claims, dict) else None
         # Whoever has seen a token could use it with an identity of its own, or at another cluster.
-        if named not in (wanted_audience, [wanted_audience]):
+        if not token.is_for(wanted_audience):
+            named = token.claims.get("aud") if isinstance(token.claims, dict) else None
             raise RefusedError(
                 Reason.TOKEN,
                 "the token is for another audience or cluster",
@@ -157,7 +166,7 @@ class Issuers:
                 Reason.TOKEN,
                 f"the operators do not list the issuer {name}",
                 expected=", ".join(sorted(self.by_name))[:400] or "a list of issuers",
-                next_step="Ask them to add it: see `keyquorum issuer`.",
+                next_step="Ask them to add it; see docs/teams.md.",
             )
         return self.by_name[name]
 

@@ -104,6 +104,15 @@ _GATEWAY = CommandGroup(
         "serve": Command("keyquorum.cli.owners.gateway:serve"),
     },
 )
+_TEAM = CommandGroup(
+    "Let people and workloads act for you.",
+    {
+        "add": Command("keyquorum.cli.owners.team:add"),
+        "remove": Command("keyquorum.cli.owners.team:remove"),
+        "show": Command("keyquorum.cli.owners.team:show"),
+        "profile": Command("keyquorum.cli.owners.team:profile_for"),
+    },
+)
 _PREPARE = CommandGroup(
     "Remove or protect sensitive data before a job uses it.",
     {
@@ -320,6 +329,7 @@ PROGRAM = Program(
             {
                 "secret": _SECRET,
                 "age": _AGE,
+                "team": _TEAM,
                 "approval": _APPROVAL,
                 "gateway": _GATEWAY,
             },

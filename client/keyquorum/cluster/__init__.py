@@ -12,4 +12,6 @@
 - ``opened``: coroutines that are also context managers
 - ``progress``: progress reports of long operations
 - ``heirs``: what the caller has inherited
+- ``team``: a team's identity and delegates
+- ``workloads``: acting for an owner without a stored secret
 """

@@ -11,6 +11,7 @@ import grpc.aio
 
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.derivation import Combination
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import Reason
@@ -70,9 +71,12 @@ async def _ask(
     connection: Connection, answers: Answers, job: str, request: bytes, grace: float, report: Callable[[int], None]
 ) -> None:
     name = os.urandom(16).hex()
-    header = b"" if answers.parts is None else answers.parts.inputs[0].header
+    data = DataInput(b"") if answers.parts is None else answers.parts.inputs[0]
     call = (
-        connection.keys.Derive(pb.DeriveRequest(request=request, request_id=name, header=header), timeout=OPEN_SECONDS)
+        connection.keys.Derive(
+            pb.DeriveRequest(request=request, request_id=name, header=data.header, grant=data.grant),
+            timeout=OPEN_SECONDS,
+        )
         if request
         else connection.jobs.Open(pb.OpenRequest(job_id=job, request_id=name), timeout=OPEN_SECONDS)
     )

@@ -14,8 +14,8 @@ import logging
 import math
 import os
 import time
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
 from typing import TypeVar
 
@@ -23,7 +23,8 @@ import grpc
 import grpc.aio
 
 from keyquorum.cluster.profile import Profile, load_profile
-from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum.cluster.workloads.workload import Workload
+from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_protos.v1 import certificates_pb2_grpc as certificates_rpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc as drills_rpc
@@ -121,7 +122,12 @@ class Connection(CoordinatorConnection):
         )
         super().__init__(tls)
         channel = self.channel
+        self._workload: Workload | None = None
+        self._renewing: asyncio.Task[None] | None = None
+        self._logging_in = asyncio.Lock()
+        self._clock = clock
         if profile.owner is not None and profile.owner.actor and files is profile.owner.tls:
+            self._workload = profile.owner.workload
             channel.metadata = ((ACTS_FOR_KEY, profile.owner.name),)
         self.cluster = rpc.ClusterStub(channel)
         self.keys = rpc.KeysStub(channel)
@@ -137,7 +143,55 @@ class Connection(CoordinatorConnection):
 
     async def close(self) -> None:
         if _connected_process == os.getpid():
+            if self._renewing is not None:
+                self._renewing.cancel()
+                await asyncio.gather(self._renewing, return_exceptions=True)
             await super().close()
+
+    async def ready(self, *, patient: bool = True) -> None:
+        """A workload gets a token and logs in, unless it has done so. It then renews both in the background."""
+        if (workload := self._workload) is None:
+            return
+        if not workload.is_usable(self._profile.roster, self._clock()):
+            async with self._logging_in:
+                backoff = self.backoff()
+                while not workload.is_usable(self._profile.roster, self._clock()):
+                    try:
+                        await self._log_in(workload)
+                        break
+                    except UnavailableError as error:
+                        if not (patient and may_pass(error) and await backoff.wait()):
+                            raise
+        if self._renewing is None:
+            self._renewing = asyncio.create_task(self._keep_logged_in(workload))
+
+    async def _log_in(self, workload: Workload) -> None:
+        await workload.renew(self._profile.roster, *_place(self._profile)[1:], self._clock)
+
+    async def _keep_logged_in(self, workload: Workload) -> None:
+        """Transfers and waiting calls outlast a token."""
+        while True:
+            await asyncio.sleep(max(1.0, workload.seconds_until_due(self._clock())))
+            try:
+                if not workload.seconds_until_due(self._clock()):
+                    await self._log_in(workload)
+            except KeyquorumError as error:
+                _LOG.warning("the workload's token was not renewed: %s", error)
+                if not workload.is_usable(self._profile.roster, self._clock()):  # the next call tries again
+                    self._renewing = None
+                    return
+
+    async def stream(
+        self,
+        method: grpc.aio.UnaryStreamMultiCallable[Request, Response],
+        request: Request,
+        *,
+        timeout: float | None = None,
+    ) -> AsyncGenerator[Claimed[Response], None]:
+        await self.ready()
+        async with aclosing(super().stream(method, request, timeout=timeout)) as responses:
+            async for response in responses:
+                yield response
 
     @staticmethod
     @contextmanager
@@ -218,6 +272,7 @@ class Connection(CoordinatorConnection):
         Unless ``patient``, the call is made once and takes at most :data:`FIRST_CONTACT_SECONDS`. ``waits`` gets the
         reason for each repetition.
         """
+        await self.ready(patient=patient)
         if patient:
             return await super().unary(method, request, timeout=timeout, waits=waits)
         check_process()

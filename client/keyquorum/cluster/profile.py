@@ -21,6 +21,8 @@ earlier rosters, which verify the keys that were made under them::
 
 With ``acts_for = "NAME"`` in that section, or the variable ``KEYQUORUM_FOR``, the owner acts for another name.
 
+A workload has a section ``[workload]`` in its place (docs/teams.md).
+
 An operator has a section ``[operator]`` with the same members. A profile needs at least one of the two sections. To run
 drills, add ``drill = "drill.pub.json"``: the coordinator's drill identity, which must have signed each drill report.
 """
@@ -35,6 +37,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.files.profiles import find_profile
@@ -58,6 +61,9 @@ from keyquorum_runtime.disk.files import parse_toml, read_bytes
 from keyquorum_runtime.tls.expiry import Expiry, own_expiry
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
+if TYPE_CHECKING:
+    from keyquorum.cluster.workloads.workload import Workload
+
 __all__ = ["Principal", "Profile", "follow_profile", "load_profile", "pins_of"]
 
 ACTS_FOR_VARIABLE = "KEYQUORUM_FOR"
@@ -75,6 +81,14 @@ class Principal:
     tls: TlsFiles
     actor: str = ""
     """The name in the key file and the certificate, if the caller acts for the owner ``name``."""
+    workload: Workload | None = None
+    """Set if the caller is a workload. It has no key file then."""
+
+    def stored_key(self) -> Path:
+        """The key file. Raises :class:`StateError` (``ROLE``) for a workload."""
+        if self.workload is not None:
+            raise StateError(Reason.ROLE, "this needs a key file, and a workload has none")
+        return self.key_file
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +150,7 @@ class Profile:
 
     def own_expiries(self) -> list[Expiry]:
         """When the caller's own TLS certificates end."""
-        return [own_expiry(each.tls) for each in (self.owner, self.operator) if each is not None]
+        return [own_expiry(each.tls) for each in (self.owner, self.operator) if each and not each.workload]
 
     def principal(self, role: str) -> Principal:
         """The caller in this role. Raises :class:`StateError` (``ROLE``) if the profile has no such section."""
@@ -176,7 +190,14 @@ def load_profile(
     )
     owner = _principal(fields, "owner", base)
     operator = _principal(fields, "operator", base)
-    state_dir = base / fields.text("state_dir", max_length=4096)
+    if "workload" in fields:
+        if owner is not None or operator is not None:
+            raise MalformedError(Reason.MALFORMED, "a profile with [workload] can have neither [owner] nor [operator]")
+        owner = _workload(fields.object("workload"), file, cluster, int(time.time()) if now is None else now)
+    if owner is not None and owner.workload is not None and "state_dir" not in fields:
+        state_dir = owner.workload.temporary_folder()
+    else:
+        state_dir = base / fields.text("state_dir", max_length=4096)
     drill = read_public_keys(base / fields.text("drill", max_length=4096)).identity if "drill" in fields else None
     fields.done()
     if owner is None and operator is None:
@@ -267,6 +288,15 @@ def _earlier(roster: Roster, folder: Path) -> Mapping[str, Roster]:
         return {}
     paths = sorted(folder.glob("*.json"))
     return earlier_rosters(roster, [read_bytes(path, "earlier roster", 2 * MAX_ROSTER) for path in paths])
+
+
+def _workload(section: Fields, file: Path, cluster: str, now: int) -> Principal:
+    from keyquorum.cluster.workloads.settings import WorkloadSettings
+    from keyquorum.cluster.workloads.workload import Workload  # other profiles load without gRPC
+
+    settings = WorkloadSettings.read(section, file.parent)
+    workload = Workload(settings, cluster, now)
+    return Principal("owner", settings.acts_for, file, workload.tls, settings.name, workload)
 
 
 def _principal(fields: Fields, role: str, base: Path) -> Principal | None:

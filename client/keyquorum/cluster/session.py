@@ -16,7 +16,9 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection, WaitForApprovals
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.keys import KeyRecord, MadeFor
-from keyquorum.cluster.profile import Profile
+from keyquorum.cluster.profile import Principal, Profile
+from keyquorum.cluster.team import KnownDelegates, team_identity
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -53,6 +55,7 @@ class Session:
         self._unlocked: dict[str, LoadedKeys] = {}
         self._unlocking = asyncio.Lock()  # simultaneous calls ask for the passphrase once
         self.certificates: dict[str, KeyRecord] = {}  # verified epochs, by the digest of their certificate
+        self.delegates = KnownDelegates()
         self.inherited: set[PublicIdentity] = set()  # retired identities whose heir the owner is
 
     async def __aenter__(self) -> Self:
@@ -94,14 +97,29 @@ class Session:
         return Changes(self.connection(role), self.profile) if self.profile.roster.cluster_id else None
 
     async def unlocked(self, role: str) -> LoadedKeys:
-        """The keys of the profile's owner or operator."""
+        """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""
         async with self._unlocking:
             if role not in self._unlocked:
-                principal = self.profile.principal(role)
-                holder = principal.actor or principal.name
-                keys = await asyncio.to_thread(unlock, principal.key_file, role, holder, self._passphrase)
-                self._unlocked[role] = replace(keys, name=principal.name)
-        return self._unlocked[role]
+                self._unlocked[role] = await self._unlock(self.profile.principal(role))
+        keys, workload = self._unlocked[role], self.profile.principal(role).workload
+        if workload is None:
+            return keys
+        await self.connection(role).ready()
+        return replace(workload.keys(), team=keys.team)
+
+    async def _unlock(self, principal: Principal) -> LoadedKeys:
+        if principal.workload is not None:
+            keys = principal.workload.keys()
+        else:
+            holder = principal.actor or principal.name
+            keys = await asyncio.to_thread(unlock, principal.key_file, principal.role, holder, self._passphrase)
+        if not principal.actor:
+            return keys
+        team = await team_identity(self.connection("owner"), self.profile.roster, principal.name)
+        if team is None and principal.workload is not None:
+            raise RefusedError(Reason.DELEGATION, f"the coordinator does not name the identity of {principal.name}")
+        delegate = None if team is None else Delegate(principal.actor, keys.identity.public)  # an heir is none
+        return replace(keys, name=principal.name, delegate=delegate, team=team)
 
     async def other_operator(self, key_file: Path) -> LoadedKeys:
         """The keys of an operator who is not the profile's. They are not kept."""

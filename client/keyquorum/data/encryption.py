@@ -82,7 +82,7 @@ async def encrypt(
 
 async def decrypt(session: Session, source: DataSource, sink: DataSink, progress: ProgressCallback) -> DataFile:
     """Request the key that the file's header names, then decrypt the file."""
-    module, found = await _own_file(session, source)
+    module, found = await _own_file(session, source, granted=True)
     return await module.decrypt(session, found, source, sink, progress)
 
 
@@ -110,14 +110,15 @@ async def confirm(session: Session, path: Path, progress: ProgressCallback) -> D
     return await keyed.confirm(session, found, path, progress)
 
 
-async def _own_file(session: Session, source: DataSource) -> tuple[_Format, DataFile]:
-    """Read the header, and check that it names the profile's cluster and owner before any custodian is asked."""
+async def _own_file(session: Session, source: DataSource, *, granted: bool = False) -> tuple[_Format, DataFile]:
+    """Read the header, and check that it names the profile's cluster and owner before any custodian is asked. With
+    ``granted``, a sealed data set may be another owner's."""
     module, found = await asyncio.to_thread(_peek, source)
     for what, reason, own, named in (
         ("cluster", Reason.UNKNOWN_KEY, session.profile.cluster, found.cluster),
         ("owner", Reason.UNKNOWN_OWNER, session.profile.principal("owner").name, found.owner),
     ):
-        if own != named:
+        if own != named and not (granted and what == "owner" and found.sealed is not None):
             raise RefusedError(reason, f"the data set belongs to another {what}", expected=own, actual=named)
     return module, found
 

@@ -13,6 +13,7 @@ from keyquorum.cluster.changes import Changes, Reading, in_words
 from keyquorum.cluster.heirs import earlier_identities, is_own
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.owners import (
     MAX_LISTED,
@@ -37,10 +38,10 @@ from keyquorum_core.job.manifest import Manifest
 __all__ = ["Listing", "require_meant"]
 
 _ATTEMPTS: Final = 12
-_WHEN_DECIDED: Final = "Its grants end everywhere once the missing custodians are back. Then repeat the command."
+_WHEN_DECIDED: Final = "The rights end everywhere once the missing custodians are back. Then repeat the command."
 _LOG = logging.getLogger("keyquorum")
-_Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue)
-_Listed = TypeVar("_Listed", ListedGrant, ListedService)
+_Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue, Delegations)
+_Listed = TypeVar("_Listed", ListedGrant, ListedService, Delegation)
 
 
 async def require_meant(session: Session, header: DataSetHeader) -> None:
@@ -210,6 +211,41 @@ class Listing:
         if not await self._update(empty, lambda value, _: replace(value, oldest=epoch), what):
             raise _unconfirmed(what, Confirmation(Outcome.UNKNOWN, {}, applied=True), "Repeat the command.")
 
+    # -- delegations ---------------------------------------------------------------------------------------------------
+
+    async def delegate(self, new: Delegation) -> bool:
+        """List a delegation in place of the one with its name. Returns whether it is decided."""
+
+        def change(value: Delegations, _: Reading) -> Delegations:
+            kept = [each for each in self._in_date(value.delegations) if each.name != new.name]
+            return replace(value, delegations=tuple(sorted([*kept, new], key=lambda each: each.name)))
+
+        return await self._update(self._team(), change, f"the delegation to {new.name}")
+
+    async def end_delegation(self, name: str) -> bool:
+        """Returns whether there was one. Raises ``NO_QUORUM`` unless its end is decided."""
+        was_listed = False
+
+        def change(value: Delegations, _: Reading) -> Delegations | None:
+            nonlocal was_listed
+            if value.find(name) is None:
+                return None
+            was_listed = True
+            return replace(value, delegations=tuple(each for each in value.delegations if each.name != name))
+
+        await self._update(self._team(), change, f"the end of the delegation to {name}", restricts=True)
+        return was_listed
+
+    async def delegations(self) -> tuple[Delegations, Delegations]:
+        """The newest list, and the decided one."""
+        empty = self._team()
+        reading = await self._changes.read([empty.topic], contents=True)
+        decided = reading.statements.decided(empty.topic)
+        return self._value(empty, reading), empty.of(reading.content(decided)) if decided.digest else empty
+
+    def _team(self) -> Delegations:
+        return Delegations(owner=self._owner.name, identity=self._owner.owner_identity)
+
     # -- inside --------------------------------------------------------------------------------------------------------
 
     def _data_set(self, header: DataSetHeader) -> DataSetValue:
@@ -293,6 +329,10 @@ class Listing:
 
     async def _sign(self, value: OwnerValue, now: int, replaces: str, last_moment: int) -> bytes:
         roster = self._session.profile.roster
+        if self._owner.delegate is not None and (not isinstance(value, DataSetValue) or value.grants):
+            raise only_the_teams_key(self._owner.name)
+        if isinstance(value, DataSetValue):
+            value = replace(value, delegate=self._owner.delegate and self._owner.delegate.without_tokens())
         return await asyncio.to_thread(value.signed, self._owner.identity, roster, now, replaces, last_moment)
 
 

@@ -17,6 +17,8 @@ __all__ = ["publish_mailbox"]
 async def publish_mailbox(session: Session) -> None:
     """A failure is ignored: older coordinators lack the call, and a sender is told if the key is missing."""
     me, connection = await session.unlocked("owner"), session.connection("owner")
+    if me.delegate is not None:  # only the team's own key can read and decide requests
+        return
     with suppress(KeyquorumError):
         envelope = Mailbox(me.identity.public, me.recipient.public).sign(me.identity)
         ignored(await connection.unary(ReviewsStub(connection.channel).PutMailbox, ReviewDocument(envelope=envelope)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from dataclasses import replace
 from pathlib import Path
 
 from keyquorum.cluster.changes import Changes, in_words
@@ -51,7 +52,9 @@ async def notify(
 
 async def _enter(changes: Changes, notice: DataNotice, owner: LoadedKeys, cluster_id: str) -> None:
     """A valid notice comes before every erasure of its epoch."""
-    value, now = Notice(owner=owner.name, identity=owner.identity.public, notice=notice), notice.number // 1000
+    value, now = Notice(owner=owner.name, identity=owner.owner_identity, notice=notice), notice.number // 1000
+    if owner.delegate is not None:
+        value = replace(value, delegate=owner.delegate.without_tokens())
     change = Bulletin(notice.cluster, Notice.KIND, 1, now, MAX_INTEGER, value.body(), cluster_id=cluster_id)
     found = await changes.enter(await asyncio.to_thread(sign_bulletin, change, [owner.identity]))
     # An undecided notice can be in a fork, at one honest custodian that is later restored from a backup.

@@ -57,6 +57,8 @@ class StorageMethods:
     ) -> DataSet:
         """Download a stored data set into the new sealed file ``out``. A repeated call continues an interrupted one.
 
+        ``OWNER/NAME`` is a data set that its owner lets you decrypt.
+
         Raises ``NOT_FOUND`` or ``DIGEST`` if the store has lost or changed a block, ``EXISTS`` and ``STORAGE``.
         """
         return await pull(Store(self._session), name, Path(out), connections=connections, progress=progress or silent)

@@ -11,6 +11,7 @@ from keyquorum.cluster.heirs import is_own, order_deletion, require_own
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing, require_meant
 from keyquorum.data.notices import notify, track
+from keyquorum.data.sealed.granted import grant_to_decrypt
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.transcript import H
@@ -18,6 +19,7 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import REGISTER
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
+from keyquorum_protos.v1.sealing_pb2 import FindDataRequest
 from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, parts, to_verify
 from keyquorum_runtime.timestamps import LAST_SECOND
 
@@ -76,11 +78,25 @@ class Store:
         )
 
     async def meant(self, name: str) -> Entry:
-        """As :meth:`get`, but a quorum must confirm what a name means."""
-        entry = await self.get(name)
+        """As :meth:`get`, but a quorum must confirm what a name means. ``OWNER/NAME`` is a granted data set."""
+        owner, _, name = name.rpartition("/")
+        is_own_name = owner in ("", self._session.profile.principal("owner").name)
+        entry = await (self.get(name) if is_own_name else self._granted(owner, name))
         if name == entry.facts.name:
             await require_meant(self._session, entry.header)
         return entry
+
+    async def _granted(self, owner: str, name: str) -> Entry:
+        """Custodians check the owner's identity when the data is decrypted."""
+        request = FindDataRequest(owner=owner, name=name)
+        found = to_verify(await self.connection.unary(self.connection.sealing.FindData, request))
+        header = await asyncio.to_thread(DataSetHeader.open, found.header)
+        about = header.description
+        if about.owner != owner or name not in (about.name, header.digest):
+            sent = f"{about.owner}/{about.name}"
+            raise RefusedError(Reason.DIGEST, "the coordinator sent another data set", expected=name, actual=sent)
+        await grant_to_decrypt(self._session, header)
+        return Entry(header, _facts(header, complete=True, created_at=0))
 
     async def entries(self) -> AsyncGenerator[Entry]:
         """All data sets, by name. Those of earlier identities with the owner's name are among them."""
@@ -158,7 +174,7 @@ class Store:
             raise RefusedError(
                 Reason.UNKNOWN_OWNER,
                 f"{who} has sealed the data set {about.name}",
-                expected=f"{owner.name} ({owner.identity.public.fingerprint[:16]})",
+                expected=f"{owner.name} ({owner.owner_identity.fingerprint[:16]})",
                 actual=f"{about.owner} ({about.owner_identity.fingerprint[:16]})",
                 next_step=step
                 if about.owner == owner.name
@@ -179,23 +195,30 @@ class Store:
             raise RefusedError(
                 Reason.DIGEST, "the coordinator sent another data set", expected=wanted, actual=about.name
             )
-        facts = DataSet(
-            name=about.name,
-            digest=header.digest,
-            key_id=header.key_id,
-            epoch=header.epoch,
-            size=about.body_size,
-            classification=about.classification,
-            export_control=about.export_control,
-            regions=about.regions,
-            purposes=about.purposes,
-            complete=message.complete,
-            created_at=min(message.created_at, LAST_SECOND),
-            earlier_identity=about.owner_identity.fingerprint if is_earlier else "",
-        )
+        earlier_identity = about.owner_identity.fingerprint if is_earlier else ""
+        created_at = min(message.created_at, LAST_SECOND)
+        facts = _facts(header, complete=message.complete, created_at=created_at, earlier=earlier_identity)
         return Entry(header, facts)
 
 
 def _file_id(header: DataSetHeader) -> str:
     """The stored copy has an id of its own, because the owner's file is rewrapped separately."""
     return H("keyquorum/v1/stored-data-set", bytes.fromhex(header.digest)).hex()
+
+
+def _facts(header: DataSetHeader, *, complete: bool, created_at: int, earlier: str = "") -> DataSet:
+    about = header.description
+    return DataSet(
+        name=about.name,
+        digest=header.digest,
+        key_id=header.key_id,
+        epoch=header.epoch,
+        size=about.body_size,
+        classification=about.classification,
+        export_control=about.export_control,
+        regions=about.regions,
+        purposes=about.purposes,
+        complete=complete,
+        created_at=created_at,
+        earlier_identity=earlier,
+    )

@@ -16,4 +16,5 @@
 - ``reviews``: requests for grants, and the review of results
 - ``approvals``: asks named people to approve releases, and gives approvals
 - ``services``: long-running services with sealed secrets and data
+- ``teams``: who may act for an owner
 """

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.job_name import open_name
-from keyquorum_core.job.manifest import Manifest, job_id, open_manifest
+from keyquorum_core.job.manifest import Manifest, job_id
+from keyquorum_core.release.key_request import open_owned
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
@@ -36,9 +37,9 @@ STATES = FINAL_STATES | {"submitted", "opened", "ready", "claimed", "attesting",
 class Job:
     """One job.
 
-    ``manifest`` is verified: the owner signed it. The state, the times, the worker and the error are what the
-    coordinator reports. Times are unix seconds. ``worker`` is empty until a worker claims the job. ``waits_for`` says
-    what a job that does not run is waiting for. ``name`` is the one that this key file gave the job, or empty; the
+    ``manifest`` is verified: the owner or a delegate signed it. The state, the times, the worker and the error are what
+    the coordinator reports. Times are unix seconds. ``worker`` is empty until a worker claims the job. ``waits_for``
+    says what a job that does not run is waiting for. ``name`` is the one that this key file gave the job, or empty; the
     coordinator can only leave it out.
     """
 
@@ -76,6 +77,7 @@ class Job:
             "name": self.name,
             "state": self.state,
             "owner": self.owner,
+            "delegate": "" if self.manifest.delegate is None else self.manifest.delegate.name,
             "key_id": self.key_id,
             "epoch": self.epoch,
             "created_at": self.created_at,
@@ -115,12 +117,16 @@ class JobEvent:
 
 
 def own_manifest(envelope: bytes, owner: PublicIdentity, expected_id: str | None) -> tuple[Manifest, bytes]:
-    """Verify a manifest that ``owner`` signed, and return it with its exact payload.
+    """Verify a manifest of ``owner``, and return it with its exact payload. If it names a delegate, that one has
+    signed it, and the caller must check the delegation.
 
     Raises :class:`RefusedError`: ``SIGNATURE…`` if this owner did not sign it, ``WRONG_JOB`` if ``expected_id`` is
     given and the manifest belongs to another job.
     """
-    manifest, payload = open_manifest(envelope, owner)
+    asked = open_owned(envelope, owner)
+    manifest, payload = asked.document, asked.payload
+    if not isinstance(manifest, Manifest):
+        raise MalformedError(Reason.MALFORMED, "the coordinator sent a key request as a job's manifest")
     if expected_id is not None and job_id(payload) != expected_id:
         raise RefusedError(
             Reason.WRONG_JOB,

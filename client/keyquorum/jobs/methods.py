@@ -44,7 +44,7 @@ from keyquorum.jobs.outcomes.verify import (
 )
 from keyquorum.jobs.packed import packing as packed
 from keyquorum.jobs.queue import list_jobs, priority_of, require_name, require_priority
-from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, prepare, resources_of, send
+from keyquorum.jobs.submit import DEFAULT_WINDOW, PreparedJob, prepare, resources_of, seal_for_team, send
 from keyquorum.jobs.submitted import SubmittedJob
 from keyquorum.jobs.transfer import download, waiting
 from keyquorum.jobs.watching import events_of
@@ -55,8 +55,9 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.candidates import candidates_of
 from keyquorum_core.job.job_name import check_name, seal_name
-from keyquorum_core.job.manifest import Resources
+from keyquorum_core.job.manifest import Manifest, Resources
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, part, shown, to_verify
@@ -139,7 +140,10 @@ class JobMethods:
                 settings = replace(settings, regions=await self._regions.spell(connection, settings.regions))
                 settings = await GrantMethods(self._session).for_grants(found, await resolve(self._session, settings))
             await self._session.check_usable(record)
-            subjects = await asyncio.to_thread(found.subjects)
+            subjects, root = await asyncio.to_thread(found.subjects), b""
+            if owner.delegate is not None:
+                root, settings = await seal_for_team(self._session, record, settings)
+                owner = await self._session.unlocked("owner")  # with a workload's present token
             prepared = await asyncio.to_thread(
                 prepare,
                 owner,
@@ -159,7 +163,7 @@ class JobMethods:
             try:
                 span = Span("client", "submit", prepared.binding.job_id, label=ROOT)
                 with span, connection.waiting(prepared.manifest.not_after):
-                    return await self._hand_in(request, prepared, found, record, report)
+                    return await self._hand_in(request, prepared, found, record, report, root)
             except KeyquorumError as error:
                 error.details.setdefault("job", prepared.binding.job_id)
                 raise
@@ -204,15 +208,23 @@ class JobMethods:
         folder: JobFolder,
         record: KeyRecord,
         report: ProgressCallback,
+        root: bytes,
     ) -> SubmittedJob:
-        """Send the manifest, get the job's key from the custodians, and send the folder."""
+        """Send the manifest, get the job's key from the custodians unless it has a ``root``, and send the folder."""
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
         job = prepared.binding
         accepted = await connection.unary(connection.jobs.Submit, request, waits=waiting(Stage.OPEN, 0, report))
-        job_from_wire(accepted, owner.identity.public, job.job_id)
+        job_from_wire(accepted, owner.owner_identity, job.job_id)
         await require_priority(connection, accepted, request.priority)
         await require_name(connection, accepted, request.sealed_name)
+        if root:
+            key = job.key_from(root)
+            await asyncio.to_thread(self._cache.store, job, key, owner.recipient)
+            state = await send(connection, owner, prepared, folder, key, report, True)
+            return SubmittedJob(
+                job=state, custodians=(), blamed=(), suspected=(), refused={}, confirmed=True, doubt="", missing=()
+            )
         recipient = owner.recipient_for(record.suite)
         answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
         opened = await gather(
@@ -220,7 +232,8 @@ class JobMethods:
         )
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
-        state = await send(connection, owner, prepared, folder, opened, report, self._session.profile.roster)
+        others = candidates_of(opened) if self._session.profile.roster.cluster_id else ()  # 0.2 cannot read them
+        state = await send(connection, owner, prepared, folder, opened.key, report, opened.confirmed, others)
         return SubmittedJob(
             job=state,
             custodians=tuple(sorted(answers.answered)),
@@ -250,7 +263,9 @@ class JobMethods:
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
         message = await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job_id))
-        return job_from_wire(message, owner.identity.public, job_id, reader=owner.identity)
+        job = job_from_wire(message, owner.owner_identity, job_id, reader=owner.identity)
+        await self._require_real(job.manifest, owner)
+        return job
 
     async def jobs(self, *, limit: int = 100, after: JobId | None = None, search: str = "") -> tuple[Job, ...]:
         """Return at most ``limit`` of the owner's jobs, the newest first. The list continues after the job
@@ -260,7 +275,17 @@ class JobMethods:
         six letters of its id. Case does not matter. The coordinator learns neither names nor words.
         """
         owner, start = await self._session.unlocked("owner"), job_id_of(after) if after else ""
-        return await list_jobs(self._session.connection("owner"), owner, limit, start, search)
+        found = await list_jobs(self._session.connection("owner"), owner, limit, start, search)
+        known, me = self._session.delegates, owner.identity.public
+        await known.learn(self._session.changes("owner"), (each.manifest for each in found), me)
+        return tuple(each for each in found if known.is_real(each.manifest, me))
+
+    async def _require_real(self, manifest: Manifest, owner: LoadedKeys) -> None:
+        """A result needs no such check: its receipts show that a quorum accepted the delegate."""
+        known, me = self._session.delegates, owner.identity.public
+        await known.learn(self._session.changes("owner"), [manifest], me)
+        if not known.is_real(manifest, me):
+            raise RefusedError(Reason.DELEGATION, f"the job is signed by someone who never acted for {manifest.owner}")
 
     async def logs(
         self, job_id: JobId, *, follow: bool = False, timeout: Duration | None = None
@@ -288,7 +313,9 @@ class JobMethods:
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
         message = await connection.unary(connection.jobs.Cancel, pb.CancelJobRequest(job_id=job_id, why=why))
-        return job_from_wire(message, owner.identity.public, job_id, reader=owner.identity)
+        job = job_from_wire(message, owner.owner_identity, job_id, reader=owner.identity)
+        await self._require_real(job.manifest, owner)
+        return job
 
     async def delete(self, job_id: JobId) -> bool:
         """Delete a finished job: its ciphertext and history at the coordinator, and its cached key on this machine.
@@ -357,14 +384,14 @@ class JobMethods:
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
         message = await self._outcome(connection, job_id)
-        job = job_from_wire(part(message, lambda each: each.job), owner.identity.public, job_id)
+        job = job_from_wire(part(message, lambda each: each.job), owner.owner_identity, job_id)
         if not hint(message).statement:
             raise no_statement(job)
-        manifest, _ = own_manifest(to_verify(message).job.manifest, owner.identity.public, job_id)
+        manifest, _ = own_manifest(to_verify(message).job.manifest, owner.owner_identity, job_id)
         outcome = verify_outcome(
             outcome_from_wire(message),
             job=job_id,
-            owner=owner.identity.public,
+            owner=owner.owner_identity,
             roster=self._session.profile.roster,
             made_for=await self._session.made_for(connection, manifest.key_id, manifest.epoch),
             now=int(self._session.clock()),
@@ -400,11 +427,11 @@ class JobMethods:
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
         message = await self._release(connection, job_id)
-        manifest, _ = own_manifest(to_verify(message).job.manifest, owner.identity.public, job_id)
+        manifest, _ = own_manifest(to_verify(message).job.manifest, owner.owner_identity, job_id)
         release = verify_release(
             outcome_from_wire(message),
             job=job_id,
-            owner=owner.identity.public,
+            owner=owner.owner_identity,
             roster=self._session.profile.roster,
             made_for=await self._session.made_for(connection, manifest.key_id, manifest.epoch),
             now=int(self._session.clock()),
@@ -453,7 +480,8 @@ class JobMethods:
     async def _opened_job(self, job: str) -> tuple[OpenedJob, DerivedKey]:
         connection, owner = self._session.connection("owner"), await self._session.unlocked("owner")
         message = to_verify(await connection.unary(connection.jobs.Get, pb.GetJobRequest(job_id=job)))
-        opened = open_job(message.manifest, message.opening, owner.identity.public, job)
+        opened = open_job(message.manifest, message.opening, owner.owner_identity, job)
+        await self._require_real(opened.manifest, owner)
         return opened, (await self._job_key(connection, opened, owner, silent))[0]
 
     async def _job_key(

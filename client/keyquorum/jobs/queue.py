@@ -74,7 +74,7 @@ async def list_jobs(
                 raise RefusedError(Reason.STATE, "the coordinator lists a job twice", actual=after[:26])
             listed.add(after)
         jobs = await asyncio.to_thread(_verified, messages, owner, words)
-        own = [each for each in jobs if each.manifest.owner_identity == owner.identity.public]
+        own = [each for each in jobs if each.manifest.owner_identity == owner.owner_identity]
         found += own[:missing]
         foreign += len(jobs) - len(own)
         # The coordinator could invent jobs of earlier identities without end.
@@ -86,7 +86,7 @@ async def list_jobs(
 def _verified(messages: list[Claimed[pb.Job]], owner: LoadedKeys, words: list[str]) -> list[Job]:
     def identity_of(message: Claimed[pb.Job]) -> PublicIdentity:
         claimed = peek_manifest(to_verify(message).manifest)
-        return claimed.owner_identity if claimed.owner == owner.name else owner.identity.public
+        return claimed.owner_identity if claimed.owner == owner.name else owner.owner_identity
 
     matching = [each for each in messages if _matches(hint(each), owner.identity, words)]
     return [job_from_wire(each, identity_of(each), reader=owner.identity) for each in matching]

@@ -5,6 +5,7 @@ The owner signs the manifest before the coordinator learns of the job. The job's
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import secrets
 from collections.abc import Mapping, Sequence
@@ -14,15 +15,20 @@ from pathlib import Path
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.asking import CLOCK_SKEW
 from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback, Stage
+from keyquorum.cluster.session import Session
+from keyquorum.data.sealed.opening import fetch_sealing_key
+from keyquorum.data.sealed.sealing import describe
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder, JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
-from keyquorum_core.derivation import Combination
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.candidates import candidates_of
+from keyquorum_core.job.candidates import Candidate
 from keyquorum_core.job.manifest import (
     MAX_LIFETIME,
     Manifest,
@@ -35,7 +41,6 @@ from keyquorum_core.job.manifest import (
     subject,
 )
 from keyquorum_core.job.provenance import Provenance, ProvenanceStatement
-from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.files import read_bytes
@@ -47,6 +52,7 @@ __all__ = [
     "prepare",
     "read_statements",
     "resources_of",
+    "seal_for_team",
     "send",
 ]
 
@@ -100,7 +106,7 @@ def prepare(
         evidence_types=settings.evidence_types,
         resources=settings.resources,
         owner=owner.name,
-        owner_identity=owner.identity.public,
+        owner_identity=owner.owner_identity,
         owner_hpke=owner.recipient_for(suite or owner.recipient.suite).public,
         entrypoint=settings.entrypoint,
         not_before=start,
@@ -108,7 +114,7 @@ def prepare(
         issued_at=now,
         nonce=secrets.token_hex(16),
         purposes=settings.purposes,
-        options=settings.options,
+        options=replace(settings.options, delegate=owner.delegate),
         provenance=read_statements(provenance, owner, subjects),
     )
     data = payload(manifest)
@@ -117,6 +123,15 @@ def prepare(
         sign_manifest(manifest, owner.identity),
         JobBinding(job_id(data), subject(data), key_id, epoch),
     )
+
+
+async def seal_for_team(session: Session, record: KeyRecord, settings: JobSettings) -> tuple[bytes, JobSettings]:
+    """A new key for a delegate's job, and the settings with that key sealed to the quorum. The key is SECRET."""
+    to, owner = await fetch_sealing_key(session, record.key_id, record.epoch), await session.unlocked("owner")
+    labels = settings.classification, settings.export_control, settings.regions
+    about, root = describe(to, owner, owner.identity.public.fingerprint, *labels), secrets.token_bytes(32)
+    header = await asyncio.to_thread(make_header, replace(about, layout="job"), root, to, owner.identity)
+    return root, replace(settings, options=replace(settings.options, sealed_key=header.encoded))
 
 
 def _check_window(start: int, end: int, now: int) -> None:
@@ -146,28 +161,29 @@ async def send(
     owner: LoadedKeys,
     prepared: PreparedJob,
     folder: JobFolder,
-    opened: Combination,
+    key: DerivedKey,
     progress: ProgressCallback,
-    roster: Roster,
+    confirmed: bool,
+    candidates: tuple[Candidate, ...] = (),
 ) -> Job:
     """Encrypt and upload the folder, then sign the opening, which lets the job run."""
     job, until = prepared.binding.job_id, prepared.manifest.not_after
-    key = opened.key.purpose_key("bundle")
-    with contextlib.closing(EncryptedFolder(folder, prepared.manifest.subjects, job, key, progress)) as bundle:
+    bundle_key = key.purpose_key("bundle")
+    with contextlib.closing(EncryptedFolder(folder, prepared.manifest.subjects, job, bundle_key, progress)) as bundle:
         await upload(connection, job, "bundle", bundle, progress, until=until)
     opening = Opening(
         job_id=job,
-        key_check=opened.key.key_check.hex(),
+        key_check=key.key_check.hex(),
         bundle_sha256=bundle.sha256.hex(),
         bundle_size=bundle.size,
-        confirmed=opened.confirmed,
-        candidates=candidates_of(opened) if roster.cluster_id else (),  # workers of release 0.2 cannot read them
+        confirmed=confirmed,
+        candidates=candidates,
     )
     commit = pb.CommitRequest(job_id=job, opening=opening.sign(owner.identity))
     committed = await connection.unary(
         connection.jobs.Commit, commit, waits=waiting(Stage.UPLOAD, bundle.size, progress)
     )
-    return job_from_wire(committed, owner.identity.public, job, reader=owner.identity)
+    return job_from_wire(committed, owner.owner_identity, job, reader=owner.identity)
 
 
 def read_statements(paths: Sequence[Path], owner: LoadedKeys, subjects: Sequence[Subject]) -> tuple[Provenance, ...]:

@@ -95,7 +95,7 @@ def prepare(
 def _owner(profile: Profile, passphrase: PassphraseSource) -> LoadedKeys:
     principal = profile.principal("owner")
     return replace(
-        unlock(principal.key_file, "owner", principal.actor or principal.name, passphrase), name=principal.name
+        unlock(principal.stored_key(), "owner", principal.actor or principal.name, passphrase), name=principal.name
     )
 
 

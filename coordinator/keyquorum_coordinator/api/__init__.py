@@ -18,4 +18,5 @@
 - ``changes``: entering changes in the ledger, and statements about them
 - ``acting``: under which owner's name a caller acts
 - ``tunnels``: admits custodians that have no open port
+- ``delegates``: the calls of members and workloads, and the listener for logins
 """

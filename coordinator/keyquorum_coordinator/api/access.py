@@ -205,7 +205,7 @@ class JobRequests:
             owner = facts_of(await self.owned(peer, job_id)).manifest.owner_identity
         except StateError:  # the job may be deleted already
             return False
-        await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer.name, owner)
+        await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer, owner)
         return await self.retention.delete(peer.name, job_id)
 
     def waits_for(self, jobs: Sequence[StoredJob]) -> dict[str, str]:

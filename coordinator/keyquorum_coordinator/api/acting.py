@@ -8,10 +8,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from keyquorum_coordinator.api.delegates import Delegates
 from keyquorum_coordinator.ledger.heirs import Heirs
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.workloads import WORKLOAD
 from keyquorum_runtime.rpc.guard import Peer
 
 __all__ = ["Acting"]
@@ -29,7 +31,8 @@ _OWN_BUSINESS: Final = (
 class Acting:
     """The guard's hook."""
 
-    def __init__(self, heirs: Heirs) -> None:
+    def __init__(self, heirs: Heirs, delegates: Delegates) -> None:
+        self._delegates = delegates
         self._heirs = heirs
 
     async def __call__(self, peer: Peer, name: str, method: str) -> Peer:
@@ -37,14 +40,27 @@ class Acting:
 
         Raises :class:`RefusedError` (``UNKNOWN_OWNER``), and ``NO_QUORUM``.
         """
-        if peer.role != "owner" or method.startswith(_OWN_BUSINESS[0]):
+        if peer.role not in ("owner", WORKLOAD) or method.startswith(_OWN_BUSINESS[0]):
             return peer
+        if peer.role == WORKLOAD:
+            check(PRINCIPAL, name, "name to act for")
+            return await self._delegates.acting(peer, name, method)
         try:
+            if name not in ("", peer.name) and await self._is_for_team(peer, name):
+                return await self._delegates.acting(peer, name, method)
             return await self._owner(peer, name or peer.name)
         except RefusedError:
             if method.startswith(_OWN_BUSINESS):  # so that it can see who controls the name
                 return peer
             raise
+
+    async def _is_for_team(self, peer: Peer, name: str) -> bool:
+        """An heir can have a team under the name that it has inherited."""
+        check(PRINCIPAL, name, "name to act for")
+        if not await self._delegates.is_team(name):
+            return False
+        last = await self._heirs.of_name(name)
+        return last is None or last.heir != peer.name
 
     async def _owner(self, peer: Peer, name: str) -> Peer:
         check(PRINCIPAL, name, "name to act for")

@@ -17,6 +17,7 @@ from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.workloads import WORKLOAD
 from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_protos.v1 import certificates_pb2_grpc as rpc
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
@@ -117,6 +118,8 @@ class Callers:
 
     def admit(self, peer: Peer) -> None:
         """Check each call. Raises :class:`RefusedError` (``REVOKED``) if the caller's certificate was withdrawn."""
+        if peer.role == WORKLOAD:  # it lasts for minutes, and ends with its delegation
+            return
         begins = self._known.get(peer.certificate)
         if begins is None:
             begins = self._note(peer)

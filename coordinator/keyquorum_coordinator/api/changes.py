@@ -16,6 +16,8 @@ from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
+from keyquorum_core.changes.approvals import ApprovalRequest
+from keyquorum_core.changes.delegations import STORE, Delegations, only_the_teams_key
 from keyquorum_core.changes.owners import DataSetValue, Notice, Withdrawal, open_owners
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import ROSTER
@@ -42,7 +44,7 @@ _Context = Any
 
 class ChangesService(rpc.ChangesServicer):
     """``clock`` returns unix seconds. ``check_signer`` gets an owner and a signer, and refuses one that is revoked or
-    retired. ``noticed`` follows each data notice."""
+    retired. ``noticed`` follows each data notice, and ``delegated`` each list of delegations."""
 
     def __init__(
         self,
@@ -53,7 +55,9 @@ class ChangesService(rpc.ChangesServicer):
         check_signer: Callable[[PublicIdentity, PublicIdentity | None], Awaitable[None]],
         noticed: Callable[[], None] = lambda: None,
         outlook: OutlookAsker | None = None,
+        delegated: Callable[[str], None] = lambda owner: None,
     ) -> None:
+        self._delegated = delegated
         self._outlook = outlook
         self._check_signer = check_signer
         self._noticed = noticed
@@ -80,11 +84,19 @@ class ChangesService(rpc.ChangesServicer):
         self._require_cluster(change)
         if value.owner != peer.name:
             raise RefusedError(Reason.UNKNOWN_OWNER, "the change is another owner's", expected=peer.name)
+        # A delegate could store changes under its team's name, with an identity of its own.
+        if peer.delegation is not None and value.acting is None and not isinstance(value, ApprovalRequest):
+            raise only_the_teams_key(peer.name)
+        if peer.delegation is not None and isinstance(value, DataSetValue):  # the change would be void
+            peer.delegation.require_action(STORE)
+            peer.delegation.require_name(value.name)
         await self._check_signer(value.identity, value.signer)
         if isinstance(value, Withdrawal):  # it needs no predecessor, so it is valid
             await self._database.write(partial(ended.withdraw, value, change.issued_at))
         await self._changes.enter(request.content, restricts=request.restricts)
         answer = await self._changes.ask(question)
+        if isinstance(value, Delegations):
+            self._delegated(value.owner)
         if isinstance(value, Notice):
             self._noticed()
         if isinstance(value, DataSetValue):

@@ -14,9 +14,11 @@ from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.data.blocks import Blocks
 from keyquorum_coordinator.jobs import services
 from keyquorum_coordinator.jobs.admission import facts_of
+from keyquorum_coordinator.jobs.releasing.grants import may_decrypt
 from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.storage.objects import ObjectStorage
+from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
@@ -61,7 +63,11 @@ class DataStoreService(rpc.DataStoreServicer):
         ):
             if own != named:
                 raise RefusedError(reason, f"the data set belongs to another {what}", expected=own, actual=named)
-        await self._withdrawals.check_signer(about.owner_identity, header.signer)
+        _check_delegation(header, context)
+        if header.signer != about.owner_identity and await self._withdrawals.teams.is_of_member(header):
+            await self._withdrawals.check_owner(about.owner_identity)
+        else:
+            await self._withdrawals.check_signer(about.owner_identity, header.signer)
         Layout(header.digest, about.body_size)  # checks the size
         await self._free_name(header)
         quota = self._config.max_data_gib_per_owner << 30
@@ -131,8 +137,9 @@ class DataStoreService(rpc.DataStoreServicer):
         blocks = await self._own(request.name, context)
         header = await self._header(peer_of(context).name, request.name)
         about = header.description
+        _check_delegation(header, context)
         await self._withdrawals.check_deletion(
-            request.deletion, DATA_SET, header.digest, about.owner, about.owner_identity
+            request.deletion, DATA_SET, header.digest, peer_of(context), about.owner_identity
         )
         # The entry goes last, so that an interrupted removal can be repeated.
         await self._database.write(partial(catalogue.mark, blocks.layout.data_set, False))
@@ -147,7 +154,9 @@ class DataStoreService(rpc.DataStoreServicer):
     async def _writable(self, block: pb.BlockName, blocks: Blocks, context: Context) -> bool:
         """Check that the caller may write this block. Returns whether its data set is complete."""
         stored = await self.Get(pb.DataSetName(name=block.data_set), context)
-        about = (await asyncio.to_thread(DataSetHeader.open, stored.header)).description
+        header = await asyncio.to_thread(DataSetHeader.open, stored.header)
+        about = header.description
+        _check_delegation(header, context)
         await self._withdrawals.check_owner(about.owner_identity)
         if stored.complete:
             # Replacing a block with other bytes would delete the data without the owner's signature.
@@ -163,7 +172,9 @@ class DataStoreService(rpc.DataStoreServicer):
     async def _readable(self, block: pb.BlockName, context: Context) -> Blocks:
         peer = peer_of(context)
         if peer.role != "worker":
-            return await self._own(block.data_set, context)
+            is_granted = partial(may_decrypt, peer.name, block.data_set, int(self._clock()))
+            owner = None if await self._database.read(is_granted) else peer.name
+            return Blocks(self._objects, await self._database.read(partial(catalogue.layout_of, owner, block.data_set)))
         if await self._database.read(partial(services.exists, block.job_id)):
             job = await self._database.read(partial(services.as_job, block.job_id, peer.name, int(self._clock())))
         else:
@@ -171,3 +182,12 @@ class DataStoreService(rpc.DataStoreServicer):
         if block.data_set not in facts_of(job).manifest.options.data_sets:
             raise RefusedError(Reason.WRONG_JOB, "the job does not use this data set", actual=block.data_set[:64])
         return Blocks(self._objects, await self._database.read(partial(catalogue.layout_of, None, block.data_set)))
+
+
+def _check_delegation(header: DataSetHeader, context: Context) -> None:
+    """A delegate may change only the data sets that its delegation covers."""
+    if (delegation := peer_of(context).delegation) is not None:
+        delegation.require_action(STORE)
+        delegation.require_key(header.key_id)
+        delegation.require_classification(header.description.classification)
+        delegation.require_name(header.description.name)

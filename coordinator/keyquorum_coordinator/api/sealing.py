@@ -49,7 +49,8 @@ class SealingService(rpc.SealingServicer):
 
     async def FindOwner(self, request: DescribeOwnerRequest, context: _Context) -> pb.FindOwnerResponse:
         check(PRINCIPAL, request.name, "owner name")
-        return pb.FindOwnerResponse(statements=await self._job_requests.withdrawals.heirs.statements(request))
+        statements, team = await self._job_requests.withdrawals.heirs.statements(request), peer_of(context).team
+        return pb.FindOwnerResponse(statements=statements, team=b"" if team is None else team.to_bytes())
 
     async def AddGrant(self, request: pb.AddGrantRequest, context: _Context) -> pb.AddGrantResponse:
         await self._grants.add(peer_of(context).name, request.grant, self._job_requests.withdrawals.check_signer)

@@ -28,10 +28,12 @@ from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.heirs import Heirs
 from keyquorum_coordinator.ledger.outbox import request_id
+from keyquorum_coordinator.ledger.teams import Teams
 from keyquorum_coordinator.legacy.revocation_relay import RevocationRelay
 from keyquorum_coordinator.storage.database import BulletinRow, Database, OutboxRow, ReleaseRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import Claimed
+from keyquorum_core.changes.delegations import STORE
 from keyquorum_core.changes.transfers import retired_error
 from keyquorum_core.crypto.signing import PublicIdentity, peek_type
 from keyquorum_core.datasets.deletion import Deletion
@@ -49,6 +51,7 @@ from keyquorum_core.operators.bulletin import (
 )
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
+from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["MAX_RELAYED", "Withdrawals"]
@@ -79,6 +82,7 @@ class Withdrawals:
         self._roster = roster
         self._changes = changes
         self.heirs = Heirs(changes, fanout, database)
+        self.teams = Teams(changes, fanout, database, self.heirs)
         self._entered = ""
         self._clock = clock
         self._on_leaf = on_leaf
@@ -196,32 +200,36 @@ class Withdrawals:
         """Raises :class:`RefusedError` (``REVOKED``) if this owner is revoked, or the heir that acts for it. Someone
         who has left can still have the owner's profile."""
         steps = await self.heirs.steps(owner.fingerprint)
-        await self._require_standing(steps[-1].heir_fingerprint if steps else owner.fingerprint)
+        await self.check_standing(steps[-1].heir_fingerprint if steps else owner.fingerprint)
 
     async def check_signer(self, owner: PublicIdentity, signer: PublicIdentity | None = None) -> None:
         """Check that ``signer``, by default the owner, may change what this identity has. Raises ``REVOKED``,
         ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
         signer = signer or owner
-        await self._require_standing(signer.fingerprint)
+        await self.check_standing(signer.fingerprint)
         steps = await self.heirs.steps(owner.fingerprint, sure=signer != owner)
         if steps and steps[-1].heir_fingerprint != signer.fingerprint:
             raise retired_error(steps[-1])
         if not steps and signer != owner:
             raise RefusedError(Reason.UNKNOWN_OWNER, "the signer is not this owner's heir", actual=signer.fingerprint)
 
-    async def check_deletion(self, order: bytes, kind: str, subject: str, name: str, owner: PublicIdentity) -> None:
+    async def check_deletion(self, order: bytes, kind: str, subject: str, peer: Peer, owner: PublicIdentity) -> None:
         """Check the signed order to delete something of this owner. Its heir can sign it too, and so can the identity
-        that has its name now. Raises as :meth:`Deletion.signer_of` and :meth:`check_signer`."""
+        that has its name now, or a member who may store. Raises as
+        :meth:`Deletion.signer_of` and :meth:`check_signer`."""
         if not self._roster.cluster_id:  # clients of release 0.2 sign nothing
             await self.check_owner(owner)
             return
         cluster_id, now = self._roster.cluster_id, int(self._clock())
         signer = await asyncio.to_thread(Deletion.signer_of, order, cluster_id, kind, subject, now)
-        if signer != owner and await self.heirs.has_name(name, signer.fingerprint):
+        if peer.delegation is not None and signer.fingerprint == peer.delegation.fingerprint:
+            peer.delegation.require_action(STORE)
+            return
+        if signer != owner and await self.heirs.has_name(peer.name, signer.fingerprint):
             owner = signer
         await self.check_signer(owner, signer)
 
-    async def _require_standing(self, fingerprint: str) -> None:
+    async def check_standing(self, fingerprint: str) -> None:
         (await self._database.read(self.current)).require_standing("owner", fingerprint)
 
     async def check_worker(self, job: StoredJob, evidence: bytes) -> None:

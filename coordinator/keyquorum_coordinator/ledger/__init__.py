@@ -17,4 +17,5 @@
 
 docs/adr/0012-order-of-writes-in-the-ledger.md explains the order of writes.
 - ``heirs``: who acts for an owner, after a transfer
+- ``teams``: delegations and issuers, as the custodians state them
 """

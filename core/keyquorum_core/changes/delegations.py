@@ -46,6 +46,7 @@ __all__ = [
     "in_ledger",
     "no_delegation",
     "not_a_sealer",
+    "only_the_teams_key",
     "sealer",
 ]
 
@@ -65,8 +66,9 @@ _EVERYONE: Final = frozenset(
 """Subjects that fit every workload of an issuer. Anyone can get a token of GitHub Actions."""
 
 
-def delegations_topic(owner: PublicIdentity) -> Topic:
-    return Topic(Delegations.KIND, "", owner)
+def delegations_topic(owner: str, identity: PublicIdentity) -> Topic:
+    """An heir has a list for each name that it controls."""
+    return Topic(Delegations.KIND, owner, identity)
 
 
 def delegated(owner: PublicIdentity, digest: str) -> Topic:
@@ -203,6 +205,10 @@ class Delegations(OwnerValue):
             raise MalformedError(Reason.MALFORMED, "delegations: bad names", expected="sorted, each once")
 
     @property
+    def topic(self) -> Topic:
+        return delegations_topic(self.owner, self.identity)
+
+    @property
     def ids(self) -> set[str]:
         return {each.id for each in self.delegations}
 
@@ -218,9 +224,8 @@ class Delegations(OwnerValue):
 
 def in_ledger(state: State, owner: str, identity: PublicIdentity, name: str) -> Delegation:
     """The delegation in the owner's newest list. Raises :class:`RefusedError` (``DELEGATION``)."""
-    newest = state.newest(delegations_topic(identity))
-    listed = None if newest is None else Delegations.of(newest.content)
-    found = listed.find(name) if listed is not None and listed.owner == owner else None
+    newest = state.newest(delegations_topic(owner, identity))
+    found = None if newest is None else Delegations.of(newest.content).find(name)
     # Anyone can name any owner, and a member who has left still has its keys.
     if found is None:
         raise no_delegation(owner, name)
@@ -235,6 +240,14 @@ def no_delegation(owner: str, name: str) -> RefusedError:
         Reason.DELEGATION,
         f"{owner} has no delegation to {name}, or has ended it",
         next_step=f"The holder of {owner}'s key can make one with `keyquorum team add`.",
+    )
+
+
+def only_the_teams_key(owner: str) -> RefusedError:
+    return RefusedError(
+        Reason.DELEGATION,
+        f"a delegate cannot do this for {owner}",
+        next_step=f"Use the key of {owner} itself. To act under your own name, unset KEYQUORUM_FOR or acts_for.",
     )
 
 

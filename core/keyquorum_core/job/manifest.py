@@ -256,7 +256,9 @@ class Manifest:
         if not name:
             return ""
         files = [[each.name, each.sha256] for each in self.subjects if each.name.startswith(SOFTWARE)]
-        return subject(jcs.dumps([self.owner_identity.fingerprint, self.key_id, self.epoch, name, files])).hex()
+        # A delegate could get a colleague's software from the cache, only by naming its digests.
+        user = self.owner_identity.fingerprint if self.delegate is None else self.delegate.digest(self.owner_identity)
+        return subject(jcs.dumps([user, self.key_id, self.epoch, name, files])).hex()
 
 
 def _check_subjects(subjects: tuple[Subject, ...]) -> None:

@@ -47,7 +47,7 @@ class Delegates:
         Raises ``DELEGATION``, ``EXPIRED``, ``LEDGER_UNWITNESSED``, ``UNKNOWN_OWNER``, ``REVOKED`` and ``TOKEN``.
         """
         found = in_ledger(self._changes, signed.owner, signed.owner_identity, delegate.name)
-        decided = self._changes.decided(delegations_topic(signed.owner_identity))
+        decided = self._changes.decided(delegations_topic(signed.owner, signed.owner_identity))
         # Keys that left in a fork of the ledger would not come back when the fork ends.
         if decided is None or Delegations.of(decided.content).find(delegate.name) != found:
             raise RefusedError(

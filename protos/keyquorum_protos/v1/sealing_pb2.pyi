@@ -150,6 +150,9 @@ class FindOwnerResponse(_message.Message):
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
     STATEMENTS_FIELD_NUMBER: _builtins.int
+    TEAM_FIELD_NUMBER: _builtins.int
+    team: _builtins.bytes
+    """For a delegate: the public identity of the owner that it acts for."""
     @_builtins.property
     def statements(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """By custodian: its signed statement. Custodians that did not answer are left out."""
@@ -158,10 +161,11 @@ class FindOwnerResponse(_message.Message):
         self,
         *,
         statements: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        team: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["statements", b"statements"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["statements", b"statements", "team", b"team"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

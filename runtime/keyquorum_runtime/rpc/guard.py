@@ -13,7 +13,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import grpc
 import grpc.aio
@@ -21,6 +21,10 @@ from grpc_status import rpc_status
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_runtime.rpc.errors import NOW_KEY, to_status
+
+if TYPE_CHECKING:
+    from keyquorum_core.changes.delegations import Delegation
+    from keyquorum_core.crypto.signing import PublicIdentity
 
 __all__ = ["ACTS_FOR_KEY", "ANY_ROLE", "Guard", "Peer", "peer_of"]
 
@@ -40,6 +44,9 @@ class Peer:
     """PEM."""
     actor: str = ""
     """The name in the certificate, if the caller acts for the owner ``name``."""
+    delegation: Delegation | None = None
+    """Its rights, if it acts as a delegate. ``team`` is then the owner's identity."""
+    team: PublicIdentity | None = field(default=None, repr=False)
 
 
 _acting: ContextVar[tuple[object, Peer] | None] = ContextVar("acting", default=None)

@@ -22,7 +22,7 @@ from keyquorum_runtime.tls.certificates import DAY, LONGEST_DAYS, dates_of, is_a
 from keyquorum_runtime.tls.connections import connector, open_channel
 from keyquorum_runtime.tls.dialing import name_proxy
 from keyquorum_runtime.tls.expiry import expired_peer, own_expiry
-from keyquorum_runtime.tls.tls_files import TlsFiles
+from keyquorum_runtime.tls.tls_files import TlsFiles, TlsInMemory
 
 if TYPE_CHECKING:
     from keyquorum_protos.v1.certificates_pb2_grpc import CertificatesAsyncStub
@@ -82,7 +82,8 @@ class CallerTls:
         """Why no connection is possible: the caller's certificate or all of the coordinator's are not valid now."""
         now = int(self._clock())
         try:
-            own_expiry(self._files).check(now)
+            if not isinstance(self._files, TlsInMemory):
+                own_expiry(self._files).check(now)
         except RefusedError as error:
             return error
         return expired_peer(self._roots, f"the TLS certificate of {self._peer} in the roster", self._remedy, now)
@@ -101,6 +102,8 @@ class CallerTls:
         if time.monotonic() - self._asked < _ASK_AGAIN_SECONDS or self._renewing is not None:
             return
         self._asked = time.monotonic()
+        if isinstance(self._files, TlsInMemory):
+            return
         begins, ends = dates_of(self._files.certificate)
         if self._clock() >= ends - (ends - begins) // 3:
             self._renewing = asyncio.create_task(self._renew(), name=_TASK)

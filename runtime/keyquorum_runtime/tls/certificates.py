@@ -202,6 +202,11 @@ class CertificateAuthority:
         made = self._certify(cluster, role, name, _key_of(request), now, now + days * DAY)
         return made.public_bytes(serialization.Encoding.PEM)
 
+    def certify_briefly(self, cluster: str, role: str, name: str, request: bytes, now: int, seconds: int) -> bytes:
+        """As :meth:`certify`, for some seconds."""
+        made = self._certify(cluster, role, name, _key_of(request), now, now + seconds)
+        return made.public_bytes(serialization.Encoding.PEM)
+
     def renew(self, cluster: str, role: str, name: str, certificate: bytes, *, now: int) -> bytes:
         """A certificate (PEM) for the key of an earlier ``certificate``, with the same lifetime. Raises as
         :meth:`certify`."""

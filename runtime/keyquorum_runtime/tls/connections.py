@@ -9,7 +9,7 @@ it first, and a test checks this in the handshake.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import cast
 
 import grpc
@@ -33,7 +33,9 @@ __all__ = [
     "TlsIdentity",
     "connector",
     "dns_name",
+    "open_anonymous_channel",
     "open_channel",
+    "open_server_credentials",
     "self_signed",
     "server_credentials",
     "server_options",
@@ -86,6 +88,16 @@ def server_credentials(identity: TlsSource, client_roots: Roots) -> grpc.ServerC
     return grpc.dynamic_ssl_server_credentials(_configuration(*used), fetch, require_client_authentication=True)
 
 
+def open_server_credentials(identity: TlsSource) -> grpc.ServerCredentials:
+    """The credentials of a server whose callers have no certificate. Each new connection uses the present identity."""
+
+    def present() -> grpc.ServerCertificateConfiguration:
+        current = identity.current()
+        return grpc.ssl_server_certificate_configuration([(current.key, current.certificate)])
+
+    return grpc.dynamic_ssl_server_credentials(present(), present)
+
+
 def _configuration(identity: TlsIdentity, roots: tuple[bytes, ...]) -> grpc.ServerCertificateConfiguration:
     return grpc.ssl_server_certificate_configuration(
         [(identity.key, identity.certificate)], root_certificates=b"\n".join(roots)
@@ -113,13 +125,18 @@ def open_channel(
     return FollowingChannel(connector(address, server_name, direct=direct), identity, server_roots)
 
 
+def open_anonymous_channel(address: str, server_roots: Sequence[bytes], server_name: str) -> grpc.aio.Channel:
+    """As :func:`open_channel`, for a caller without a certificate."""
+    return connector(address, server_name)(TlsIdentity(b"", b""), tuple(server_roots))
+
+
 def connector(address: str, server_name: str, *more: tuple[str, int | str], direct: bool = False) -> Connect:
     """A function that opens channels to one server, with ``more`` options. Raises :class:`MalformedError` if the
     environment's proxy cannot be used."""
     target, way = channel_target(address, direct=direct)
 
     def connect(present: TlsIdentity, roots: tuple[bytes, ...]) -> grpc.aio.Channel:
-        credentials = grpc.ssl_channel_credentials(b"\n".join(roots), present.key, present.certificate)
+        credentials = grpc.ssl_channel_credentials(b"\n".join(roots), present.key or None, present.certificate or None)
         options = dict([*_CHANNEL_OPTIONS, *way, *more, ("grpc.ssl_target_name_override", server_name)])
         return grpc.aio.secure_channel(target, credentials, options=list(options.items()))
 

@@ -21,7 +21,7 @@ from keyquorum_runtime.tls.certificates import (
     issue_own,
 )
 
-__all__ = ["TlsFiles"]
+__all__ = ["TlsFiles", "TlsInMemory"]
 
 _MAX: Final = 64 << 10
 _LOOK_SECONDS: Final = 1.0
@@ -184,3 +184,14 @@ class TlsFiles:
             )
         check_pair(identity, self.what)
         return _Pair(identity, ends, is_authority(identity.certificate))
+
+
+class TlsInMemory(TlsFiles):
+    """The identity of a caller that stores nothing, and gets its next certificate by itself."""
+
+    def __init__(self, identity: TlsIdentity, what: str) -> None:
+        super().__init__([(Path("in memory"), Path("in memory"))], what)
+        self._places[0].pair = _Pair(identity, dates_of(identity.certificate)[1], authority=False)
+
+    def _look(self) -> None:
+        """There are no files."""

@@ -281,6 +281,14 @@ def test_a_delegates_job_has_a_key_of_its_own_that_the_team_can_open(team):
     team.serves(team.asks(team.hospital, team.job_key(ci)))
 
 
+def test_a_worker_keeps_the_software_of_each_delegate_apart(team):
+    def software_of(keys):
+        options = JobOptions(packages="python-3.11", delegate=keys.delegate)
+        return team.committee.manifest(options=options).software_id
+
+    assert len({software_of(each) for each in (team.hospital, team.alice, team.workload(), team.workload())}) == 3
+
+
 def test_data_outlasts_the_member_who_sealed_it_and_no_stranger_can_add_any(team):
     team.delegate(team.person("store"))
     team.delegate()

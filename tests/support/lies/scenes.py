@@ -20,6 +20,7 @@ import keyquorum
 from keyquorum.admin.operators.orders import peek_order
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, decision
 from keyquorum_core.changes.cancellations import ceremony_topic
+from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic
 from keyquorum_core.changes.owners import DataSetValue, ListedService, ServiceValue, cipher_topic, ended, withdrawn
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer, transfer_topic
@@ -730,6 +731,38 @@ TRANSFERS = [
     ),
 ]
 
+# -- teams -------------------------------------------------------------------------------------------------------------
+
+
+def _delegate(me: Person) -> object:
+    return me.client.team_add(me.name, until="1h", issuer="github", claims={"sub": me.path().name})
+
+
+def _delegation(me: Person) -> Delegation | None:
+    content = me.stage.newest(delegations_topic(me.owner, me.identity))
+    return Delegations.of(content).find(me.name) if content else None
+
+
+TEAMS = [
+    Changing(
+        done=lambda me: _delegation(me) is not None,
+        ways={
+            "team_add": _delegate,
+            "team add": lambda me: me.run(f"team add {{name}} --until 1h --issuer a --claim sub={me.name}"),
+        },
+    ),
+    Changing(
+        prepare=_delegate,
+        done=lambda me: _delegation(me) is None,
+        ways={"team_remove": lambda me: me.client.team_remove(me.name), "team remove": _command("team remove {name}")},
+    ),
+    Resolving(
+        prepare=_delegate,
+        change=_delegate,
+        truth=lambda me: dict(_delegation(me).claims),
+        ways={"team": lambda me: next(each.claims for each in me.client.team() if each.name == me.name)},
+    ),
+]
 
 # -- results -----------------------------------------------------------------------------------------------------------
 
@@ -760,7 +793,7 @@ JOBS = [
 
 SCENES = {
     name: scene
-    for scene in (*KEYS, *FILES, *DATA_SETS, *SERVICES, *REVOCATIONS, *TRANSFERS, *APPROVALS, *JOBS)
+    for scene in (*KEYS, *FILES, *DATA_SETS, *SERVICES, *REVOCATIONS, *TRANSFERS, *APPROVALS, *TEAMS, *JOBS)
     for name in scene.ways
 }  # fmt: skip
 
@@ -782,7 +815,7 @@ NO_SCENE = {
     "It uses the same calls as a scene.": (
         "age_file_key, secret decrypt, secret release, secret rewrap,"
         " approvals, approval list,"
-        " confirm, drill_documents, grant_digest, cluster calendar, console,"
+        " confirm, team profile, team show, drill_documents, grant_digest, cluster calendar, console,"
         " data confirm, drill prepare, grant digest, job logs,"
         " prepare detokenize, prepare run, revoke hardware, revoke job, revoke measurement, revoke owner,"
         " revoke policy, revoke roster, order_transfer, transfer_send, identity send"

@@ -35,6 +35,8 @@ NAMES = [
     "DataSet",
     "DataSetHeader",
     "DataUse",
+    "Delegate",
+    "DelegationRecord",
     "Dependent",
     "DerivedKey",
     "DrillOutcome",
@@ -93,6 +95,7 @@ NAMES = [
     "seal",
 ]
 METHODS = [
+    *("team", "team_add", "team_remove"),
     *("approval_ask", "approvals", "approve"),
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",
     "age_file_key", "age_recipient", "cipher",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from keyquorum.cluster.files.documents import load_document
@@ -44,6 +44,8 @@ class Declaration:
     addresses: Mapping[str, str] = field(default_factory=dict)
     """The addresses of the custodians that have moved."""
     log_url: str | None = None
+    issuers: Mapping[str, object] | None = None
+    """For each issuer of workloads' tokens: its ``url``, and its ``keys`` or the path of a file with them."""
 
 
 def read_declaration(data: bytes) -> Declaration:
@@ -89,6 +91,8 @@ def read_declaration(data: bytes) -> Declaration:
         addresses=_addresses(top.object("addresses"), members["custodian"]) if "addresses" in top else {},
         log_url=top.text("log_url", max_length=2048) if "log_url" in top else None,
     )
+    if "issuers" in top:
+        declared = replace(declared, issuers=top.object("issuers").rest())
     top.done()
     return declared
 

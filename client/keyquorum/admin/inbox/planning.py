@@ -190,7 +190,16 @@ def _bodies(
             "an inventory cannot be empty, so custodians would still accept the last machine",
             next_step="Leave out `workers`, and run `keyquorum revoke hardware` for the machine.",
         )
+    if declared.issuers is not None:
+        yield "issuers", {name: _issuer(name, each, folder) for name, each in declared.issuers.items()}
     yield MEMBERS, _members(declared, requests, view.members())
+
+
+def _issuer(name: str, given: object, folder: Path) -> dict[str, object]:
+    entry = Fields(given, f"issuer {name}").rest()
+    if isinstance(path := entry.get("keys"), str):
+        entry["keys"] = Fields(loads(read_bytes(folder / path, f"the keys of issuer {name}"), path), path).raw("keys")
+    return entry
 
 
 def _members(declared: Declaration, requests: list[JoinRequest], listed: Mapping[str, str]) -> dict[str, str]:

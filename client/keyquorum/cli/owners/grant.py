@@ -47,6 +47,9 @@ def create(
     review_outputs: Annotated[
         bool, typer.Option("--review-outputs", help="Encrypt results to you, so that you see them first.")
     ] = False,
+    decrypt: Annotated[
+        bool, typer.Option("--decrypt", help="Let the grantee pull and decrypt the data itself.")
+    ] = False,
     legacy: LegacyOption = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -69,10 +72,13 @@ def create(
             images=image or None,
             runs=runs,
             review_outputs=review_outputs,
+            decrypt=decrypt,
             legacy=legacy,
         )
     output.emit(made.as_dict()) if as_json else output.line(made.id)
-    if not entrypoint_sha256:
+    if decrypt:
+        output.note(f"warning: {to} gets the plaintext, and keeps what it has decrypted when the grant ends")
+    elif not entrypoint_sha256:
         output.note(f"warning: without --entrypoint-sha256, {to} can run code that copies the data into its results")
 
 

@@ -64,14 +64,18 @@ def _warn(key: SealingKey) -> None:
         )
 
 
-def offline(to: Path, identity: Path | None, operators: str | None, profile: Path | None) -> tuple[SealingKey, Path]:
+def offline(
+    to: Path, identity: Path | None, operators: str | None, profile: Path | None, team: Path | None = None
+) -> tuple[SealingKey, Path]:
     """The verified sealing key and the owner's key file. A profile supplies what the options leave out."""
     from keyquorum.cluster.profile import load_profile
     from keyquorum.data.sealed.sealing import read_sealing_key
 
     loaded = None if profile is None else load_profile(profile)
     if loaded is not None:
-        identity = identity or loaded.principal("owner").key_file
+        identity = identity or loaded.principal("owner").stored_key()
+        if loaded.owner is not None and loaded.owner.actor and team is None:
+            output.note(f"warning: the output is that of {loaded.owner.actor}, not of {loaded.owner.name}")
     if identity is None:
         raise typer.BadParameter(
             "give your key file, or a profile. 'keyquorum identity create NAME' makes a key file without a network",
@@ -116,6 +120,7 @@ def seal(
     purposes: Annotated[list[str] | None, typer.Option(help="The purposes that jobs may have. Default: any.")] = None,
     export_control: Annotated[str, typer.Option(help="Export control class of the data, if it has one.")] = "",
     identity: IdentityOption = None,
+    team: Annotated[Path | None, typer.Option(help="Seal for the team that has this public key file.")] = None,
     operators: OperatorsOption = None,
     profile: output.ProfileOption = None,
     passphrase_file: output.PassphraseFileOption = None,
@@ -130,7 +135,7 @@ def seal(
     from keyquorum.data.file import DataFile
     from keyquorum.data.sealed import sealing
 
-    key, key_file = offline(to, identity, operators, profile)
+    key, key_file = offline(to, identity, operators, profile, team)
     if profile is not None:
         _check_classification(profile, key, classification)
     with bars() as report:
@@ -139,6 +144,7 @@ def seal(
             pipes.sink(out),
             to=key,
             identity=key_file,
+            team=team,
             name=name,
             classification=classification,
             regions=words(regions),

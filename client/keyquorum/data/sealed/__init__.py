@@ -5,4 +5,5 @@
 - ``file``: reads a ``.kqs`` file, and replaces its header
 - ``blocking``: lets a data key's blocking methods ask the custodians
 - ``opening``: gets sealing keys, and the key of the owner's data set from the custodians
+- ``granted``: finds a grant to decrypt
 """

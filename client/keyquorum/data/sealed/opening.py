@@ -13,6 +13,7 @@ from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request
+from keyquorum.data.sealed.granted import grant_to_decrypt
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
@@ -55,12 +56,21 @@ async def fetch_sealing_key(session: Session, key_id: str, epoch: int) -> Sealin
 
 
 async def open_header(
-    session: Session, header: DataSetHeader, progress: ProgressCallback, *, new_data: bool = False
+    session: Session,
+    header: DataSetHeader,
+    progress: ProgressCallback,
+    *,
+    new_data: bool = False,
+    granted: bool = False,
 ) -> bytes:
-    """The key of the body, from a quorum. SECRET. Raises ``UNKNOWN_OWNER`` for another owner's data. With ``new_data``,
-    custodians refuse a retired epoch."""
+    """The key of the body, from a quorum. SECRET. Raises ``UNKNOWN_OWNER`` for another owner's data, unless it may
+    be ``granted``. With ``new_data``, custodians refuse a retired epoch."""
     owner, about = await session.unlocked("owner"), header.description
-    await require_own(session, header)
+    grant = b""
+    if granted and about.owner != owner.name:
+        grant = await grant_to_decrypt(session, header)
+    else:
+        await require_own(session, header)
     connection = session.connection("owner")
     record = await session.certified(connection, header.key_id, header.epoch)
     recipient = await asyncio.to_thread(RecipientKey.generate, record.suite)
@@ -78,7 +88,7 @@ async def open_header(
     )
     envelope = await asyncio.to_thread(sign_key_request, request, owner.identity)
     binding = SignedRequest(request, request.payload()).binding()
-    parts = Parts([DataInput(header.encoded)], gives_key=True)
+    parts = Parts([DataInput(header.encoded, grant)], gives_key=True)
     roster = session.profile.roster
     answers = Answers(binding, roster, record.quorum, recipient, "owner", clock=session.clock, parts=parts)
     total = len(answers.committee)

@@ -23,7 +23,7 @@ from itertools import cycle
 from pathlib import Path
 from typing import Final
 
-from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
+from keyquorum.cluster.files.keyfiles import PassphraseSource, read_public_keys, unlock
 from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading, writing
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
@@ -36,7 +36,7 @@ from keyquorum_core.datasets.sealing_key import MAX_KEY_FILE, SealingKey
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.encoding.streams import Sink, Source, write_all
 from keyquorum_core.encoding.transcript import transcript
-from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES, plaintext_size
 from keyquorum_runtime.disk.atomic import publish, replace_file
 from keyquorum_runtime.disk.files import read_bytes
@@ -63,13 +63,15 @@ def seal(
     operators: str | None = None,
     passphrase: PassphraseSource = None,
     progress: ProgressCallback | None = None,
+    team: str | os.PathLike[str] | None = None,
 ) -> DataSetHeader:
     """Seal a file, folder or open stream into ``out``, without a network. Returns the header, with its ``digest``.
 
     ``to`` is a ``.kqpub`` file, and ``fingerprint`` is what an operator says that it must have. Without one, a
     warning is logged, because anyone can make such a file. ``operators`` is an older name for ``fingerprint``.
     ``identity`` is the key file of the data's owner. Without ``regions`` or ``purposes``, jobs may have any. If
-    ``source`` and ``out`` are paths, the same call continues interrupted work.
+    ``source`` and ``out`` are paths, the same call continues interrupted work. With ``team``, the public key
+    file of an owner that lets you store data, the data is that owner's.
 
     Raises ``EXPIRED`` or ``UNKNOWN_OPERATOR`` for ``to``, ``BUNDLE`` for a link out of the folder, ``DIGEST`` if the
     source changes, ``EXISTS`` and ``STORAGE``.
@@ -77,6 +79,11 @@ def seal(
     key = load_sealing_key(to, operators if fingerprint is None else fingerprint)
     key.require_current(int(time.time()))
     owner = unlock(Path(identity), "owner", None, passphrase)
+    if team is not None:
+        public = read_public_keys(Path(team))
+        if public.role != "owner":
+            raise RefusedError(Reason.ROLE, f"{team} is not the file of an owner", actual=public.role)
+        owner = replace(owner, name=public.name, team=public.identity)
     about = describe(key, owner, name, classification, export_control, regions, purposes)
     return Sealer(about, key, owner.identity, progress or silent).seal(source, out)
 

@@ -224,11 +224,12 @@ class Source:
         grace: float | None = None,
     ) -> tuple[SlotAnswers, Combination]:
         session, scope = self._session, self.scope
+        keys = await session.unlocked("owner")  # with a workload's present token
 
         def prepare() -> tuple[RecipientKey, KeyRequest, bytes]:
             recipient = RecipientKey.generate(record.suite)
             request = make_request(
-                self._keys,
+                keys,
                 recipient,
                 key_id=scope.key_id,
                 epoch=record.epoch,
@@ -240,7 +241,7 @@ class Source:
                 new_data=new_data,
             )
             request = replace(request, slots=b"".join(slots))
-            return recipient, request, sign_key_request(request, self._keys.identity)
+            return recipient, request, sign_key_request(request, keys.identity)
 
         recipient, request, envelope = await asyncio.to_thread(prepare)
         roster = session.profile.roster

@@ -163,6 +163,7 @@ class ApprovalMethods:
         value = ApprovalRequest(
             owner=me.name,
             identity=me.identity.public,
+            delegate="" if me.delegate is None else me.delegate.name,
             to=to,
             reason=reason,
             not_after=end,

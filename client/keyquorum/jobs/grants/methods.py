@@ -57,6 +57,7 @@ class GrantMethods:
         runs: int = 0,
         review_outputs: bool = False,
         legacy: bool | None = None,
+        decrypt: bool = False,
     ) -> GrantRecord:
         """Let jobs of the owner ``to`` open your pushed data set. ``data`` is its name or digest.
 
@@ -68,6 +69,8 @@ class GrantMethods:
         With ``review_outputs``, results are encrypted to you. ``legacy`` writes the format of release 0.2, which has
         none of these four. It is the default while the roster permits that release, if the arguments fit it.
 
+        With ``decrypt``, ``to`` can also pull and decrypt the data itself. Such a grant can have no other limit.
+
         The grant ends your earlier grants of this data set that a job of ``to`` could use in its place.
         """
         limits = {"entrypoint_sha256": entrypoint_sha256, "regions": regions, "outputs": outputs, "images": images}
@@ -75,7 +78,9 @@ class GrantMethods:
             if value is not None and not value:
                 raise wrong(name, "a value that is not empty; leave it out for no limit", value)
         check(PRINCIPAL, to, "name of the grantee")
-        fits_legacy = not (identity or images or runs or review_outputs or is_complete(entrypoint_sha256 or ""))
+        fits_legacy = not (
+            decrypt or identity or images or runs or review_outputs or is_complete(entrypoint_sha256 or "")
+        )
         if legacy is None:
             legacy = fits_legacy and self._permits_legacy()
         if legacy and not fits_legacy:
@@ -98,6 +103,7 @@ class GrantMethods:
             images=(images,) if isinstance(images, str) else tuple(sorted(words(images, "images") or ())),
             runs=runs,
             review_outputs=owner.recipient.public if review_outputs else b"",
+            decrypt=decrypt,
             listed=not legacy and bool(self._session.profile.roster.cluster_id),
         )
         if grant.not_after <= now:

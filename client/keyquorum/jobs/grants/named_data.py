@@ -44,6 +44,7 @@ class GrantRecord:
             "to_identity": grant.to_identity,
             "images": list(grant.images),
             "runs": grant.runs,
+            "decrypt": grant.decrypt,
             "review_outputs": bool(grant.review_outputs),
         }
         return {**about, **write_members(grant), **limits, "gaps": list(grant.gaps), "replaces": list(self.replaces)}

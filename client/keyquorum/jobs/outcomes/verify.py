@@ -128,7 +128,7 @@ def open_job(manifest: bytes, opening: bytes, owner: PublicIdentity, job: str) -
     ``WRONG_JOB``."""
     parsed, data = own_manifest(manifest, owner, job)
     binding = JobBinding(job, subject(data), parsed.key_id, parsed.epoch)
-    return OpenedJob(parsed, binding, open_opening(opening, owner, job))
+    return OpenedJob(parsed, binding, open_opening(opening, parsed.signer, job))
 
 
 def verify_outcome(

@@ -22,12 +22,18 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
-__all__ = ["Grants"]
+__all__ = ["Grants", "may_decrypt"]
 
 _MAX_GRANTS: Final = 10_000  # of each owner
 _KEPT_SECONDS: Final = 30 * 86400  # after a grant has ended
 _PAGE: Final = 50
 _CheckSigner = Callable[[PublicIdentity, PublicIdentity | None], Awaitable[None]]
+
+
+def may_decrypt(caller: str, digest: str, now: int, session: Session) -> bool:
+    """Whether a grant in force lets the caller decrypt this data set, and so download it."""
+    query = select(GrantRow.envelope).filter_by(data_sha256=digest, grantee=caller, revoked=False)
+    return any(Grant.peek(each).decrypt for each in session.scalars(query.where(GrantRow.not_after > now)))
 
 
 class Grants:

@@ -18,12 +18,10 @@ from keyquorum_core.attestation.formats.base64url import decode
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["CURVES", "JWK_MEMBERS", "MAX_TOKEN", "Key", "Token", "key_of_jwk"]
+__all__ = ["CURVES", "MAX_TOKEN", "Key", "Token", "key_of_jwk"]
 
 MAX_TOKEN = 60_000
 CURVES = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
-JWK_MEMBERS = ("kty", "kid", "n", "e", "crv", "x", "y")
-"""The members that :func:`key_of_jwk` takes."""
 _HASHES = {"256": hashes.SHA256(), "384": hashes.SHA384(), "512": hashes.SHA512()}
 _JWK_CURVES = {"P-256": ec.SECP256R1(), "P-384": ec.SECP384R1(), "P-521": ec.SECP521R1()}
 
@@ -63,6 +61,10 @@ class Token:
             value = value.get(part) if isinstance(value, dict) else None
         return value if isinstance(value, str | int | float) else None
 
+    def is_for(self, audience: str) -> bool:
+        """Whether this is its only audience."""
+        return isinstance(self.claims, dict) and self.claims.get("aud") in (audience, [audience])
+
     def is_signed_by(self, key: Key) -> bool:
         family, chosen = self.algorithm[:2], _HASHES.get(self.algorithm[2:])
         if chosen is None:
@@ -81,15 +83,15 @@ class Token:
 
 
 def key_of_jwk(jwk: Fields) -> Key:
-    """Raises :class:`MalformedError`, also for further members, such as those of a private key."""
+    """Raises :class:`MalformedError`, also for a private key. Members that it does not need are ignored."""
 
     def number(name: str) -> int:
         return int.from_bytes(decode(jwk.text(name, max_length=1400), f"the member {name} of a key"), "big")
 
     kind = jwk.text("kty")
     key: Key | None = None
-    if "kid" in jwk:
-        jwk.text("kid")
+    if "d" in jwk:
+        raise MalformedError(Reason.MALFORMED, "a key is private", expected="only public keys")
     with suppress(ValueError):
         if kind == "RSA":
             key = rsa.RSAPublicNumbers(number("e"), number("n")).public_key()
@@ -99,5 +101,4 @@ def key_of_jwk(jwk: Fields) -> Key:
         raise MalformedError(
             Reason.MALFORMED, "a key cannot be used", expected="RSA of at least 2048 bits, P-256, P-384 or P-521"
         )
-    jwk.done()
     return key

@@ -1,0 +1,61 @@
+"""What a quorum states about a team: its identity, and who has acted for it (docs/spec/delegations.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Iterable
+
+from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.connection import Connection
+from keyquorum_core.changes.delegations import delegated
+from keyquorum_core.changes.statement import MAX_ASKED
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.datasets.grantee import identity_of
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.release.key_request import delegate_sha256
+from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
+from keyquorum_runtime.rpc.claimed import to_verify
+
+__all__ = ["KnownDelegates", "team_identity"]
+
+
+async def team_identity(connection: Connection, roster: Roster, name: str) -> PublicIdentity | None:
+    """The identity of the owner ``name``, if the caller is its delegate. Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
+    request = DescribeOwnerRequest(name=name, nonce=secrets.token_hex(16))
+    answer = to_verify(await connection.unary(connection.sealing.FindOwner, request))
+    if not answer.team:
+        return None
+    identity = PublicIdentity.from_bytes(answer.team)
+    stated = await asyncio.to_thread(identity_of, name, request.nonce, roster, dict(answer.statements))
+    # The coordinator could pass off an identity of its own as the team's, and with it its own data and jobs.
+    if identity.fingerprint != stated:
+        message = f"the coordinator names another identity of {name} than the custodians"
+        raise RefusedError(Reason.UNKNOWN_OWNER, message, expected=stated, actual=identity.fingerprint)
+    return identity
+
+
+class KnownDelegates:
+    """Tells a team's jobs from those that the coordinator has signed as a delegate of its own invention."""
+
+    def __init__(self) -> None:
+        self._listed: set[Topic] = set()
+
+    async def learn(self, changes: Changes | None, manifests: Iterable[Manifest], me: PublicIdentity) -> None:
+        """Ask whether the owners of these manifests ever listed their delegates. Raises ``NO_QUORUM``."""
+        others = [each for each in manifests if each.delegate is not None and each.signer != me]
+        unknown = list({_mark(each) for each in others} - self._listed)
+        for first in range(0, len(unknown) if changes is not None else 0, MAX_ASKED):
+            some = unknown[first : first + MAX_ASKED]
+            statements = (await changes.read(some)).statements  # type: ignore[union-attr]
+            self._listed.update(each for each in some if statements.newest(each).digest)
+
+    def is_real(self, manifest: Manifest, me: PublicIdentity) -> bool:
+        return manifest.delegate is None or manifest.signer == me or _mark(manifest) in self._listed
+
+
+def _mark(manifest: Manifest) -> Topic:
+    return delegated(manifest.owner_identity, delegate_sha256(manifest))

@@ -1,0 +1,115 @@
+"""Owners' delegations and the operators' issuers, as a quorum of custodians states them (docs/spec/delegations.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final, Generic, TypeVar
+
+from sqlalchemy import select
+
+from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_coordinator.ledger.heirs import Heirs
+from keyquorum_coordinator.storage.change_table import ChangeRow
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_core.cache import Cache
+from keyquorum_core.changes.delegations import Delegations, sealer
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.workloads import ISSUERS, Issuers
+
+__all__ = ["Teams"]
+
+_FRESH_SECONDS: Final = 10.0
+"""A change that another coordinator entered takes this long to count here. Custodians apply it at once."""
+_DOUBTED_SECONDS: Final = 1.0
+_RECENT: Final = 16
+_T = TypeVar("_T")
+
+
+class _Stated(Generic[_T]):
+    """One value. While the custodians are away, their last answer counts."""
+
+    def __init__(self, ask: Callable[[], Awaitable[_T]]) -> None:
+        self._ask = ask
+        self._asking = asyncio.Lock()
+        self._known: tuple[_T, float] | None = None
+
+    async def get(self, seconds: float) -> _T:
+        if self._known is not None and time.monotonic() - self._known[1] < seconds:
+            return self._known[0]
+        async with self._asking:
+            if self._known is None or time.monotonic() - self._known[1] >= seconds:
+                try:
+                    value = await self._ask()
+                except KeyquorumError as error:
+                    if error.reason is not Reason.NO_QUORUM or self._known is None:
+                        raise
+                    value = self._known[0]
+                self._known = value, time.monotonic()
+            return self._known[0]
+
+
+class Teams:
+    """Methods raise ``NO_QUORUM``. With ``doubted``, they ask again unless the last answer is very recent."""
+
+    def __init__(self, changes: Changes, fanout: Fanout, database: Database, heirs: Heirs) -> None:
+        self._changes = changes
+        self._fanout = fanout
+        self._database = database
+        self._heirs = heirs
+        self._lists: Cache[str, _Stated[Delegations | None]] = Cache(4096)
+        self._issuers = _Stated(self._ask_issuers)
+
+    async def of(self, owner: str, *, doubted: bool = False) -> Delegations | None:
+        """The newest list of the identity that has this name now."""
+        if not self._fanout.roster.cluster_id:
+            return None
+        stated = self._lists.use(owner)
+        if stated is None:
+            stated = self._lists[owner] = _Stated(lambda: self._ask_list(owner))
+        return await stated.get(_DOUBTED_SECONDS if doubted else _FRESH_SECONDS)
+
+    async def issuers(self, *, doubted: bool = False) -> Issuers:
+        return await self._issuers.get(_DOUBTED_SECONDS if doubted else _FRESH_SECONDS)
+
+    async def is_of_member(self, header: DataSetHeader) -> bool:
+        """Whether the header's signer was ever allowed to store its owner's data."""
+        mark = sealer(header.description.owner_identity, header.signer.fingerprint)
+        return bool(self._fanout.roster.cluster_id and await self._digest(mark))
+
+    def changed(self, owner: str) -> None:
+        self._lists[owner] = _Stated(lambda: self._ask_list(owner))
+
+    async def _ask_list(self, owner: str) -> Delegations | None:
+        query = select(ChangeRow.content).filter_by(owner=owner, kind=Delegations.KIND)
+        query = query.order_by(ChangeRow.stored_at.desc()).limit(_RECENT)
+        # Without a stored list, no custodian is asked. So strangers cannot keep them busy.
+        contents = await self._database.read(lambda session: list(session.scalars(query)))
+        found = {each.identity: each for each in await asyncio.to_thread(lambda: list(map(Delegations.of, contents)))}
+        for identity, claimed in found.items():
+            # An earlier owner of this name, or a thief of its TLS key, has lists too.
+            if await self._heirs.has_name(owner, identity.fingerprint):
+                content = await self._newest(claimed.topic)
+                return None if content is None else Delegations.of(content)
+        return None
+
+    async def _ask_issuers(self) -> Issuers:
+        content = await self._newest(Topic(ISSUERS.name))
+        return Issuers({}) if content is None else await asyncio.to_thread(lambda: Issuers.read(peek_bulletin(content)))
+
+    async def _newest(self, topic: Topic) -> bytes | None:
+        digest = await self._digest(topic)
+        row = await self._changes.contents.find(digest) if digest else None
+        return None if row is None else row.content
+
+    async def _digest(self, topic: Topic) -> str:
+        question = Question(secrets.token_hex(16), (topic.tag,))
+        statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
+        return statements.newest(topic).digest

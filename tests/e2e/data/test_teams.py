@@ -1,0 +1,289 @@
+"""Members and workloads act for an owner on a real cluster. alice is the team, and the hospital its member."""
+
+import json
+import os
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import grpc
+import pytest
+
+import keyquorum
+from keyquorum import Reason
+from keyquorum_core.workloads import COORDINATOR, audience, custodian_audience
+from keyquorum_protos.v1.workloads_pb2 import SvidRequest, SvidResponse
+from tests.support import forked
+from tests.support.ceremonies import refused
+from tests.support.cluster import KEY, eventually
+from tests.support.custodian import PASSPHRASE
+from tests.support.fakes.fake_issuer import Issuer
+from tests.support.processes.teams import github_actions, team_cluster
+
+RESEARCH = {"classification": "research"}
+REPOSITORY = {"issuer": "github", "claims": {"sub": "repo:acme/app:*"}, "until": "1h"}
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory):
+    with team_cluster(tmp_path_factory.mktemp("team")) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def issuer(team):
+    made = Issuer()
+    team.list_issuer("github", made.entry())
+    return made
+
+
+@pytest.fixture
+def runner(issuer, monkeypatch):
+    with github_actions(issuer) as server:
+        for name, value in server.variables.items():
+            monkeypatch.setenv(name, value)
+        yield server
+
+
+@pytest.fixture
+def ci(team, runner, tmp_path):
+    return team.workload_profile(tmp_path / "ci", "ci", "github", "github")
+
+
+def secrets_of(client, **options):
+    return client.cipher(KEY, name="app", stock=0, **RESEARCH, **options)
+
+
+def echo(client, job):
+    with client.result(job, timeout=120) as result:
+        return json.loads(result.files["result.json"])["echo"]
+
+
+def plain(folder, name, text="Ada,30"):
+    (folder / name).write_text(text)
+    return folder / name
+
+
+# -- people ------------------------------------------------------------------------------------------------------------
+
+
+def test_data_keys_and_results_stay_the_teams_when_a_member_leaves(team, job, tmp_path):
+    alice = team.client
+    with team.member() as stranger:
+        refused(Reason.UNKNOWN_OWNER, stranger.data_sets)
+    assert alice.team_add("hospital", until="1h").state == "active"
+    with (job / "job.toml").open("a") as file:
+        file.write('[data]\ncohort = "/data/cohort"\n')
+    with team.member() as member:
+        assert [each.name for each in member.team()] == ["hospital"]
+        member.encrypt(KEY, plain(tmp_path, "a"), tmp_path / "a.kqs", name="cohort", **RESEARCH)
+        member.encrypt(KEY, tmp_path / "a", tmp_path / "a.kqd", data_key=True, **RESEARCH)
+        member.data_push(tmp_path / "a.kqs")
+        secret = secrets_of(member).encrypt(b"password")
+        submitted = member.submit(job, key=KEY, regions=[team.running.region])
+        assert "4711" in echo(member, submitted)
+        refused(Reason.DELEGATION, lambda: member.team_add("alice", until="1h"))
+        refused(Reason.DELEGATION, lambda: member.grant_create("cohort", to="hospital", until="1h", decrypt=True))
+        alice.team_remove("hospital")
+        refused(Reason.DELEGATION, member.decrypt, tmp_path / "a.kqs", tmp_path / "late")
+        refused(Reason.DELEGATION, member.jobs)
+    refused(Reason.NOT_FOUND, alice.team_remove, "hospital")
+    with team.running.connect() as elsewhere:
+        (listed,) = [each for each in elsewhere.jobs() if each.id == submitted.id]
+        assert (listed.owner, listed.as_dict()["delegate"]) == ("alice", "hospital")
+        (team.client.profile.state_dir / "jobs" / f"{submitted.id}.sealed").unlink(missing_ok=True)
+        assert "4711" in echo(elsewhere, submitted.id)
+    alice.data_pull("cohort", tmp_path / "pulled.kqs")
+    for name in ("pulled.kqs", "a.kqd"):
+        alice.decrypt(tmp_path / name, tmp_path / f"{name}.plain")
+        assert (tmp_path / f"{name}.plain").read_text() == "Ada,30"
+    assert secrets_of(alice).decrypt(secret) == b"password"
+    assert secrets_of(alice).state().epochs[0].kept
+
+
+def test_a_member_moves_and_removes_only_the_data_that_it_was_given(team, tmp_path):
+    alice = team.client
+    alice.key_create("rotated")
+    for name in ("open", "closed"):
+        alice.encrypt("rotated", plain(tmp_path, name), tmp_path / f"{name}.kqs", name=name, **RESEARCH)
+        alice.data_push(tmp_path / f"{name}.kqs")
+    alice.key_rotate("rotated")
+    alice.team_add("hospital", until="1h", names="open", actions=["store", "decrypt"])
+    with team.member() as member:
+        refused(Reason.DELEGATION, member.data_rewrap, "closed")
+        refused(Reason.DELEGATION, member.data_remove, "closed")
+        refused(Reason.DELEGATION, member.jobs)
+        assert member.data_rewrap("open").epoch == alice.data_set("open").epoch == 2
+        member.data_remove("open")
+    assert {"open", "closed"} & {each.name for each in alice.data_sets()} == {"closed"}
+
+
+def test_a_removed_delegate_keeps_its_keys_only_until_its_reuse_ends(team):
+    team.client.team_add("hospital", until="1h", actions=["encrypt", "decrypt"])
+    other = secrets_of(team.client).encrypt(b"other")
+    with team.member() as member:
+        long, short = secrets_of(member, reuse="1h"), secrets_of(member, reuse=1)
+        kept, brief = long.encrypt(b"kept"), short.encrypt(b"brief")
+        team.client.team_remove("hospital")
+        assert long.decrypt(kept) == b"kept"
+        late = long.encrypt(b"late")
+        refused(Reason.DELEGATION, long.decrypt, other)
+        time.sleep(1)
+        refused(Reason.DELEGATION, short.decrypt, brief)
+        refused(Reason.DELEGATION, short.encrypt, b"more")
+    assert secrets_of(team.client).decrypt_many([kept, brief, late]) == [b"kept", b"brief", b"late"]
+
+
+def test_a_grant_lets_another_owner_pull_and_decrypt(team, tmp_path):
+    alice, sealed = team.client, tmp_path / "shared.kqs"
+    alice.encrypt(KEY, plain(tmp_path, "a"), sealed, name="shared", **RESEARCH)
+    alice.data_push(sealed)
+    alice.grant_create("shared", to="hospital", until="1h")
+    with keyquorum.connect(team.own_profile, passphrase=PASSPHRASE) as hospital:
+        assert "--decrypt" in refused(Reason.UNKNOWN_OWNER, hospital.decrypt, sealed, tmp_path / "b").next_step
+        refused(Reason.UNKNOWN_OWNER, hospital.data_pull, "alice/shared", tmp_path / "pulled.kqs")
+        grant = alice.grant_create("shared", to="hospital", until="1h", decrypt=True)
+        hospital.data_pull("alice/shared", tmp_path / "pulled.kqs")
+        hospital.decrypt(tmp_path / "pulled.kqs", tmp_path / "b")
+        assert (tmp_path / "b").read_text() == "Ada,30"
+        alice.grant_revoke(grant.id)
+        refused(Reason.REVOKED, hospital.decrypt, sealed, tmp_path / "c")
+
+
+# -- workloads ---------------------------------------------------------------------------------------------------------
+
+
+def test_a_workload_submits_jobs_and_by_default_opens_no_stored_data(team, ci, job, tmp_path):
+    alice = team.client
+    alice.team_add("ci", **REPOSITORY)
+    alice.encrypt(KEY, plain(tmp_path, "a"), tmp_path / "a.kqs", name="stored", **RESEARCH)
+    digest = alice.data_push(tmp_path / "a.kqs").digest
+    before = {path: path.read_bytes() for path in ci.parent.rglob("*")}
+    where = {"key": KEY, "regions": [team.running.region]}
+    with keyquorum.connect(ci) as workload:
+        submitted = workload.submit(job, **where)
+        assert "4711" in echo(workload, submitted)
+        refused(Reason.DELEGATION, workload.decrypt, tmp_path / "a.kqs", tmp_path / "b")
+        refused(Reason.DELEGATION, secrets_of(workload).decrypt, secrets_of(alice).encrypt(b"password"))
+        with (job / "job.toml").open("a") as file:
+            file.write(f'[data]\n{digest} = "/data/stored"\n')
+        refused(Reason.DELEGATION, lambda: workload.submit(job, **where))
+    with keyquorum.connect(ci) as next_run:
+        refused(Reason.DELEGATION, echo, next_run, submitted.id)
+    assert "4711" in echo(alice, submitted.id)
+    assert {path: path.read_bytes() for path in ci.parent.rglob("*")} == before
+    assert not any(b"PRIVATE" in data for data in before.values())
+
+
+def test_a_workload_renews_its_token_and_follows_an_issuer_that_changes_its_keys(team, issuer, runner, ci):
+    team.client.team_add("ci", actions=["encrypt", "decrypt"], **REPOSITORY)
+    runner.seconds = 8
+    with keyquorum.connect(ci) as workload:
+        cipher = secrets_of(workload)
+        secret, given = cipher.encrypt(b"password"), runner.given
+        eventually(lambda: runner.given > given, "a new token without a call")
+        old = issuer.jwk()
+        runner.seconds = 600
+        issuer.change_key()
+        with keyquorum.connect(ci) as early:
+            assert "operators" in refused(Reason.TOKEN, secrets_of(early).decrypt, secret).next_step
+        for keys in ([old, issuer.jwk()], [issuer.jwk()]):
+            team.list_issuer("github", {"url": issuer.url, "keys": keys})
+            eventually(lambda: cipher.decrypt_many([secret]) == [b"password"], "the new key")
+        team.client.team_add("ci", actions="encrypt", **REPOSITORY)
+        refused(Reason.DELEGATION, cipher.decrypt, secret)
+        assert secrets_of(team.client).decrypt(cipher.encrypt(b"more")) == b"more"
+
+
+@pytest.mark.parametrize(
+    ("claims", "reason", "words"),
+    [
+        ({"exp": 1_000_000_000}, Reason.EXPIRED, "token has expired"),
+        ({"aud": "https://github.com/acme"}, Reason.TOKEN, "another audience or cluster"),
+        ({"aud": audience("0" * 64, COORDINATOR)}, Reason.TOKEN, "another audience or cluster"),
+        ({"sub": "repo:thief/app:ref:refs/heads/main"}, Reason.TOKEN, "claim sub"),
+    ],
+)
+def test_a_wrong_token_gets_no_login(team, runner, ci, claims, reason, words):
+    team.client.team_add("ci", **REPOSITORY)
+    runner.claims = claims
+    with keyquorum.connect(ci) as workload:
+        assert words in refused(reason, workload.jobs).message
+
+
+def test_a_workload_without_its_source_says_so_and_looks_nowhere_else(runner, ci, monkeypatch):
+    monkeypatch.setenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN", "wrong")
+    with keyquorum.connect(ci) as workload:
+        assert runner.given == 0
+        assert "id-token: write" in refused(Reason.TOKEN, workload.jobs).next_step
+        monkeypatch.delenv("ACTIONS_ID_TOKEN_REQUEST_URL")
+        assert "ACTIONS_ID_TOKEN_REQUEST_URL is not set" in refused(Reason.TOKEN, workload.jobs).message
+    assert runner.given == 1
+
+
+def test_a_spiffe_workload_asks_its_agent(team, tmp_path, tmp_path_factory, monkeypatch):
+    spire, name = Issuer("spiffe://example.org"), "spiffe://example.org/billing"
+    team.list_issuer(
+        "spire", {"url": spire.url, "keys": [Issuer().jwk() | {"use": "x509-svid"}, spire.jwk() | {"use": "jwt-svid"}]}
+    )
+    team.client.team_add("billing", until="1h", issuer="spire", claims={"sub": name}, actions="decrypt")
+
+    def fetch(request, context):
+        assert dict(context.invocation_metadata())["workload.spiffe.io"] == "true"
+        token = spire.token(list(request.audience), time.time(), iss=None, sub=name)
+        return SvidResponse(svids=[SvidResponse.Svid(spiffe_id=name, svid=token)])
+
+    method = grpc.unary_unary_rpc_method_handler(fetch, SvidRequest.FromString, SvidResponse.SerializeToString)
+    socket = f"unix://{tmp_path_factory.mktemp('s')}/agent"
+    monkeypatch.setenv("SPIFFE_ENDPOINT_SOCKET", socket)
+    with ThreadPoolExecutor(1) as pool:
+        agent = grpc.server(pool, [grpc.method_handlers_generic_handler("SpiffeWorkloadAPI", {"FetchJWTSVID": method})])
+        agent.add_insecure_port(socket)
+        agent.start()
+        try:
+            with keyquorum.connect(team.workload_profile(tmp_path / "p", "billing", "spire", "spiffe")) as workload:
+                assert secrets_of(workload).decrypt(secrets_of(team.client).encrypt(b"password")) == b"password"
+        finally:
+            agent.stop(0).wait()
+
+
+def test_tokens_with_fixed_audiences_are_sealed_to_each_custodian(team, issuer, tmp_path):
+    team.client.team_add("pod", actions="decrypt", **REPOSITORY)
+    cluster_id, secret = team.roster.cluster_id, secrets_of(team.client).encrypt(b"password")
+    shared = issuer.token(audience(cluster_id, COORDINATOR), time.time())
+    (tmp_path / COORDINATOR).write_text(shared)
+    for each in team.roster.custodians[1:]:  # a quorum is enough
+        (tmp_path / f"custodian-{each.id}").write_text(
+            issuer.token(custodian_audience(cluster_id, each.id), time.time())
+        )
+    profile = team.workload_profile(tmp_path / "p", "pod", "github", "files", folder=str(tmp_path))
+    with keyquorum.connect(profile) as workload:
+        assert secrets_of(workload).decrypt(secret) == b"password"
+    (tmp_path / f"custodian-{team.roster.custodians[0].id}").write_text(shared)
+    with keyquorum.connect(profile) as workload:
+        assert "another audience" in refused(Reason.TOKEN, workload.keys).message
+
+
+def test_commands(team, runner, tmp_path):
+    layout = team.running.layout
+
+    def run(line, profile=layout.profile, text=b"", **variables):
+        command = [str(Path(sys.executable).with_name("keyquorum")), *line.split(), "--profile", str(profile)]
+        with plain(tmp_path, "input", text.decode()).open() as given:
+            done = forked.run(command, stdin=given, capture_output=True, env=os.environ | variables)
+        assert done.returncode == 0, done.stderr
+        print("$", line, done.stdout.decode(), done.stderr.decode(), sep="\n")
+        return done.stdout
+
+    own = {"KEYQUORUM_PASSPHRASE": layout.owner_passphrase.read_text()}
+    run("team add deploy --until 90d --issuer github --claim sub=repo:acme/app:* --may encrypt --only app", **own)
+    assert b"tokens of github with sub=repo:acme/app:*" in run("team show", **own)
+    run(f"team profile deploy --source github --login {team.login} --out {tmp_path}/ci", **own)
+    secret = run(
+        f"secret encrypt --key {KEY} --name app --classification research --base64",
+        tmp_path / "ci/profile.toml",
+        b"password",
+    )
+    assert run(f"secret decrypt - --key {KEY} --name app --classification research", text=secret, **own) == b"password"
+    assert run("team remove deploy", **own) == b"removed deploy\n"

@@ -1,0 +1,112 @@
+"""A delegate's client against a lying coordinator, workloads' profiles and sources, and issuers in cluster.yaml."""
+
+import asyncio
+import json
+import secrets
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum.admin.inbox.planning import _issuer
+from keyquorum.cluster.team import KnownDelegates, team_identity
+from keyquorum.cluster.workloads.settings import WorkloadSettings
+from keyquorum.cluster.workloads.sources import fetch_token
+from keyquorum_coordinator.api.delegates import _NEEDS
+from keyquorum_core.changes.delegations import Delegation, Delegations
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grantee import OwnerStatement
+from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.options import JobOptions
+from keyquorum_protos.v1 import changes_pb2, data_notices_pb2, data_store_pb2, sealing_pb2
+from keyquorum_protos.v1.coordinator_pb2 import DESCRIPTOR
+from keyquorum_runtime.rpc.claimed import as_claimed
+from tests.support.ceremonies import refused
+from tests.support.fakes.fake_issuer import Issuer
+from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change
+from tests.support.scenes.gate import START, gates
+
+SECTION = {"acts_for": "lab", "name": "ci", "issuer": "github", "source": "github", "login": "127.0.0.1:1"}
+
+
+@pytest.fixture(scope="module")
+def committee(tmp_path_factory):
+    with gates(tmp_path_factory.mktemp("committee")) as (made, _):
+        let_ledger_decide(made)
+        yield made
+
+
+def test_the_coordinator_cannot_name_another_identity_as_the_team(committee):
+    real = committee.owner.identity.public
+
+    def told(identity):
+        async def unary(method, request):
+            statement = OwnerStatement("demo", request.nonce, "alice", real.fingerprint)
+            signed = {name: statement.sign(node.keystore.identity()) for name, node in committee.nodes.items()}
+            return as_claimed(sealing_pb2.FindOwnerResponse(statements=signed, team=identity.to_bytes()))
+
+        connection = SimpleNamespace(unary=unary, sealing=SimpleNamespace(FindOwner=None))
+        return asyncio.run(team_identity(connection, committee.roster, "alice"))
+
+    assert told(real) == real
+    refused(Reason.UNKNOWN_OWNER, told, Identity.generate().public)
+
+
+def test_jobs_of_former_members_are_real_and_those_of_invented_delegates_are_not(committee):
+    team, bob, stranger = committee.owner.identity, Identity.generate().public, Identity.generate().public
+    listed = Delegation(
+        name="bob", actions=("submit",), not_after=START, nonce=secrets.token_hex(16), fingerprint=bob.fingerprint
+    )
+    for delegations in ((listed,), ()):
+        value = Delegations(owner="alice", identity=team.public, delegations=delegations)
+        enter(committee, owners_change(committee, team, value))
+
+    async def read(topics):
+        return SimpleNamespace(statements=ask(committee, topics))
+
+    signers = None, Delegate("bob", bob), Delegate("bob", stranger), Delegate("bob", stranger, "github")
+    jobs, known = [committee.manifest(options=JobOptions(delegate=each)) for each in signers], KnownDelegates()
+    asyncio.run(known.learn(SimpleNamespace(read=read), jobs, team.public))
+    assert [known.is_real(each, team.public) for each in jobs] == [True, True, False, False]
+
+
+def settings(base, **changes):
+    return WorkloadSettings.read(Fields(SECTION | changes, "workload"), base)
+
+
+@pytest.mark.parametrize("change", [{"source": "auto"}, {"socket": "unix:///a"}, {"acts_for": "Lab"}, {"token": "a"}])
+def test_a_workloads_settings_are_checked(tmp_path, change):
+    refused(Reason.MALFORMED, lambda: settings(tmp_path, **change))
+
+
+def test_a_source_that_is_not_set_up_is_named_before_anything_is_sent(tmp_path, monkeypatch):
+    monkeypatch.setattr("keyquorum.cluster.workloads.sources.request", None)
+    for name in ("ACTIONS_ID_TOKEN_REQUEST_URL", "SPIFFE_ENDPOINT_SOCKET", "KUBERNETES_SERVICE_HOST"):
+        monkeypatch.delenv(name, raising=False)
+    pod = settings(tmp_path, source="kubernetes", folder=".")
+    refused(Reason.NOT_FOUND, fetch_token, pod, "a")
+    (tmp_path / "token").write_text(Issuer().token("a", 0))
+    assert "service account" in refused(Reason.TOKEN, fetch_token, pod, "a").message
+    (tmp_path / "token").write_text(Issuer().token("a", 0, sub="system:serviceaccount:shop:billing"))
+    for each in (pod, settings(tmp_path), settings(tmp_path, source="spiffe")):
+        assert "is not set" in refused(Reason.TOKEN, fetch_token, each, "a").message
+    (tmp_path / "ca.crt").write_text("")
+    refused(Reason.CHAIN, fetch_token, replace(pod, server="https://127.0.0.1:1"), "a")
+    monkeypatch.setenv("ACTIONS_ID_TOKEN_REQUEST_URL", "http://tokens.invalid/")
+    monkeypatch.setenv("ACTIONS_ID_TOKEN_REQUEST_TOKEN", "dummy")
+    assert "https://" in refused(Reason.TOKEN, fetch_token, settings(tmp_path), "a").message
+
+
+def test_an_issuers_keys_come_from_the_file_that_it_publishes(tmp_path):
+    entry = Issuer().entry()
+    (tmp_path / "github.jwks").write_text(json.dumps({"keys": entry["keys"], "spiffe_sequence": 7}))
+    assert _issuer("github", entry | {"keys": "github.jwks"}, tmp_path) == _issuer("github", entry, tmp_path) == entry
+    refused(Reason.NOT_FOUND, _issuer, "github", entry | {"keys": "other.jwks"}, tmp_path)
+
+
+def test_the_calls_of_delegates_exist():
+    files = DESCRIPTOR, *(each.DESCRIPTOR for each in (changes_pb2, data_notices_pb2, data_store_pb2, sealing_pb2))
+    services = [service for file in files for service in file.services_by_name.values()]
+    assert _NEEDS.keys() <= {f"{service.name}/{method.name}" for service in services for method in service.methods}
