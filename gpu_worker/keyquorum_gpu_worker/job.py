@@ -39,7 +39,7 @@ from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
 from keyquorum_gpu_worker.coordinator.transfer import patient, upload
 from keyquorum_gpu_worker.job_end import LAPSED, NOT_RUN, Ending, JobEnd
 from keyquorum_gpu_worker.keys import JobKeys
-from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, keep
+from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, keep, with_lasting_cause
 from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -223,7 +223,10 @@ class _Work:
 
         async def renew() -> QuorumLease:
             roster = around.roster if around.newest_roster is None else await around.newest_roster()
-            again, grant = await self._obtain_key(documents, keys, roster)
+            try:
+                again, grant = await self._obtain_key(documents, keys, roster)
+            except KeyquorumError as error:
+                raise with_lasting_cause(error, documents.quorum) from None
             if not hmac.compare_digest(
                 again.key.key_check, key.key_check
             ):  # the opening's key check already ensures this

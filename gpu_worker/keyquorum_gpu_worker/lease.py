@@ -18,10 +18,11 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
-from keyquorum_core.release.protocol import LeaseTerms
+from keyquorum_core.quorum import Quorum
+from keyquorum_core.release.protocol import NOT_ACCEPTED, LeaseTerms
 from keyquorum_core.times import duration
 
-__all__ = ["JobLease", "QuorumLease", "Stop", "boottime", "keep"]
+__all__ = ["JobLease", "QuorumLease", "Stop", "boottime", "keep", "with_lasting_cause"]
 
 _LOOK_SECONDS: Final = 0.25
 """How often to check the clock. The event loop's own timers do not count the time of a suspension."""
@@ -162,6 +163,19 @@ async def keep(
             await asyncio.wait([trying])
     assert lease.why is not None  # noqa: S101 - over, so there is a reason
     return lease.why
+
+
+def with_lasting_cause(error: KeyquorumError, quorum: Quorum) -> KeyquorumError:
+    """A refusal that ends the lease, if so many custodians no longer accept this machine that the rest are no quorum.
+
+    The coordinator reports that as ``NO_QUORUM``, with each custodian's reason. Any other error is returned as it is.
+    """
+    codes = {name: error.details.get(name, "").partition(":")[0] for name in quorum.ids}
+    against = {name: code for name, code in codes.items() if code in NOT_ACCEPTED}
+    if error.reason is not Reason.NO_QUORUM or not against or quorum.is_qualified(codes.keys() - against.keys()):
+        return error
+    step = "Upgrade this machine, or ask the operators to accept it again. Another worker can run the job."
+    return RefusedError(Reason(against[min(against)]), error.message, next_step=step, details=error.details)
 
 
 def _refused(error: KeyquorumError) -> RefusedError:

@@ -427,6 +427,10 @@ def open_roster(
             "the roster is not yet valid" if early else "the roster has expired",
             expected=f"a time {between(roster.issued_at, roster.expires_at)}",
             actual=moment(now),
-            next_step="Compare the clocks." if early else "Ask the operators for a newer roster.",
+            next_step="Compare the clocks."
+            if early
+            else "Get the newer roster from an operator, and install it or run `keyquorum roster follow`. If there is"
+            " none, an operator signs it: `keyquorum roster change ROSTER --operator-key KEY --out NEXT`"
+            ' (docs/certificates.md, "After a long pause").',
         )
     return roster

@@ -38,6 +38,7 @@ from keyquorum_core.times import between, duration, moment
 
 __all__ = [
     "LEAF_TYPE",
+    "NOT_ACCEPTED",
     "NO_LEASE",
     "WINDOW_LIFETIME",
     "WINDOW_SECONDS",
@@ -66,6 +67,10 @@ __all__ = [
 
 WINDOW_TYPE: Final = "application/vnd.keyquorum.window.v1+json"
 LEAF_TYPE: Final = "release.intent"
+NOT_ACCEPTED: Final = frozenset(
+    {Reason.MEASUREMENT, Reason.TCB, Reason.VMPL, Reason.PLATFORM, Reason.CHIP_ID, Reason.PROVENANCE}
+)
+"""The reasons that an unchanged machine gets when a grace period ends, or when operators accept less."""
 WINDOW_SECONDS: Final = 30
 WINDOW_LIFETIME: Final = 2 * WINDOW_SECONDS
 """Answer key and nonce of a window stay valid during the next window, for requests that are under way at its end."""

@@ -30,7 +30,7 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.release.presentation import check_presentation
-from keyquorum_core.release.protocol import WINDOW_LIFETIME
+from keyquorum_core.release.protocol import NOT_ACCEPTED, WINDOW_LIFETIME
 from keyquorum_core.revocations import Revocations, names_of_worker
 from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.store import Keystore
@@ -56,10 +56,6 @@ SUSPECT: Final = frozenset(
 """Reasons for refusing genuine evidence that show a changed machine. Delays cause ``STALE`` and ``EXPIRED`` for good
 evidence, so they are not included. Nor are ``SIGNATURE``, ``CHAIN``, ``ROOT_NOT_PINNED`` and ``MALFORMED``: such
 evidence was not signed by hardware and says nothing about any machine."""
-_ACCEPTANCE: Final = frozenset(
-    {Reason.MEASUREMENT, Reason.TCB, Reason.VMPL, Reason.PLATFORM, Reason.CHIP_ID, Reason.PROVENANCE}
-)
-"""Those of them that an unchanged machine gets when a grace period ends, or when operators accept less."""
 _KEPT_SECONDS: Final = 86400
 _SWEEP_SECONDS: Final = 60
 _KEPT_LEASES: Final = 1024
@@ -165,7 +161,7 @@ class Leases:
             if held is None or error.reason not in SUSPECT:
                 raise
             # The machine may be unchanged, and only no longer accepted. Its lease still ends.
-            if appraisal is None and error.reason in _ACCEPTANCE and self._appraisals.rules_changed(held[1], now):
+            if appraisal is None and error.reason in NOT_ACCEPTED and self._appraisals.rules_changed(held[1], now):
                 raise
             if _presents(held[1], presentation, job_id, digest, error):
                 self._suspect(*held, error, document, now)

@@ -12,8 +12,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.protocol import LeaseTerms
-from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, boottime, keep
+from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, boottime, keep, with_lasting_cause
 
 TERMS = LeaseTerms(60, 20)
 
@@ -172,3 +173,17 @@ async def test_a_renewal_that_hangs_does_not_outlive_the_lease() -> None:
         why = await keep(lease, hang, lambda event, values: None, clock=clock, look=0.001)
     assert why.reason is Reason.LEASE
     assert cancelled.is_set()
+
+
+@pytest.mark.parametrize(
+    ("said", "reason"),
+    [
+        (("MEASUREMENT: its grace period has ended", "TCB: too low", "no answer"), Reason.MEASUREMENT),
+        (("MEASUREMENT: its grace period has ended", "STALE: too old", "no answer"), Reason.NO_QUORUM),
+        (("no answer", "no answer", "no answer"), Reason.NO_QUORUM),
+    ],
+)
+def test_a_machine_that_no_quorum_accepts_any_more_does_not_wait_for_one(said, reason):
+    quorum = Quorum({"at_least": 2}, [Custodian(name, "CH") for name in ("a-1", "b-1", "c-1")])
+    error = KeyquorumError(Reason.NO_QUORUM, "no quorum", details=dict(zip(quorum.ids, said, strict=True)))
+    assert with_lasting_cause(error, quorum).reason is reason

@@ -106,7 +106,12 @@ def change(
         read_bytes(path, "coordinator's certificate").decode("ascii", "replace") for path in coordinator_cert or ()
     ]
     cards: list[bytes] = []
-    if certificates:
+    if certificates and known.expires_at <= now:
+        output.note(
+            "warning: this roster has ended, so its nodes cannot be asked, and the next one keeps their certificates."
+            " If these end soon too, repeat the command when the cluster runs again."
+        )
+    elif certificates:
         with output.client_of(profile, passphrase_file) as client:
             offers = client.certificate_offers()
         cards += offers.cards
