@@ -24,7 +24,7 @@ OTHERS = ("ch-1", "ch-2", "is-1", "jp-1")
 
 @pytest.fixture(scope="module")
 def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operated]:
-    with operated(tmp_path_factory.mktemp("renewed") / "local") as found:
+    with operated(tmp_path_factory.mktemp("renewed") / "local", without_port={VICTIM}) as found:
         yield found
 
 

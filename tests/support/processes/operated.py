@@ -129,8 +129,8 @@ def _answer(command: list[str], status: int, **further: str) -> Json:
 
 
 @contextmanager
-def operated(root: Path) -> Iterator[Operated]:
-    layout = lay_out(root)
+def operated(root: Path, **committee: object) -> Iterator[Operated]:
+    layout = lay_out(root, **committee)
     _second_operator(layout)
     with Cluster(layout, spawn=forked.Popen) as cluster:
         yield Operated(layout, cluster)
