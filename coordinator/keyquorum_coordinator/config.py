@@ -309,7 +309,7 @@ def render_config(config: CoordinatorConfig) -> str:
         f'ledger_tiles = "{config.ledger_tiles}"\n'
         f"worker_timeout = {config.worker_timeout}\n"
         f"max_open_jobs_per_owner = {config.max_open_jobs_per_owner}\n"
-    )
+    ) + (f'workloads_listen = "{config.workloads_listen}"\n' if config.workloads_listen else "")
 
 
 def load_trust(config: CoordinatorConfig, now: int, clock: Callable[[], float] = time.time) -> Trust:

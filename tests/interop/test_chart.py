@@ -30,7 +30,12 @@ COMMON = {
 }
 VALUES = {
     "coordinator": {
-        "coordinator": {"replicas": 2, "database": "postgresql+psycopg://kq@db/kq", "databaseSecret": "db"},
+        "coordinator": {
+            "replicas": 2,
+            "database": "postgresql+psycopg://kq@db/kq",
+            "databaseSecret": "db",
+            "workloads": True,
+        },
         "storage": {"existingClaim": "shared"},
     },
     "custodian": {"custodian": {"sealing": "pkcs11", "token": "vault", "module": "/opt/vendor/a.so", "backup": BACKUP}},

@@ -41,6 +41,7 @@ def start(
     board_listen: Annotated[str, typer.Option(help="host:port for the link. Default: port 7444.")] = "",
     ledger_listen: Annotated[str, typer.Option(help="host:port for readers of the ledger. Default: port 7480.")] = "",
     metrics_listen: Annotated[str, typer.Option(help="host:port for Prometheus metrics. Empty: no metrics.")] = "",
+    workloads_listen: Annotated[str, typer.Option(help="host:port where workloads log in. Empty: none can.")] = "",
     database: Annotated[
         str,
         typer.Option(help="postgresql+psycopg://USER@HOST/NAME for jobs and ledger; see PGPASSWORD. Default: SQLite."),
@@ -73,7 +74,7 @@ def start(
         if not (directory / CONFIG_NAME).exists():
             ledger = ledger_listen or f"{host}:7480"
             new = CoordinatorConfig(directory.absolute(), "main", cluster, listen, metrics_listen, ledger_listen=ledger)
-            initialise(replace(new, **places), now=int(time.time()))
+            initialise(replace(new, workloads_listen=workloads_listen, **places), now=int(time.time()))
         config, memory = load_config(directory), JoiningStore(directory)
         check_same(directory, config.cluster, cluster)
         for name, place in places.items():

@@ -15,6 +15,7 @@ coordinator:
   database: "" # fixed: postgresql+psycopg://USER@HOST/NAME; empty for SQLite
   databaseSecret: "" # an existing Secret with the key "password"
   store: "" # fixed: an object store, such as s3://BUCKET/PREFIX; empty for the volume
+  workloads: false # fixed: true opens port 7445, where workloads log in
 custodian:
   id: "" # fixed
   jurisdiction: "" # fixed
