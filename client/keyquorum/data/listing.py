@@ -340,11 +340,13 @@ def _for_other_name(before: _Value, empty: _Value, reading: Reading) -> _Value:
     """An heir has one topic for each name of a data set or service, whichever owner's name it acts under."""
     if isinstance(before, DataSetValue):
         in_use = bool(before.digest)
+    elif not isinstance(before, ServiceValue):
+        in_use = True
     else:
         until = int(reading.statements.newest(withdrawn(before.identity, before.name)).means or 0)
         in_use = any(each.issued_at > until for each in before.services)
     if in_use:
-        message = f"you already use the name {before.name} as {before.owner}"
+        message = f"you already use the name {before.topic.name} as {before.owner}"
         raise StateError(Reason.EXISTS, message, next_step="Choose another name.")
     return empty
 

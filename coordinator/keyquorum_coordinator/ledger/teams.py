@@ -27,7 +27,8 @@ from keyquorum_core.workloads import ISSUERS, Issuers
 __all__ = ["Teams"]
 
 _FRESH_SECONDS: Final = 10.0
-"""A change that another coordinator entered takes this long to count here. Custodians apply it at once."""
+_OLDEST_SECONDS: Final = 30.0
+"""A change that another coordinator entered takes at most this long to count here. Custodians apply it at once."""
 _DOUBTED_SECONDS: Final = 1.0
 _RECENT: Final = 16
 _T = TypeVar("_T")
@@ -38,22 +39,36 @@ class _Stated(Generic[_T]):
 
     def __init__(self, ask: Callable[[], Awaitable[_T]]) -> None:
         self._ask = ask
-        self._asking = asyncio.Lock()
+        self._asking: asyncio.Task[_T] | None = None
         self._known: tuple[_T, float] | None = None
 
-    async def get(self, seconds: float) -> _T:
-        if self._known is not None and time.monotonic() - self._known[1] < seconds:
-            return self._known[0]
-        async with self._asking:
-            if self._known is None or time.monotonic() - self._known[1] >= seconds:
-                try:
-                    value = await self._ask()
-                except KeyquorumError as error:
-                    if error.reason is not Reason.NO_QUORUM or self._known is None:
-                        raise
-                    value = self._known[0]
-                self._known = value, time.monotonic()
-            return self._known[0]
+    async def get(self, *, doubted: bool) -> _T:
+        """Calls in use do not wait for a newer answer, because one silent custodian makes that slow."""
+        if self._known is None:
+            return await asyncio.shield(self._renewal())
+        value, age = self._known[0], time.monotonic() - self._known[1]
+        if age >= (_DOUBTED_SECONDS if doubted else _OLDEST_SECONDS):
+            return await asyncio.shield(self._renewal())
+        if age >= _FRESH_SECONDS:
+            self._renewal()
+        return value
+
+    def _renewal(self) -> asyncio.Task[_T]:
+        if self._asking is None or self._asking.done():
+            self._asking = asyncio.create_task(self._renew())
+            # A caller that waits gets the error. Without one, the next call asks again.
+            self._asking.add_done_callback(lambda done: done.cancelled() or done.exception())
+        return self._asking
+
+    async def _renew(self) -> _T:
+        try:
+            value = await self._ask()
+        except KeyquorumError as error:
+            if error.reason is not Reason.NO_QUORUM or self._known is None:
+                raise
+            value = self._known[0]
+        self._known = value, time.monotonic()
+        return value
 
 
 class Teams:
@@ -74,10 +89,10 @@ class Teams:
         stated = self._lists.use(owner)
         if stated is None:
             stated = self._lists[owner] = _Stated(lambda: self._ask_list(owner))
-        return await stated.get(_DOUBTED_SECONDS if doubted else _FRESH_SECONDS)
+        return await stated.get(doubted=doubted)
 
     async def issuers(self, *, doubted: bool = False) -> Issuers:
-        return await self._issuers.get(_DOUBTED_SECONDS if doubted else _FRESH_SECONDS)
+        return await self._issuers.get(doubted=doubted)
 
     async def is_of_member(self, header: DataSetHeader) -> bool:
         """Whether the header's signer was ever allowed to store its owner's data."""

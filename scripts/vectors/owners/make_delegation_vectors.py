@@ -102,7 +102,7 @@ def _signed() -> list[Vector]:
         delegate=Delegate("bob", BOB.public),
     )
     known = {"context": request.context().hex(), "delegate_sha256": delegate_sha256(request)}
-    cases = (
+    cases: tuple[tuple[str, str, str, bytes, dict[str, str]], ...] = (
         ("a member's request", "request", "ok", request.sign(BOB), known),
         ("signed by the team, not the delegate", "request", "SIGNATURE", request.sign(LAB), {}),
         ("another team", "request", "UNKNOWN_OWNER", replace(request, owner_identity=BOB.public).sign(BOB), {}),

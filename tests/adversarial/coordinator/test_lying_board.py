@@ -33,6 +33,7 @@ from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.rpc.guard import Peer
 from keyquorum_runtime.tls.certificates import new_request
 from tests.support.board import PASSPHRASE, Scene
+from tests.support.fakes.fake_issuer import Issuer
 
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
 MEMBERS = {"per": "operator", "alice": "owner", "gpu-1": "worker"} | dict.fromkeys(
@@ -293,6 +294,14 @@ def test_a_file_is_signed_like_an_item_and_travels_over_the_board(founded):
     (item,) = json.loads(founded.client("per", "sign", file, "--yes", "--json"))["items"]
     assert (item["digest"], item["state"], item["signed_by"]) == (document.digest, "complete", ["olga", "per"])
     assert founded.inbox("olga").item(document.digest).state == "complete"
+
+
+def test_issuers_in_the_file_reach_the_custodians(founded):
+    entry = Issuer().entry()
+    (founded.root / "github.jwks").write_text(json.dumps({"keys": entry["keys"]}))
+    founded.agree(issuers={"github": entry | {"keys": "github.jwks"}})
+    founded.deliver("ch-1")
+    assert Document.peek((founded.root / "ch-1/bulletins/issuers.json").read_bytes()).body == {"github": entry}
 
 
 def test_postponing_and_refusing(founded):

@@ -1,13 +1,16 @@
 """Real custodians judge members and workloads of the hospital's team, and everyone who poses as one."""
 
 import hashlib
+import re
 import secrets
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
 from keyquorum.data.key_requests import make_request
 from keyquorum.data.sealed.sealing import describe
+from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant, Notice, Withdrawal
 from keyquorum_core.changes.rules import name_of
@@ -22,14 +25,18 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
+from keyquorum_core.offline.policy.controls import read_controls
+from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.key_request import delegate_sha256, peek_request, sign_key_request
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.workloads import audience, custodian_audience, sealing_info
 from keyquorum_custodian.release.gate import ReleaseRequest
+from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
-from tests.support.custodian import THREE
+from tests.support import policies
+from tests.support.custodian import THREE, save_keys
 from tests.support.data_sets import SECRET
 from tests.support.data_sets import Scene as DataScene
 from tests.support.fakes.fake_issuer import SUBJECT, Issuer
@@ -130,6 +137,10 @@ class Team(DataScene):
     def serves(self, request):
         assert self.node.gate.release(request).custodian == "ch-1"
 
+    def decide_by(self, cedar):
+        engine = policies.engine(cedar)
+        self.node.gate._policy._documents.engine = lambda: engine
+
     def takes(self, signer, value):
         content = owners_change(self.committee, signer, value)
         enter(self.committee, content)
@@ -225,6 +236,38 @@ def test_the_ledger_and_the_policy_see_who_acted(team):
     for keys, seen in ((team.alice, ("alice", "")), (team.workload(), ("ci", "github")), (team.hospital, ("", ""))):
         facts = JobFacts.of(peek_request(team.asks(keys).manifest).document).entity.attrs
         assert (facts["owner"], facts["delegate"], facts["delegate_issuer"]) == ("hospital", *seen)
+
+
+def test_the_manuals_policy_keeps_workloads_out_and_lets_members_in(own):
+    manual = (Path(__file__).parents[3] / "docs/teams.md").read_text()
+    forbid = re.search(r"```cedar\n(.*?)```", manual, re.DOTALL)[1]
+    own.decide_by(f'@id("all") permit (principal, action, resource);\n{forbid}')
+    own.delegate(own.person(), own.ci("decrypt"))
+    own.serves(own.asks(own.alice, classification="payroll"))
+    own.serves(own.asks(own.workload()))
+    own.refuses(own.asks(own.workload(), classification="payroll"), "POLICY", "policy")
+
+
+def test_neither_a_member_nor_its_team_approves_the_members_request(own, tmp_path):
+    people = {
+        "alice": own.alice.identity,
+        "hospital": own.hospital.identity,
+        "bob": save_keys(tmp_path, "bob", "owner").identity,
+    }
+    add_owner(own.committee.directory("ch-1") / "owners", (tmp_path / "bob.pub.json").read_bytes())
+    row = {"description": "x", "approvals": {"of": sorted(people), "count": 1}}
+    controls = read_controls({"name": "n", "title": "t", "classifications": {"internal": row}})
+    own.decide_by("\n".join(compile_controls(controls).values()))
+    own.delegate(own.person())
+    scope = Asker("hospital", "alice", own.alice.identity.public).for_period("key-1", "internal")
+    for name, identity in people.items():
+        own.refuses(own.asks(own.alice), "APPROVAL", "policy")
+        approval = Approval(
+            owner=name, identity=identity.public, request=scope, scope=scope, reason="audit", not_after=NOW + 50
+        )
+        assert own.takes(identity, approval)
+    own.serves(own.asks(own.alice))
+    own.refuses(own.asks(own.hospital), "APPROVAL", "policy")
 
 
 # -- limits ------------------------------------------------------------------------------------------------------------

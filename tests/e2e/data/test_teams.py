@@ -19,6 +19,7 @@ from tests.support.ceremonies import refused
 from tests.support.cluster import KEY, eventually
 from tests.support.custodian import PASSPHRASE
 from tests.support.fakes.fake_issuer import Issuer
+from tests.support.processes.gateway import Gateway, allow, b64
 from tests.support.processes.teams import github_actions, team_cluster
 
 RESEARCH = {"classification": "research"}
@@ -263,6 +264,16 @@ def test_tokens_with_fixed_audiences_are_sealed_to_each_custodian(team, issuer, 
     (tmp_path / f"custodian-{team.roster.custodians[0].id}").write_text(shared)
     with keyquorum.connect(profile) as workload:
         assert "another audience" in refused(Reason.TOKEN, workload.keys).message
+
+
+def test_a_gateway_serves_as_a_workload_without_a_key_file(team, ci, tmp_path):
+    team.client.team_add("ci", actions=["encrypt", "decrypt"], names="app", **REPOSITORY)
+    token = allow(tmp_path / "gateway.toml", "shop", "app", key=KEY)
+    with Gateway(team.running, tmp_path / "gateway.toml", profile=ci) as gateway:
+        secret = gateway.data(token, "encrypt/app", plaintext=b64(b"password"))["ciphertext"]
+        assert gateway.data(token, "decrypt/app", ciphertext=secret)["plaintext"] == b64(b"password")
+        team.client.team_remove("ci")
+        assert gateway.call(token, "decrypt/app", ciphertext=secret).status_code == 403
 
 
 def test_commands(team, runner, tmp_path):
