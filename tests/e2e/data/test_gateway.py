@@ -18,7 +18,9 @@ from keyquorum.gateway.callers import remove_caller
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as pb
 from keyquorum_protos.v1.kubernetes_kms_pb2_grpc import KeyManagementServiceStub
 from tests.support.cluster import deciding, eventually, operator_of
+from tests.support.custodian import PASSPHRASE
 from tests.support.processes.gateway import Gateway, allow, b64, command, key_service
+from tests.support.processes.two_owners import add_hospital
 
 SECRET = b"a secret of the application 4711"
 PLAIN = b64(SECRET)
@@ -253,6 +255,26 @@ def test_a_refusal_is_403_and_ends_reuse_only_when_its_time_is_over(scene):
         refused(scene.gateway.call(scene.token, "encrypt/app", batch_input=[{"plaintext": ""}] * 2), 403, "POLICY")
         assert plaintext_of(decrypt(scene, made["fast"], "fast")) == PLAIN
     eventually(lambda: decrypt(scene, made["app"]).status_code == 200, "the custodians read their policy")
+
+
+def test_a_removed_delegate_loses_its_gateway_and_the_team_keeps_the_ciphertexts(scene, tmp_path):
+    layout = scene.running.layout
+    profile = add_hospital(layout)
+    profile.write_text(f'{profile.read_text()}acts_for = "alice"\n')
+    (tmp_path / "passphrase").write_text(PASSPHRASE)
+    options = f"--profile={profile}", f"--passphrase-file={tmp_path}/passphrase"
+    with scene.running.connect() as team:
+        team.team_add("hospital", until="1h", actions=["encrypt", "decrypt"])
+        with own_gateway(scene, tmp_path, *options, reuse="2s") as gateway:
+            assert gateway.probe("/readyz").text == "ok\n"
+            assert gateway.data(scene.token, "keys/app", "GET")["latest_version"] == 1
+            assert plaintext_of(decrypt(scene, encrypt(scene), gateway=gateway)) == PLAIN
+            ciphertext = encrypt(scene, gateway=gateway)
+            team.team_remove("hospital")
+            eventually(lambda: decrypt(scene, ciphertext, gateway=gateway).status_code != 200, "the reused key ends")
+            refused(decrypt(scene, ciphertext, gateway=gateway), 403, "DELEGATION")
+            refused(gateway.call(scene.token, "encrypt/app", plaintext=""), 403, "DELEGATION")
+    assert plaintext_of(decrypt(scene, ciphertext)) == PLAIN
 
 
 def test_two_gateways_share_a_key_and_a_kill_loses_no_ciphertext(scene, tmp_path):
