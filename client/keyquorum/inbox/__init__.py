@@ -1,9 +1,10 @@
 """An operator's inbox, for programs (docs/inbox.md)."""
 
 from keyquorum.admin.inbox import Inbox, Item
+from keyquorum.admin.inbox.consequences import Consequence
 from keyquorum.admin.inbox.items import OperatorView
 from keyquorum_core.changes.agreement import Confirmation
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import Bulletin
 
-__all__ = ["Bulletin", "Confirmation", "Document", "Inbox", "Item", "OperatorView"]
+__all__ = ["Bulletin", "Confirmation", "Consequence", "Document", "Inbox", "Item", "OperatorView"]

@@ -16,9 +16,10 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["Confirmation", "Outcome", "Stated", "Statements"]
+__all__ = ["HELD_BACK", "Confirmation", "Outcome", "Stated", "Statements"]
 
 T = TypeVar("T", bound=Hashable)
+HELD_BACK = "the change waits for its admin"
 
 
 class Outcome(StrEnum):
@@ -211,7 +212,7 @@ def _why_not(statement: Statement, digest: str, *, restricts: bool) -> str:
     if not restricts and digest not in statement.decided:
         return "it waits until the change is decided"
     if digest in statement.held_back:
-        return "the change waits for its admin"
+        return HELD_BACK
     return ""
 
 

@@ -158,7 +158,7 @@ class Decisions:
         # The coordinator could only claim that a custodian is lost. This custodian's admin can find out.
         must_ask = ask and self._me in custodians and (left_behind or not before.could_decide(custodians))
         if must_ask and not self._approved(before):  # check
-            self._waits = f"custodians have left, so you must approve request {self._requests.open}"
+            self._waits = f"custodians have left, so run: keyquorum-custodian approve {self._requests.open} --dir DIR"
             return False
         # One of them may be the only one that knows of a decision.
         if not custodians <= cosigned:  # check

@@ -2,10 +2,14 @@
 
 - ``joining``: makes the keys and the profile of an owner or operator, and keeps its roster current
 - ``custodians``: which changes are in force, by the custodians' statements
+- ``holdings``: the keys, data, grants, services and jobs that exist
+- ``rules``: the operators' documents as one value, before or after a change
+- ``consequences``: what a change would do to the holdings
 - ``items``: the items in the inbox
 - ``decisions``: lists, signs, refuses and postpones
 - ``declaration``: reads ``cluster.yaml``
 - ``planning``: the documents that make the cluster match ``cluster.yaml``
+- ``completion``: what must follow the signatures, such as the renewal of keys
 """
 
 from keyquorum.admin.inbox.decisions import Inbox

@@ -12,13 +12,13 @@ from typing import Final, TypeVar
 from keyquorum.admin.operators.bulletins import KINDS
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.profile import load_profile
+from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import MEMBERS, Document
 
-__all__ = ["newest_changes", "outcomes"]
+__all__ = ["as_operator", "newest_changes", "outcomes"]
 
 T = TypeVar("T")
 _TOPICS: Final = (*map(Topic, KINDS), Topic(MEMBERS), Topic("policy", "coordinator"))
@@ -68,6 +68,10 @@ def outcomes(
 
 
 def _ask(path: Path, question: Callable[[Changes], Awaitable[T]]) -> T:
+    return as_operator(path, lambda connection, profile: question(Changes(connection, profile)))
+
+
+def as_operator(path: Path, work: Callable[[Connection, Profile], Awaitable[T]]) -> T:
     """Runs in a thread of its own, because the caller's thread may have an event loop."""
 
     async def run() -> T:
@@ -75,7 +79,7 @@ def _ask(path: Path, question: Callable[[Changes], Awaitable[T]]) -> T:
         # An inbox must also work while only the board is open, so it does not wait for the coordinator.
         connection = Connection(profile, profile.principal("operator").tls, patience=0)
         try:
-            return await question(Changes(connection, profile))
+            return await work(connection, profile)
         finally:
             await connection.close()
 

@@ -7,18 +7,23 @@ import threading
 import time
 from collections.abc import Iterable
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Self
 
-from keyquorum.admin.inbox.custodians import newest_changes, outcomes
+from keyquorum.admin.inbox.consequences import Consequence, consequences
+from keyquorum.admin.inbox.custodians import as_operator, newest_changes, outcomes
+from keyquorum.admin.inbox.holdings import Holdings, collect
 from keyquorum.admin.inbox.items import REQUEST, Item, OperatorView, State
 from keyquorum.admin.inbox.joining import key_file, update_profile
+from keyquorum.admin.inbox.rules import SLOTS, Rules
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.files.profiles import find_profile
 from keyquorum_core.changes.agreement import Confirmation
+from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, peek_payload, peek_type, sign
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, ROSTER, Document, read_refusal
 from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.sponsor import sponsor_words
@@ -32,6 +37,7 @@ __all__ = ["Inbox"]
 _DAY: Final = 86400
 _MAX_SKIP: Final = 1000
 _ASK_AGAIN_SECONDS: Final = 5
+_COLLECT_AGAIN_SECONDS: Final = 30
 
 
 class Inbox:
@@ -48,7 +54,8 @@ class Inbox:
         if self.request.role != "operator":
             raise StateError(Reason.ROLE, "only operators have an inbox", actual=str(self.request))
         self._passphrase = passphrase
-        self._identity: Identity | None = None
+        self._keys: LoadedKeys | None = None
+        self._held: tuple[float, Holdings] | None = None
         self._lock = threading.RLock()
         self._asked: tuple[frozenset[str], float] | None = None
         self._in_ledger: dict[str, Document] | None = None
@@ -62,7 +69,7 @@ class Inbox:
 
     def close(self) -> None:
         """Forgets the unlocked key."""
-        self._identity = None
+        self._keys = None
 
     @property
     def words(self) -> str:
@@ -72,11 +79,41 @@ class Inbox:
 
     def items(self, everything: bool = False) -> list[Item]:
         """The items that wait for this operator, or ``everything`` that is proposed or in force."""
-        return [each for each in self.view().items() if everything or each.state == "waiting"]
+        view = self.view()
+        return [self._judged(view, each) for each in view.items() if everything or each.state == "waiting"]
 
     def item(self, digest: str) -> Item:
         """The item with this digest. Raises ``NOT_FOUND``."""
-        return self._find(digest)[1]
+        return self._judged(*self._find(digest))
+
+    def consequences(self, documents: Iterable[Document], view: OperatorView | None = None) -> tuple[Consequence, ...]:
+        """What these documents together would do to the keys, data, grants, services and jobs that exist now."""
+        view = view or self.view()
+        before = Rules({slot: each for slot in SLOTS if (each := view.base(slot))}, int(time.time()))
+        after = before.after(documents)
+        if ROSTER not in before.documents or not before.could_differ(after):
+            return ()
+        owners = view.register.admitted("owner", members=view.members())
+        fingerprints = {each.name: each.person[1].fingerprint for each in owners}
+        return tuple(consequences(before, after, self.holdings(), fingerprints))
+
+    def holdings(self) -> Holdings:
+        """What exists in the cluster. The answer is kept for half a minute."""
+        with self._lock:
+            if not self.profile.exists():
+                return Holdings(unknown="you have not joined yet")
+            if self._held is None or time.monotonic() > self._held[0] + _COLLECT_AGAIN_SECONDS:
+                try:
+                    held = as_operator(self.profile, collect)
+                except KeyquorumError as error:  # operators must be able to sign while the cluster is down
+                    held = Holdings(unknown=error.message)
+                self._held = time.monotonic(), held
+            return self._held[1]
+
+    def _judged(self, view: OperatorView, item: Item) -> Item:
+        if item.kind == REQUEST or not item.missing or item.state == "superseded":
+            return item
+        return replace(item, consequences=self.consequences([view.documents[item.digest]], view))
 
     def sign(self, digest: str, words: str = "") -> Item:
         """Signs a document, and returns its new state. A request needs its ``words``, and becomes a list of members.
@@ -276,11 +313,15 @@ class Inbox:
         note = self._member.memory.get(f"decision {digest}")
         return "refused" if note == b"refused" else "postponed" if int(note or 0) > time.time() else "waiting"
 
-    def _key(self) -> Identity:
-        if self._identity is None:
+    def unlocked(self) -> LoadedKeys:
+        """This operator's keys. SECRET."""
+        if self._keys is None:
             file = key_file(self.profile, "operator", self.request.name)
-            self._identity = unlock(file, "operator", self.request.name, self._passphrase).identity
-        return self._identity
+            self._keys = unlock(file, "operator", self.request.name, self._passphrase)
+        return self._keys
+
+    def _key(self) -> Identity:
+        return self.unlocked().identity
 
 
 def _check_words(needed: dict[str, str], typed: str) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Final, Literal
 
+from keyquorum.admin.inbox.consequences import Consequence, in_lines
 from keyquorum.admin.operators.lineage import on_its_way
 from keyquorum_core.joining.documents import MEMBERS, REFUSAL, ROSTER, Document, read_members
 from keyquorum_core.joining.pools import is_pool
@@ -39,6 +40,13 @@ class Item:
     """Whether it is a request. To sign it, the operator must type the words that its sender reads out."""
     words_of: tuple[str, ...] = ()
     """The owners whose names this list of members gives to other keys. The operator must type their words."""
+    consequences: tuple[Consequence, ...] = ()
+    """What it would do to the keys, data, grants, services and jobs that exist, if it still needs signatures."""
+
+    @property
+    def effects(self) -> tuple[str, ...]:
+        """:attr:`consequences` as lines for people. A line that begins with ``!`` says that something breaks."""
+        return tuple(in_lines(self.consequences))
 
     def as_dict(self) -> dict[str, object]:
         return asdict(self)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import sys
 import time
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -12,22 +14,30 @@ import typer
 from keyquorum.cli.operators.inbox import ProfileOption, facts_of, inbox_of, outcomes_of, show_changes, show_state
 from keyquorum.cli.operators.roster import warn_of_older_nodes
 from keyquorum.cli.ui import output
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum.cli.ui.durations import duration
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError, printable
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
     from keyquorum.admin.inbox import Inbox
+    from keyquorum.admin.inbox.completion import Completion, KeyStep
+    from keyquorum.admin.inbox.consequences import Consequence
     from keyquorum_core.joining.documents import Document
+    from keyquorum_core.operators.roster import Roster
 
 __all__ = ["apply", "plan"]
 
+_SCRIPT_SECONDS = 60
 _File = Annotated[Path, typer.Argument(help="The cluster's description.")]
 
 
 def plan(file: _File = Path("cluster.yaml"), profile: ProfileOption = "", as_json: output.JsonOption = False) -> None:
-    """Show what `apply` would change. Signs nothing."""
+    """Show what `apply` would change, and what that does to keys, data, grants, services and jobs. Signs nothing."""
     planned = _plan(inbox_of(profile, None), file, as_json)
     if as_json:
-        output.emit({"documents": [{"kind": d.kind, "title": d.title, "changes": changes} for d, changes in planned]})
+        documents = [{"kind": d.kind, "title": d.title, "changes": changes} for d, changes in planned.documents]
+        output.emit({"documents": documents, **planned.facts()})
 
 
 def apply(
@@ -35,55 +45,99 @@ def apply(
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask before you sign.")] = False,
     wait: Annotated[
         bool,
-        typer.Option("--wait", help="Wait until the others have signed, and all custodians serve with the roster."),
+        typer.Option("--wait", help="Wait until the others have signed, all custodians serve, and keys are renewed."),
     ] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Sign although keys, data, grants, services or jobs would be lost.")
+    ] = False,
+    wait_for_keys: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME",
+            help="With --wait: how long to wait for the people who approve the keys' ceremonies, such as 2h. Default:"
+            " no limit in a terminal, otherwise 1m.",
+        ),
+    ] = None,
     profile: ProfileOption = "",
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
-    """Sign the documents that make the cluster match the file, and put them into the operators' inboxes.
+    """Sign the documents that make the cluster match the file, and renew the keys for new custodians.
 
-    You can repeat the command. It does not duplicate documents.
+    The documents go into the operators' inboxes. The command says who must do what. You can repeat it: it continues
+    where the cluster stands, and does not duplicate documents.
     """
+    from keyquorum.admin.inbox.completion import Completion
     from keyquorum_runtime.joining.dialogue import wait_for
 
+    # A script for release 0.2 approves only after this command has ended.
+    patience = duration(wait_for_keys) if wait_for_keys else math.inf if sys.stdin.isatty() else _SCRIPT_SECONDS
     with inbox_of(profile, passphrase_file) as inbox:
-        documents = [document for document, _ in _plan(inbox, file, as_json)]
-        if documents and not yes:
-            if as_json or not sys.stdin.isatty():
-                raise RefusedError(Reason.APPROVAL, "nothing was signed", next_step="Use a terminal, or --yes.")
-            typer.confirm("\nSign these documents?", abort=True, err=True)
+        planned = _plan(inbox, file, as_json)
+        documents = [document for document, _ in planned.documents]
+        if planned.unsigned and not force:
+            _require_harmless(planned.consequences)
+        # Scripts of release 0.2 repeat the command without --yes. It then signs nothing, and orders nothing.
+        asks = not as_json and sys.stdin.isatty()
+        if documents and not (yes or asks):
+            raise RefusedError(Reason.APPROVAL, "nothing was signed", next_step="Use a terminal, or --yes.")
+        if (documents or planned.steps) and asks and not yes:
+            typer.confirm("\nSign these documents?" if documents else "\nOrder these ceremonies?", abort=True, err=True)
         items = [inbox.propose(each) for each in documents]
         outcomes = {} if wait else outcomes_of(inbox, items)
         for item in () if as_json else items:
             show_state(item, outcomes)
+        completion, awaited = Completion(inbox, documents), ""
         if wait:
-            wait_for(lambda: _unsigned(inbox, documents) or _not_serving(inbox) or _undecided(inbox, documents))
-            output.note("All documents are signed, and the coordinator reports that every custodian serves.")
+            wait_for(completion.documents)
+            output.note("All documents are signed, and every custodian serves.")
             items = [inbox.item(each.digest) for each in items]
             outcomes = outcomes_of(inbox, items)
             for item in () if as_json else items:
                 if item.digest in outcomes:
                     show_state(item, outcomes)
+        if planned.steps:
+            awaited = _renew_keys(completion, patience if wait else 0) if yes or asks else "your --yes"
+            again = "Run `keyquorum cluster apply --wait` to continue."
+            output.note(f"NOT FINISHED. Waiting: {awaited}.\n{again}" if awaited else "All keys are renewed.")
         if as_json:
-            output.emit({"items": [facts_of(each, outcomes) for each in items]})
+            output.emit({"items": [facts_of(each, outcomes) for each in items], **planned.facts(), "awaited": awaited})
 
 
-def _plan(inbox: Inbox, file: Path, as_json: bool) -> list[tuple[Document, tuple[str, ...]]]:
+@dataclass(frozen=True, slots=True)
+class _Plan:
+    documents: list[tuple[Document, tuple[str, ...]]]
+    unsigned: bool
+    """Whether this operator has yet to sign one of them."""
+    consequences: tuple[Consequence, ...]
+    steps: list[KeyStep]
+
+    def facts(self) -> dict[str, object]:
+        return {"consequences": [each.as_dict() for each in self.consequences], "then": list(map(str, self.steps))}
+
+
+def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
     from keyquorum.admin.inbox import planning
+    from keyquorum.admin.inbox.completion import key_steps
+    from keyquorum.admin.inbox.consequences import in_lines
 
     view = inbox.view()
-    planned = []
-    for document in planning.plan(file, view, inbox.request, int(time.time())):
-        last = view.register.last(document.slot)
-        planned.append((document, view.changes(document)))
-        if not as_json:
-            show_changes(document.title, "(proposed already)" if document.signers else "", planned[-1][1])
-        if last and document.kind == "roster" and last.roster.quorum_of() != document.roster.quorum_of():
-            output.note("WARNING: existing keys will take no new jobs until `keyquorum key rotate KEY --fresh`.")
-            output.note("WARNING: running services need a quorum of the present custodians until they are made again.")
-        if last and document.kind == "roster":
-            warn_of_older_nodes(last.roster, document.roster, inbox.profile)
+    documents = planning.plan(file, view, inbox.request, int(time.time()))
+    planned, chain = [(each, view.changes(each)) for each in documents], view.register.chain
+    for document, changes in () if as_json else planned:
+        show_changes(document.title, "(proposed already)" if document.signers else "", changes)
+    roster = next((each.roster for each in documents if each.kind == "roster"), None)
+    if roster and chain:
+        warn_of_older_nodes(chain[-1].roster, roster, inbox.profile)
+    found, steps = inbox.consequences(documents, view), []
+    if len(chain) > 1 or (roster and chain):
+        held = inbox.holdings()
+        steps = key_steps(roster or chain[-1].roster, view, held.keys, held.holds)
+    then = [*(_of_admins(chain[-1].roster, roster) if roster and chain else ()), *map(str, steps)]
+    if found and not as_json:
+        show_changes("Consequences", "", tuple(in_lines(found)))
+    if then and not as_json:
+        show_changes("Then", "", tuple(f"  {number}. {printable(each)}." for number, each in enumerate(then, 1)))
     names = [str(each) for each in view.register.requests.values()]
     for name in sorted({each for each in names if names.count(each) > 1}):
         output.note(f"WARNING: several requests have the name {name}. Only one whose words you wrote down is used.")
@@ -91,44 +145,47 @@ def _plan(inbox: Inbox, file: Path, as_json: bool) -> list[tuple[Document, tuple
         output.line(f"The signed documents match {file}.")
     if view.register.roster and view.register.roster.cluster_id and view.in_ledger is None:
         output.note("NOT CONFIRMED: no quorum of custodians answers, so this compares with what the board shows.")
-    return planned
+    unsigned = any(inbox.request.person[1] not in each.signers for each in documents)
+    return _Plan(planned, unsigned, found, steps)
 
 
-def _unsigned(inbox: Inbox, documents: list[Document]) -> str:
-    items = {each.digest: each for each in inbox.items(everything=True)}
-    for document in documents:
-        item = items.get(document.digest)
-        if item is None or item.state == "superseded" or (item.missing and item.refusals):
-            raise RefusedError(
-                Reason.APPROVAL,
-                f"{document.title} was refused, or replaced by another proposal",
-                actual="; ".join(item.refusals) if item else None,
-                next_step="Run `keyquorum sign --all` to see all documents.",
-            )
-    unsigned = any(items[each.digest].missing for each in documents)
-    return "the other operators must run `keyquorum sign`" if unsigned else ""
+def _of_admins(before: Roster, after: Roster) -> Iterator[str]:
+    """What custodians' admins must do before the ledger decides this roster (docs/rosters.md)."""
+    from keyquorum_core.deciding import is_deciding
+
+    keys = {each.id: each.witness_key for each in after.custodians}
+    remaining = [each.id for each in before.custodians if keys.get(each.id) == each.witness_key]
+    if before.cluster_id and not before.independent and not is_deciding(before.quorum_of(), remaining):
+        left = ", ".join(each.id for each in before.custodians if each.id not in remaining)
+        yield f"confirm the departure of {left}. The admins of {', '.join(remaining)} run `keyquorum-custodian approve`"
 
 
-def _undecided(inbox: Inbox, documents: list[Document]) -> str:
-    from keyquorum_core.changes.agreement import Outcome
+def _require_harmless(found: Iterable[Consequence]) -> None:
+    from keyquorum.data.uses import some_of
 
-    outcomes, view = inbox.outcomes(each.digest for each in documents), inbox.view()
-    late = [each for each in documents if each.digest in outcomes and outcomes[each.digest].outcome is Outcome.UNKNOWN]
-    for each in late:
-        if not outcomes[each.digest].applied and view.is_stale(each):
-            raise RefusedError(
-                Reason.ROLLBACK,
-                f"{each.title} has failed: another version came into force first",
-                next_step="Run `keyquorum cluster apply` again.",
-            )
-    return f"the custodians' decision on {', '.join(each.title for each in late)}" if late else ""
+    if broken := [each.label or "what is not known" for each in found if each.breaks]:
+        raise RefusedError(
+            Reason.STATE,
+            f"nothing was signed, because the change would break {some_of(broken)}",
+            next_step="`keyquorum cluster plan` says why. Move or end these things first, or use --force.",
+        )
 
 
-def _not_serving(inbox: Inbox) -> str:
-    from keyquorum.sync import connect
+def _renew_keys(completion: Completion, seconds: float) -> str:
+    """Returns what is still awaited after this time. With 0, it does only what needs no one else."""
+    from keyquorum_runtime.joining.dialogue import wait_for
 
-    with connect(inbox.profile) as client:
-        status, version = client.status(patient=False), client.profile.roster.version
-    late = [each.custodian for each in status.custodians if each.why or each.roster_version != version]
-    late += [] if status.roster_pinned else ["the coordinator"]
-    return f"not serving with this roster yet: {', '.join(late)}" if late else ""
+    end, awaited = time.monotonic() + seconds, ""
+
+    def missing() -> str:
+        nonlocal awaited
+        try:
+            awaited = (not seconds and completion.documents()) or completion.keys()
+        except UnavailableError as error:
+            if error.reason not in (Reason.UNAVAILABLE, Reason.TIMEOUT):
+                raise
+            awaited = error.message
+        return awaited if time.monotonic() < end or completion.has_ordered else ""
+
+    wait_for(missing)
+    return awaited

@@ -181,7 +181,7 @@ def sign(
             return
         for item in items:
             if ask or (not digests and item.state != "complete"):
-                show_changes(item.title, item.digest, item.changes)
+                show_changes(item.title, item.digest, (*item.changes, *item.effects))
             show_state(item, outcomes)
             if ask:
                 _ask(inbox, item)
@@ -246,7 +246,7 @@ def _ask(inbox: Inbox, item: Item) -> None:
 def show_changes(title: str, digest: str, changes: tuple[str, ...]) -> None:
     typer.secho(f"\n{title}  {digest}".rstrip(), bold=True)
     for each in changes:
-        typer.secho(each, fg={"+": "green", "-": "red"}.get(each[0]))
+        typer.secho(each, fg={"+": "green", "-": "red", "!": "red", "~": "yellow"}.get(each[0]))
 
 
 def outcomes_of(inbox: Inbox, items: list[Item], *, wait: bool = True) -> dict[str, Confirmation]:
@@ -267,9 +267,11 @@ def show_state(item: Item, outcomes: dict[str, Confirmation]) -> None:
     )
     if item.digest in outcomes:
         from keyquorum.cluster.changes import in_words
-        from keyquorum_core.changes.agreement import Outcome
+        from keyquorum_core.changes.agreement import HELD_BACK, Outcome
 
         again = " Ask again with `keyquorum sign --all`." * (outcomes[item.digest].outcome is Outcome.UNKNOWN)
         output.line(f"  It {in_words(outcomes[item.digest])}.{again}")
+        if names := sorted(name for name, why in outcomes[item.digest].missing.items() if why == HELD_BACK):
+            output.line(f"  The admins of {', '.join(names)} run: keyquorum-custodian review --dir DIR")
     for each in item.refusals:
         output.line(f"  REFUSED by {each}")

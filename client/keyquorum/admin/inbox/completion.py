@@ -1,0 +1,252 @@
+"""Finishes a change of custodians: gives each key to the roster's custodians, and says whom that waits for."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from keyquorum.admin.inbox.custodians import as_operator
+from keyquorum.admin.inbox.decisions import Inbox
+from keyquorum.admin.inbox.holdings import holds_of, status_now
+from keyquorum.admin.inbox.items import OperatorView
+from keyquorum.admin.operators.ceremonies import Ceremonies, CeremonyRecord, approval_step
+from keyquorum.admin.status.cluster import ClusterStatus
+from keyquorum.admin.status.health import KeyHealth
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.profile import Profile
+from keyquorum.cluster.progress import APPROVAL, Progress
+from keyquorum_core.ceremony.plan import CeremonyPlan
+from keyquorum_core.changes.agreement import HELD_BACK, Outcome
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.joining.documents import ROSTER, Document
+from keyquorum_core.operators.roster import Roster
+
+__all__ = ["Completion", "KeyStep", "key_steps"]
+
+_FOLLOW_SECONDS: Final = 120
+_SETTLE_SECONDS: Final = 60
+_APPROVE: Final = "keyquorum-custodian approve"
+
+
+@dataclass(frozen=True, slots=True)
+class KeyStep:
+    """A ceremony that a key needs. ``kind`` is ``replace`` (``custodian`` gets ``epoch``), ``renew`` or ``rotate``."""
+
+    key_id: str
+    kind: str
+    epoch: int
+    custodian: str = ""
+
+    def __str__(self) -> str:
+        if self.kind == "replace":
+            return (
+                f"give {self.custodian} the seeds of key {self.key_id} epoch {self.epoch}, unless it has kept them. "
+                f"The operators run `keyquorum sign`, and the admin of each custodian runs `{_APPROVE}`"
+            )
+        if self.kind == "renew":
+            return f"renew key {self.key_id} for the roster's custodians. The admin of each runs `{_APPROVE}`"
+        return f"rotate key {self.key_id}, so that a replaced custodian's old disk is worthless for new data"
+
+
+def key_steps(
+    roster: Roster, view: OperatorView, keys: Sequence[KeyHealth], holds: Mapping[str, frozenset[tuple[str, int]]]
+) -> list[KeyStep]:
+    """What the keys need under ``roster``, in order. ``holds`` has the epochs of the custodians that serve now."""
+    known = {each.digest: each.roster for each in view.register.chain}
+    present, quorum, steps = _identities(roster), roster.quorum_of(), []
+    # A custodian's statement says nothing about its successor.
+    in_force = _identities(view.register.chain[-1].roster)
+    holds = {name: each for name, each in holds.items() if present.get(name) == in_force.get(name)}
+    for key in sorted(keys, key=lambda each: (each.key_id, each.epoch)):
+        if key.record is None or key.canary:
+            continue
+        rule, made = key.record.quorum, _identities(known.get(key.record.roster_digest, roster))
+        others = [name for name in rule.ids if name in present and present[name] != made.get(name)]
+        lacking = [name for name in others if (key.key_id, key.epoch) not in holds.get(name, ())]
+        held = rule.is_qualified(name for name in rule.ids if name in present and name not in lacking)
+        steps += [KeyStep(key.key_id, "replace", key.epoch, name) for name in lacking if held]
+        if key.active and (rule != quorum or others):
+            steps.append(KeyStep(key.key_id, "rotate" if rule == quorum and held else "renew", key.epoch))
+    return steps
+
+
+def _identities(roster: Roster) -> dict[str, str]:
+    return {each.id: each.identity.fingerprint for each in roster.custodians}
+
+
+class Completion:
+    """Each method looks once, does what this operator can do, and returns what is still awaited: nothing at the end.
+
+    All progress is kept by the cluster, so another operator can continue.
+    """
+
+    def __init__(self, inbox: Inbox, documents: Sequence[Document]) -> None:
+        self._inbox = inbox
+        self._documents = documents
+        self._ordered: dict[KeyStep, tuple[str, float]] = {}
+        self._failed: dict[str, KeyquorumError] = {}
+        self.has_ordered = False
+        """Whether the last look has ordered a ceremony. The next one says whom it waits for."""
+
+    def documents(self) -> str:
+        """Raises ``APPROVAL`` or ``ROLLBACK`` if a document can no longer come into force."""
+        return self._unsigned() or self._not_in_use()
+
+    def keys(self) -> str:
+        """Orders the next ceremony of each key. Raises a key's error when the other keys are done."""
+        self.has_ordered = False
+        view, status = self._inbox.view(), as_operator(self._inbox.profile, status_now)
+        roster = view.register.chain[-1].roster
+        first: dict[str, KeyStep] = {}
+        for step in key_steps(roster, view, status.keys, holds_of(status)):
+            first.setdefault(step.key_id, step)
+        # The status lacks the keys of a custodian that is away. A ceremony would need that custodian, too.
+        if (first or self._ordered) and (late := _late(status, roster)):
+            return f"not serving with this roster yet: {', '.join(late)}"
+        waits = [self._advance(step, view, status) for step in first.values() if step.key_id not in self._failed]
+        if not any(waits) and self._failed:
+            raise next(iter(self._failed.values()))
+        return ".\n  ".join(filter(None, waits))
+
+    # -- documents -----------------------------------------------------------------------------------------------------
+
+    def _unsigned(self) -> str:
+        view = self._inbox.view()
+        items, names = {each.digest: each for each in view.items()}, dict[str, None]()
+        for document in self._documents:
+            item = items.get(document.digest)
+            if item is None or item.state == "superseded" or (item.missing and item.refusals):
+                raise RefusedError(
+                    Reason.APPROVAL,
+                    f"{document.title} was refused, or replaced by another proposal",
+                    actual="; ".join(item.refusals) if item else None,
+                    next_step="Run `keyquorum sign --all` to see all documents.",
+                )
+            operators = (each.name for roster in view.register.deciding(document) for each in roster.operators)
+            names |= dict.fromkeys(name for name in operators if item.missing and name not in item.signed_by)
+        missing = max((items[each.digest].missing for each in self._documents), default=0)
+        return f"the other operators must run `keyquorum sign`: {missing} of {', '.join(names)}" if missing else ""
+
+    def _not_in_use(self) -> str:
+        view = self._inbox.view()
+        newest = view.register.chain[-1]
+        documents = {each.digest: each for each in (newest, *self._documents)}
+        outcomes = self._inbox.outcomes(documents)
+        undecided = [documents[digest] for digest, each in outcomes.items() if each.outcome is Outcome.UNKNOWN]
+        for each in undecided:
+            if each.kind != ROSTER and not outcomes[each.digest].applied and view.is_stale(each):
+                raise RefusedError(
+                    Reason.ROLLBACK,
+                    f"{each.title} has failed: another version came into force first",
+                    next_step="Run `keyquorum cluster apply` again.",
+                )
+        status = as_operator(self._inbox.profile, status_now)
+        if late := _late(status, newest.roster):
+            waits = [f"not serving with this roster yet: {', '.join(late)}"]
+        elif undecided:
+            waits = [f"the custodians' decision on {', '.join(each.title for each in undecided)}"]
+        else:
+            return ""
+        reviewing = {name for each in outcomes.values() for name, why in each.missing.items() if why == HELD_BACK}
+        if reviewing:
+            waits.append(f"The admins of {', '.join(sorted(reviewing))} run: keyquorum-custodian review --dir DIR")
+        return ".\n  ".join([*waits, *_asked_admins(status)])
+
+    # -- keys ----------------------------------------------------------------------------------------------------------
+
+    def _advance(self, step: KeyStep, view: OperatorView, status: ClusterStatus) -> str:
+        running = next((each for each in status.ceremonies if each.key_id == step.key_id), None)
+        try:
+            text = _of_ceremony(running) if running else self._order(step, view)
+        except KeyquorumError as error:
+            if error.reason in (Reason.UNAVAILABLE, Reason.TIMEOUT, Reason.LEDGER_UNWITNESSED):
+                return f"key {step.key_id}: {error.message}"
+            error.message = f"key {step.key_id}: {error.message}"
+            self._failed[step.key_id] = error
+            return ""
+        return f"key {step.key_id} {text}"
+
+    def _order(self, step: KeyStep, view: OperatorView) -> str:
+        """A step is ordered only once, so that an admin's refusal ends the command."""
+        proposal = _proposal(step, view)
+        if proposal is not None and (missing := view.item(proposal).missing):
+            self._ordered[step] = _plan_of(proposal).ceremony_id, time.monotonic()
+            return f"waits for {missing} more of the operators to run `keyquorum sign`: {proposal.title}"
+        if step in self._ordered:
+            return as_operator(self._inbox.profile, partial(self._look_back, step))
+        keys = self._inbox.unlocked()
+        order = as_operator(self._inbox.profile, lambda *both: self._begin(step, Ceremonies(*both, [keys])))
+        if order:  # it needs the operators' threshold
+            self._inbox.add(order)
+        self.has_ordered = True
+        return "has a new ceremony"
+
+    async def _begin(self, step: KeyStep, ceremonies: Ceremonies) -> bytes:
+        """Returns an order for the inboxes, or follows the ceremony until it ends or waits for people."""
+        now = int(time.time())
+        if step.kind == "replace":
+            plan = await ceremonies.plan_repair(step.key_id, step.custodian, now=now, epoch=step.epoch, replace=True)
+            self._ordered[step] = plan.ceremony_id, time.monotonic()
+            return ceremonies.sign(plan)
+        plan = await ceremonies.plan_rotation(step.key_id, now=now, renew=step.kind == "renew")
+
+        def report(progress: Progress) -> None:
+            if progress.detail.startswith(APPROVAL):
+                making.cancel()  # the coordinator goes on without a follower
+
+        making = asyncio.create_task(ceremonies.make(plan, report))
+        await asyncio.wait([making], timeout=_FOLLOW_SECONDS)
+        making.cancel()
+        await asyncio.wait([making])
+        if not making.cancelled():
+            making.result()
+        self._ordered[step] = "", time.monotonic()  # a plan can get another id with another number
+        return b""
+
+    async def _look_back(self, step: KeyStep, connection: Connection, profile: Profile) -> str:
+        """The step was ordered and is still needed, but no ceremony runs."""
+        ceremony_id, seen = self._ordered[step]
+        records = await Ceremonies(connection, profile, []).records(step.key_id, 1)
+        last = next((each for each in records if ceremony_id in ("", each.ceremony_id)), None)
+        if last is not None and last.step == "cancelled":
+            raise last.error or RefusedError(Reason.CEREMONY, "its ceremony was cancelled")
+        if last is None and time.monotonic() > seen + _SETTLE_SECONDS:
+            raise RefusedError(
+                Reason.CEREMONY,
+                "the coordinator does not begin the ceremony",
+                next_step="See the coordinator's log, and run `keyquorum cluster apply --wait` again.",
+            )
+        return "waits for the custodians to confirm its ceremony"
+
+
+def _late(status: ClusterStatus, roster: Roster) -> list[str]:
+    late = [each.custodian for each in status.custodians if each.why or each.roster_version != roster.version]
+    return late if status.roster_pinned else [*late, "the coordinator"]
+
+
+def _asked_admins(status: ClusterStatus) -> Iterator[str]:
+    for each in status.custodians:
+        for warning in each.ledger_warnings:
+            if _APPROVE in warning:
+                yield f"The admin of {each.custodian} runs: {warning[warning.index(_APPROVE) :]}"
+
+
+def _of_ceremony(record: CeremonyRecord) -> str:
+    if record.waiting:
+        return approval_step(record.ceremony_id, record.waiting)
+    return f"has a ceremony that cannot go on: {record.error.message}" if record.error else "has a running ceremony"
+
+
+def _proposal(step: KeyStep, view: OperatorView) -> Document | None:
+    """The order for a replacement that is in the inboxes."""
+    found = view.pending(f"order to replace {step.key_id} epoch {step.epoch} {step.custodian}")
+    return found if found and _plan_of(found).roster_digest == view.register.chain[-1].digest else None
+
+
+def _plan_of(order: Document) -> CeremonyPlan:
+    assert isinstance(order.content, CeremonyPlan)  # noqa: S101 - only orders have such a slot
+    return order.content

@@ -1,0 +1,177 @@
+"""What a change would do to the keys, data, grants, services and jobs that exist (docs/inbox.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import asdict, dataclass
+from typing import Final, NamedTuple
+
+from keyquorum.admin.inbox.holdings import Holding, Holdings
+from keyquorum.admin.inbox.rules import Rules
+from keyquorum.admin.status.health import KeyHealth
+from keyquorum.data.uses import some_of
+from keyquorum_core.errors import printable
+from keyquorum_core.quorum import Quorum
+from keyquorum_core.survival import survival
+
+__all__ = ["Consequence", "consequences", "in_lines"]
+
+_HAND_OVER: Final = "Let that owner hand it over first"
+_MOVE: Final = {
+    "data": "Its owner runs `keyquorum data rewrap`",
+    "files": "Their owner runs `keyquorum data rewrap`",
+    "grant": "The data's owner runs `keyquorum data rewrap`",
+    "service": "Its owner runs `keyquorum data rewrap` for its data sets, and `keyquorum service update`",
+    "job": "A job keeps its epoch until it ends",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Consequence:
+    """What a change does to one thing.
+
+    ``kind`` is ``key``, ``data``, ``files``, ``grant``, ``service``, ``job``, or ``unknown`` if the cluster could not
+    say what exists. With ``breaks``, the thing could no longer be used.
+    """
+
+    kind: str
+    id: str
+    label: str
+    effect: str
+    breaks: bool = False
+
+    def as_dict(self) -> dict[str, object]:
+        """The same data as a dictionary for JSON."""
+        return asdict(self)
+
+
+def consequences(before: Rules, after: Rules, held: Holdings, fingerprints: Mapping[str, str]) -> list[Consequence]:
+    """The worst first. ``fingerprints`` are those of the owners' identities, by name."""
+    return sorted(_Judge(before, after, held, fingerprints).all(), key=lambda each: not each.breaks)
+
+
+def in_lines(found: Iterable[Consequence]) -> list[str]:
+    """One line for each effect, and one for the things that it concerns."""
+    groups: dict[tuple[bool, str], list[Consequence]] = {}
+    for each in found:
+        groups.setdefault((each.breaks, each.effect), []).append(each)
+    lines = []
+    for (breaks, effect), alike in groups.items():
+        lines.append(f"{'! BREAKS' if breaks else '~ Affects'} {effect}")
+        for kind in dict.fromkeys(each.kind for each in alike if each.kind != "unknown"):
+            lines.append(f"    {some_of([each.label for each in alike if each.kind == kind])}")
+    return [printable(each).replace("\n", " ") for each in lines]
+
+
+class _Epoch(NamedTuple):
+    """What becomes of an epoch. Both are empty if it stays as it is."""
+
+    lost: str = ""
+    weaker: str = ""
+
+
+class _Judge:
+    def __init__(self, before: Rules, after: Rules, held: Holdings, fingerprints: Mapping[str, str]) -> None:
+        self._before, self._after, self._held = before, after, held
+        present = {each.id: each.identity for each in after.roster.custodians}
+        self._left = {each.id for each in before.roster.custodians if present.get(each.id) != each.identity}
+        self._epochs = {(each.key_id, each.epoch): self._epoch(each) for each in held.keys}
+        self._gone = dict(self._owners(fingerprints))
+        self._same_policies = before.same_policies(after)
+
+    def all(self) -> Iterator[Consequence]:
+        if self._held.unknown:
+            # Without an answer, the removal of an owner or a custodian could lose data unnoticed.
+            risky = bool(self._left or self._gone or self._after.destroyed)
+            effect = f"{'perhaps ' if risky else ''}things that are NOT KNOWN: {self._held.unknown}"
+            yield Consequence("unknown", "", "", effect, risky)
+        for key in self._held.keys:
+            yield from self._of_key(key)
+        for thing in self._held.things:
+            about = thing.kind, thing.id, thing.label
+            if broken := next(self._breaks(thing), ""):
+                yield Consequence(*about, f"what {broken}", breaks=True)
+            else:
+                yield from (Consequence(*about, f"what {each}") for each in self._affects(thing))
+
+    # -- keys ----------------------------------------------------------------------------------------------------------
+
+    def _epoch(self, key: KeyHealth) -> _Epoch:
+        if (key.key_id, key.epoch) in self._after.destroyed:
+            return _Epoch(lost="is under the destroyed epoch. It can never be decrypted again")
+        if key.record is None or (not self._left and self._before.quorum == self._after.quorum):
+            return _Epoch()
+        rule, where = key.record.quorum, (key.key_id, key.epoch)
+        # A custodian that does not serve now may come back with its seeds.
+        holders = [name for name in self._before.quorum.ids if where in self._held.holds.get(name, {where})]
+        kept = [name for name in holders if name in rule.ids and name not in self._left]
+        was, losses = _losses(rule, holders), _losses(rule, kept)
+        names = ", ".join(kept) or "no custodian"
+        if losses < 0 <= was:
+            step = "Add the new custodians first, let the owners rewrap and update, and only then remove the old ones"
+            return _Epoch(lost=f"is under an epoch that only {names} would hold. That is no quorum. {step}")
+        if 0 <= losses < max(was, _losses(self._after.quorum, self._after.quorum.ids)):
+            return _Epoch(weaker=f"stays with {names}, and can lose {losses or 'none'} of them")
+        return _Epoch()
+
+    def _of_key(self, key: KeyHealth) -> Iterator[Consequence]:
+        found, label = self._epochs[key.key_id, key.epoch], f"key {key.key_id} epoch {key.epoch}"
+        if found.lost:  # owners may have files under it that they have not registered
+            yield Consequence("key", key.key_id, label, f"what {found.lost}", breaks=True)
+        if key.active and key.record and self._before.quorum != self._after.quorum != key.record.quorum:
+            effect = "what takes no new jobs and no new data until it is renewed for the new custodians"
+            yield Consequence("key", key.key_id, f"key {key.key_id}", effect)
+
+    # -- what owners have ----------------------------------------------------------------------------------------------
+
+    def _owners(self, fingerprints: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+        """The owners that could no longer act, each with the cause."""
+        for member, digest in self._before.members.items():
+            role, _, name = member.partition(" ")
+            if role == "owner" and self._after.members.get(member) != digest:
+                yield name, "gets other keys" if member in self._after.members else "is removed"
+        for name, fingerprint in fingerprints.items():
+            if self._is_revoked("owner", fingerprint):
+                yield name, "is revoked"
+
+    def _is_revoked(self, target: str, subject: str) -> bool:
+        was, now = (rules.revocations.find(target, subject) for rules in (self._before, self._after))
+        return was is None and now is not None
+
+    def _breaks(self, thing: Holding) -> Iterator[str]:
+        before, after = self._before, self._after
+        yield from (lost for each in thing.epochs if (lost := self._epochs.get((thing.key_id, each), _Epoch()).lost))
+        for owner in (self._held.heirs.get(each, each) for each in thing.owners):
+            if owner in self._gone:
+                yield f"needs owner {owner}, who {self._gone[owner]}. {_HAND_OVER}"
+        if thing.kind == "job" and self._is_revoked("job", thing.id):
+            yield "is revoked"
+        if not self._same_policies and (why := after.denial(thing)) and not before.denial(thing):
+            yield f"the policy would refuse: {why}"
+        if not before.images.isdisjoint(thing.images) and after.images.isdisjoint(thing.images):
+            yield f"needs an image that is no longer accepted: {', '.join(thing.images)}"
+        if thing.job is None:
+            return
+        if before.reference is not None and after.reference is not None:
+            for kind in sorted({*thing.job.evidence_types} & {*before.reference.types} - {*after.reference.types}):
+                yield f"needs evidence of type {kind}, which is no longer accepted"
+        if _has_machine(before, thing.job.regions) and not _has_machine(after, thing.job.regions):
+            yield f"would have no machine in its regions: {', '.join(thing.job.regions) or 'any'}"
+
+    def _affects(self, thing: Holding) -> Iterator[str]:
+        epochs = (self._epochs.get((thing.key_id, each), _Epoch()) for each in thing.epochs)
+        if weaker := next((each.weaker for each in epochs if each.weaker), ""):
+            yield f"{weaker}. When the key is renewed: {_MOVE.get(thing.kind, _MOVE['job'])}"
+        for worker in thing.workers:
+            member = f"worker {worker}"
+            removed = member in self._before.members and member not in self._after.members
+            if removed or (worker in self._before.machines and worker not in self._after.machines):
+                yield f"runs on {worker} now, and must start again on another machine"
+
+
+def _losses(rule: Quorum, holders: Iterable[str]) -> int:
+    return survival(rule, [name for name in holders if name in rule.ids]).losses
+
+
+def _has_machine(rules: Rules, regions: tuple[str, ...]) -> bool:
+    return any(not regions or each.region in regions for each in rules.machines.values())

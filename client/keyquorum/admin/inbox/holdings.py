@@ -1,0 +1,150 @@
+"""Collects what exists in a cluster, so that a change can be judged against it.
+
+Data sets, grants and services are the prospects of ``cluster status``. The coordinator adds the unfinished jobs and the
+registered files, and what services need.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+
+from keyquorum_runtime.outlook.prospects import Prospect
+
+from keyquorum.admin.operators.dependents import Dependent, list_dependents
+from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
+from keyquorum.admin.status.health import KeyHealth
+from keyquorum.admin.status.verified import VerifiedEpochs
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.profile import Profile
+from keyquorum.data.uses import label_of
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.policy.facts import DataFacts, JobFacts
+from keyquorum_protos.v1 import data_notices_pb2 as pb
+from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
+from keyquorum_runtime.rpc.claimed import shown
+
+__all__ = ["Holding", "Holdings", "collect", "holds_of", "status_now"]
+
+
+@dataclass(frozen=True, slots=True)
+class Holding:
+    """A stored data set (``data``), a ``grant``, a ``service``, an unfinished ``job``, or an owner's ``files`` under
+    one epoch."""
+
+    kind: str
+    id: str
+    label: str
+    owners: tuple[str, ...]
+    """All owners without whom it cannot be used."""
+    key_id: str
+    epochs: tuple[int, ...]
+    data: tuple[DataFacts, ...] = ()
+    job: JobFacts | None = None
+    """What policies see. Of a grant, only its grantee and what the data set decides."""
+    images: tuple[str, ...] = ()
+    """It needs one of them, if there are any."""
+    workers: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Holdings:
+    """``unknown`` says why the rest may be incomplete. ``keys`` has the epochs of all keys but those for drills."""
+
+    keys: tuple[KeyHealth, ...] = ()
+    things: tuple[Holding, ...] = ()
+    holds: Mapping[str, frozenset[tuple[str, int]]] = field(default_factory=dict)
+    """The epochs of each custodian that serves."""
+    unknown: str = ""
+    heirs: Mapping[str, str] = field(default_factory=dict)
+    """The owner that acts for each name that was transferred."""
+
+
+async def status_now(connection: Connection, profile: Profile, *, patient: bool = False) -> ClusterStatus:
+    certificates = await asyncio.to_thread(VerifiedEpochs, profile)
+    now = int(time.time())
+    return await cluster_status(connection, profile, now=now, certificates=certificates, max_skew=5.0, patient=patient)
+
+
+async def collect(connection: Connection, profile: Profile) -> Holdings:
+    """Raises the errors of :func:`cluster_status`."""
+    status = await status_now(connection, profile, patient=True)
+    keys = tuple(each for each in status.keys if not each.canary)
+    unknown, uses, dependents = "", pb.ListUsesResponse(), list[Dependent]()
+    if not (status.verified and status.quorum_reachable):
+        unknown = "no quorum of custodians has judged the stored data sets and grants"
+    try:
+        uses = shown(await connection.unary(DataNoticesStub(connection.channel).ListUses, pb.ListUsesRequest()))
+        for key_id in sorted({each.key_id for each in keys}):
+            dependents += await list_dependents(connection, key_id, status.now, patient=False)
+    except KeyquorumError as error:
+        unknown = error.message
+    if uses.more:
+        unknown = "there are too many jobs and services to list"
+    things = tuple(_things([each for each in status.prospects if each.state != "ended"], uses.uses, dependents))
+    return Holdings(keys, things, holds_of(status), unknown)
+
+
+def holds_of(status: ClusterStatus) -> dict[str, frozenset[tuple[str, int]]]:
+    """As :attr:`Holdings.holds`."""
+    return {each.custodian: frozenset(each.holds) for each in status.custodians if each.serving}
+
+
+def _things(prospects: list[Prospect], uses: Iterable[pb.Use], dependents: Iterable[Dependent]) -> Iterator[Holding]:
+    sets = {each.id: each for each in prospects if each.kind == "data"}
+    stated = {each.id: _of_prospect(each, sets) for each in prospects if each.kind in ("data", "grant", "service")}
+    for use in uses:
+        claimed = _of_use(use, sets)
+        known = stated.get(claimed.id, claimed)
+        stated[claimed.id] = replace(known, job=claimed.job, workers=claimed.workers)
+    yield from stated.values()
+    in_store = Counter((each.key_id, each.epoch, each.owner) for each in sets.values())
+    for each in dependents:
+        if (files := each.data_files - in_store[each.key_id, each.epoch, each.owner]) > 0:
+            label = f"{files} registered file{'s' * (files > 1)} of {each.owner} ({each.key_id} epoch {each.epoch})"
+            yield Holding("files", "", label, (each.owner,), each.key_id, (each.epoch,))
+
+
+def _of_prospect(prospect: Prospect, sets: Mapping[str, Prospect]) -> Holding:
+    data, job = _facts(prospect.data, sets), None
+    if prospect.kind == "grant" and data:
+        job = data[0].applied_to(JobFacts("", prospect.grantee, data[0].classification, key=prospect.key_id))
+        job = replace(job, regions=prospect.regions)
+    owners = {prospect.owner, prospect.grantee, *(each.owner for each in data)} - {""}
+    about = prospect.kind, prospect.id, prospect.label, tuple(sorted(owners))
+    return Holding(*about, prospect.key_id, prospect.epochs, data, job, prospect.images)
+
+
+def _of_use(use: pb.Use, sets: Mapping[str, Prospect]) -> Holding:
+    data = _facts(use.data, sets)
+    job = JobFacts(
+        "",
+        use.owner,
+        use.classification or "?",
+        use.export_control,
+        regions=tuple(use.regions),
+        evidence_types=tuple(use.evidence_types),
+        purposes=tuple(use.purposes),
+        key=use.key_id,
+        epoch=use.epoch,
+        lifetime_seconds=use.lifetime_seconds,
+        wall_seconds=use.wall_seconds,
+        cpus=use.cpus,
+        gpus=use.gpus,
+        memory_mib=use.memory_mib,
+        egress=tuple(use.egress),
+    )
+    owners = tuple(sorted({use.owner, *(each.owner for each in data)}))
+    epochs = tuple(sorted({use.epoch, *(sets[each].epoch for each in use.data if each in sets)}))
+    about = use.kind[:16], use.id[:64], label_of(use), owners
+    return Holding(*about, use.key_id, epochs, data, job, tuple(use.images), tuple(use.workers))
+
+
+def _facts(digests: Iterable[str], sets: Mapping[str, Prospect]) -> tuple[DataFacts, ...]:
+    found = (sets[each] for each in digests if each in sets and sets[each].classification)
+    return tuple(
+        DataFacts(each.name, each.owner, each.classification, each.export_control, each.regions) for each in found
+    )
