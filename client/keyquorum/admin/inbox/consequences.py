@@ -58,8 +58,8 @@ def in_lines(found: Iterable[Consequence]) -> list[str]:
     lines = []
     for (breaks, effect), alike in groups.items():
         lines.append(f"{'! BREAKS' if breaks else '~ Affects'} {effect}")
-        for kind in dict.fromkeys(each.kind for each in alike if each.kind != "unknown"):
-            lines.append(f"    {some_of([each.label for each in alike if each.kind == kind])}")
+        kinds = dict.fromkeys(each.kind for each in alike if each.kind != "unknown")
+        lines += [f"    {some_of([each.label for each in alike if each.kind == kind])}" for kind in kinds]
     return [printable(each).replace("\n", " ") for each in lines]
 
 

@@ -123,9 +123,10 @@ class Rules:
         elif thing.kind == "data":
             (data,) = thing.data
             job = data.applied_to(JobFacts("", data.owner, data.classification, key=thing.key_id))
-            with suppress(RefusedError):  # it is usable while its owner can open it, or else a job of its owner
-                return foresight.require(situation, situation.release(job, None, logged=True), _OF_DATA)
-            foresight.require_for_worker(situation, job, thing.data, _ANY_WORKER, _OF_DATA)
+            try:
+                foresight.require(situation, situation.release(job, None, logged=True), _OF_DATA)
+            except RefusedError:  # a job of its owner may still open it
+                foresight.require_for_worker(situation, job, thing.data, _ANY_WORKER, _OF_DATA)
 
     @cached_property
     def _foresight(self) -> Foresight | None:

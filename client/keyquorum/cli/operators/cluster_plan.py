@@ -96,10 +96,13 @@ def apply(
             for item in () if as_json else items:
                 if item.digest in outcomes:
                     show_state(item, outcomes)
-        if planned.steps:
+        # The plan knows no keys if it was made while the cluster restarted.
+        if planned.steps or (wait and (yes or asks) and inbox.view().register.chain[-1].version > 1):
             awaited = _renew_keys(completion, patience if wait else 0) if yes or asks else "your --yes"
             again = "Run `keyquorum cluster apply --wait` to continue."
-            output.note(f"NOT FINISHED. Waiting: {awaited}.\n{again}" if awaited else "All keys are renewed.")
+            output.note(
+                f"NOT FINISHED. Waiting: {awaited}.\n{again}" if awaited else "Every key is ready for new work."
+            )
         if as_json:
             output.emit({"items": [facts_of(each, outcomes) for each in items], **planned.facts(), "awaited": awaited})
 
@@ -130,7 +133,7 @@ def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
     if roster and chain:
         warn_of_older_nodes(chain[-1].roster, roster, inbox.profile)
     found, steps = inbox.consequences(documents, view), []
-    if len(chain) > 1 or (roster and chain):
+    if chain and (roster or chain[-1].version > 1):
         held = inbox.holdings()
         steps = key_steps(roster or chain[-1].roster, view, held.keys, held.holds)
     then = [*(_of_admins(chain[-1].roster, roster) if roster and chain else ()), *map(str, steps)]
