@@ -63,7 +63,7 @@ soak: $(STAMP)
 # 1,000 days of a cluster: restarts, renewals, and the loss of a custodian, the coordinator and an HSM.
 years: $(STAMP)
 	scripts/system_packages.sh
-	KEYQUORUM_YEARS=1 $(BIN)/python -m pytest -s tests/years
+	KEYQUORUM_YEARS=1 KEYQUORUM_EVENTS="$(EVENTS)" $(BIN)/python -m pytest -s tests/years
 
 # Every order of messages in two ceremonies, a repair and a change of the roster, on the real custodian code; minutes.
 explore: $(STAMP)

@@ -2,10 +2,14 @@
 
 Release 0.1 creates the cluster, so the certificates in its roster end on day 825. The clock moves while the services
 run. Certificates that last ten years are renewed twice in ``tests/e2e/operating/test_certificate_renewal.py``.
+
+One service and one grant must work on every day that the clock stops at. ``make years EVENTS="grow_the_cluster"`` tries
+only the named events, from day 200 on.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import subprocess
@@ -17,23 +21,46 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_local.layout import CLUSTER, WORKER, open_layout
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_local.layout import CLUSTER, REGION, WORKER, _choose_ports, open_layout
 from tests.support.cluster import eventually
 from tests.support.outside.softhsm import MODULE, a_token, needs_softhsm
 from tests.support.processes.aging import Aging
+from tests.support.processes.hospital import Hospital
 from tests.support.processes.mixed import first_release
 
 pytestmark = [
-    pytest.mark.skipif(not os.environ.get("KEYQUORUM_YEARS"), reason="ten minutes: make years"),
+    pytest.mark.skipif(not os.environ.get("KEYQUORUM_YEARS"), reason="a quarter of an hour: make years"),
     pytest.mark.timeout(3600),
     needs_softhsm,
 ]
 
 STEP = 100
-RESTORED, WITH_HSM = "de-1", "jp-1"
+PART = os.environ.get("KEYQUORUM_EVENTS", "").split()
+RESTORED, WITH_HSM, NEWCOMER = "de-1", "jp-1", "no-1"
 ARCHIVE, ROLLING = "archive", "rolling"
 """Operators rotate the first key, which keeps all epochs. The second rotates and erases its epochs by itself."""
 CREATE = "import pathlib, sys, keyquorum_local.layout as layout; layout.create(pathlib.Path(sys.argv[1]))"
+CONTROLS = {
+    "name": "years",
+    "title": "Research with data sets and services",
+    "classifications": {
+        "research": {
+            "description": "research",
+            "logging": "ledger",
+            "development_hardware": True,
+            "regions": [REGION],
+            "data_sets": True,
+            "services": True,
+            "maximum_lifetime": "366d",
+        }
+    },
+    "ceremonies": {
+        "enrol": {"operators": 1},
+        "rotate": {"operators": 1, "scheduled": True},
+        "destroy": {"operators": 1, "scheduled": True},
+    },
+}
 
 
 def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
@@ -45,17 +72,24 @@ def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
     events = {
         200: lose_a_custodian,
         300: do_the_yearly_work,
+        400: grow_the_cluster,
         500: lose_the_coordinator,
         600: do_the_yearly_work,
         700: lose_the_hsm,
+        800: lose_an_owner,
         900: do_the_yearly_work,
     }
+    days = range(0, 1001, STEP)
+    if PART:
+        named = {event.__name__: event for event in events.values()}
+        days = events = {200 + 10 * number: named[name] for number, name in enumerate(PART)}
     certificates = defaultdict(set)
     with site.cluster as cluster:
+        raise_the_oldest_release(site)
         site.client("key", "create", ARCHIVE, "--retain", "3650d")
         site.client("key", "create", ROLLING, "--rotate-after", "190d", "--retain", "120d")
-        files = [site.encrypt(ROLLING)]
-        for number, day in enumerate(range(0, 1001, STEP)):
+        files, hospital = [site.encrypt(ROLLING)], Hospital(site, ROLLING)
+        for number, day in enumerate(days):
             # Services run for up to 300 days. The worker looks at its certificate only once in a real hour.
             restarted = cluster.processes[number % 6], cluster.worker
             print(f"\nday {day}: restart {restarted[0].name}", end="", flush=True)
@@ -65,14 +99,17 @@ def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
             site.client("key", "ceremonies")  # the operator's certificate is renewed when it is used
             if day in events:
                 print(",", events[day].__name__.replace("_", " "), end="", flush=True)
-                events[day](site)
-            site.run_job(ROLLING)
+                events[day](site, hospital)
+            hospital.check()
+            assert hospital.states().count("active") == 1
             files.append(site.encrypt(ARCHIVE))
             site.client("data", "rewrap", files[0])
             for file in (*site.layout.root.rglob("*-cert.pem"), site.layout.coordinator / "clients-ca.pem"):
                 certificates[file].add(file.read_bytes())
 
         assert site.client("cluster", "status")["expires"] == {}
+        if PART:
+            return
         assert [each["state"] for each in epochs(site, ROLLING)].count("destroyed") >= 3
         site.client("ledger", "verify")
         for name in ("ch-1", "ch-2"):  # now every release needs both custodians that were lost
@@ -82,12 +119,13 @@ def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
             site.read(file)
         for key in (ARCHIVE, ROLLING):
             site.run_job(key)
+        hospital.check()
 
     root, coordinator = site.layout.root, site.layout.coordinator
     callers = root / "alice-cert.pem", root / "ops-cert.pem", site.layout.worker / f"{WORKER}-cert.pem"
     for file in (*callers, coordinator / "clients-ca.pem"):
         assert len(certificates[file]) >= 4, file
-    for name in cluster.custodians:
+    for name in cluster.custodians.keys() - {NEWCOMER}:  # its certificates last ten years
         for file in site.layout.custodian(name).glob("*-cert.pem"):
             assert len(certificates[file]) >= 2, file
     assert len(certificates[coordinator / "tls-cert.pem"]) == 2
@@ -102,7 +140,71 @@ def restart_services(site):
     site.restart(site.cluster.coordinator, *site.cluster.custodians.values())
 
 
-def do_the_yearly_work(site):
+def sign_policies(site, custodians):
+    """docs/policy.md"""
+    controls, compiled = site.new_path().with_suffix(".yaml"), site.new_path()
+    controls.write_text(json.dumps(CONTROLS))
+    site.client("policy", "controls", "compile", controls, "--out", compiled)
+    roster = "--cluster", CLUSTER, "--roster", site.layout.coordinator / "roster.json"
+    for names, places in ((custodians, list(map(site.layout.custodian, custodians))), ((), [site.layout.coordinator])):
+        present, made = places[0] / "bulletins/policy.json", site.new_path()
+        version = 1 + peek_bulletin(present.read_bytes()).version
+        seats = [word for name in names for word in ("--custodian", name)]
+        follows = "--version", version, "--replaces", present
+        site.client("policy", "sign", compiled, *roster, *follows, *seats, *site.signed, "--out", made)
+        for place in places:
+            Path(shutil.copy(made, site.new_path())).replace(place / "bulletins/policy.json")
+
+
+def raise_the_oldest_release(site):
+    """docs/upgrading.md. An owner's name can be transferred only after this."""
+    site.change_roster("--oldest-release", "0.3")
+    restart_services(site)
+    site.settle()
+    site.renew_bulletins("--roster", site.layout.coordinator / "roster.json")
+    sign_policies(site, list(site.cluster.custodians))
+
+
+def while_admins_approve(site, custodians, *command):
+    with ThreadPoolExecutor(1) as pool:
+        ceremony = pool.submit(site.client, *command)
+        for name in custodians:
+            site.approve(name)
+        ceremony.result()
+
+
+def grow_the_cluster(site, hospital):
+    """docs/custodian.md and docs/rosters.md: from "3 of 5" to "4 of 6"."""
+    cluster, folder, model = site.cluster, site.layout.custodian(NEWCOMER), site.layout.custodian("ch-1")
+    named = "--id", NEWCOMER, "--jurisdiction", "NO", "--cluster", CLUSTER
+    site.run("keyquorum-custodian", "init", "--dir", folder, *named, "--listen", f"127.0.0.1:{_choose_ports(1)[0]}")
+    shutil.copy(site.layout.owner_passphrase, site.layout.passphrase(NEWCOMER))
+    copy_public_files(model, folder)
+    cluster.custodians[NEWCOMER] = cluster._custodian(NEWCOMER)
+    cluster.custodians[NEWCOMER].environment |= site.clock.environment
+    sign_policies(site, list(cluster.custodians))
+    rule = site.new_path()
+    rule.write_text(json.dumps({"rule": {"at_least": 4, "jurisdictions": 2}}))
+    site.change_roster("--card", folder / "card.json", "--quorum", rule)
+    restart_services(site)
+    site.settle()
+    for key in (ARCHIVE, ROLLING):
+        while_admins_approve(site, cluster.custodians, "key", "rotate", key, "--fresh")
+    hospital.check()  # before its owner has done anything
+    hospital.move_to_the_newest_epoch()
+
+
+def copy_public_files(old, new):
+    for public in ("bulletins", "owners"):
+        shutil.copytree(old / public, new / public, dirs_exist_ok=True)
+    shutil.copy(old / "operators.json", new)
+
+
+def lose_an_owner(site, hospital):
+    """docs/owners.md"""
+
+
+def do_the_yearly_work(site, hospital):
     site.renew_bulletins()
     site.coordinator("renew-authority")
     site.change_roster("--certificates")
@@ -112,9 +214,10 @@ def do_the_yearly_work(site):
     site.restart(*site.cluster.custodians.values())
     site.settle()
     site.client("key", "rotate", ARCHIVE)
+    hospital.renew()
 
 
-def lose_a_custodian(site):
+def lose_a_custodian(site, _):
     """docs/backup.md"""
     eventually(lambda: len(epochs(site, ROLLING)) > 1, "the rotation that is due", 120)
     vault, backup = site.new_path(), site.new_path()
@@ -135,7 +238,7 @@ def lose_a_custodian(site):
         site.client("key", "rotate", key)
 
 
-def lose_the_coordinator(site):
+def lose_the_coordinator(site, _):
     """docs/ledger.md. The backup lacks a job, a rotation and their leaves."""
     process, folder, backup = site.cluster.coordinator, site.layout.coordinator, site.new_path()
     process.stop()
@@ -157,7 +260,7 @@ def lose_the_coordinator(site):
     site.read(file)
 
 
-def lose_the_hsm(site):
+def lose_the_hsm(site, _):
     """docs/runbooks/custodian-loss.md. The seeds were in the token, so there is no backup."""
     process, folder, old = site.cluster.custodians[WITH_HSM], site.layout.custodian(WITH_HSM), site.new_path()
     spare = a_token()
@@ -171,18 +274,12 @@ def lose_the_hsm(site):
     listen = tomllib.loads((old / "custodian.toml").read_text())["listen"]
     named = "--id", WITH_HSM, "--jurisdiction", "JP", "--cluster", CLUSTER, "--listen", listen
     site.custodian(WITH_HSM, "init", *named, "--sealing", "pkcs11-seeds", "--module", MODULE, "--token", spare.label)
-    for public in ("bulletins", "owners"):
-        shutil.copytree(old / public, folder / public, dirs_exist_ok=True)
-    shutil.copy(old / "operators.json", folder)
+    copy_public_files(old, folder)
     site.change_roster("--card", folder / "card.json")
     restart_services(site)
     site.settle()
     for key in (ARCHIVE, ROLLING):
-        for epoch in sorted(each["epoch"] for each in epochs(site, key) if each["state"] != "destroyed"):
-            with ThreadPoolExecutor(1) as pool:
-                order = "key", "repair", key, "--epoch", epoch, "--custodian", WITH_HSM, "--replace"
-                repair = pool.submit(site.client, *order)
-                for name in site.cluster.custodians:
-                    site.approve(name)
-                repair.result()
+        for each in (each for each in reversed(epochs(site, key)) if each["state"] != "destroyed"):
+            order = "key", "repair", key, "--epoch", each["epoch"], "--custodian", WITH_HSM, "--replace"
+            while_admins_approve(site, [*each["custodians"], *each["absent"]], *order)
         site.client("key", "rotate", key)

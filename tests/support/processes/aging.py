@@ -151,7 +151,7 @@ class Aging:
             shutil.copy(made, place / "roster.json")
         self.client("roster", "follow", made)
 
-    def renew_bulletins(self, days: int = 365) -> None:
+    def renew_bulletins(self, *options: object, days: int = 365) -> None:
         """Sign policies, reference values and the inventory again."""
         trusted = "--operators", self.layout.root / "operators.json", "--cluster", CLUSTER
         renewed: dict[bytes, Path] = {}
@@ -159,7 +159,8 @@ class Aging:
             old = file.read_bytes()
             if old not in renewed:
                 renewed[old] = self.new_path()
-                self.client("operator", "renew", file, *trusted, *self.signed, "--days", days, "--out", renewed[old])
+                signing = *trusted, *self.signed, "--days", days, *options
+                self.client("operator", "renew", file, *signing, "--out", renewed[old])
             Path(shutil.copy(renewed[old], self.new_path())).replace(file)
 
     def issue_certificate(self, role: str, name: str, *options: object) -> None:
