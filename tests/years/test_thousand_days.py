@@ -184,7 +184,7 @@ def grow_the_cluster(site, hospital):
     cluster.custodians[NEWCOMER].environment |= site.clock.environment
     sign_policies(site, list(cluster.custodians))
     rule = site.new_path()
-    rule.write_text(json.dumps({"rule": {"at_least": 4, "jurisdictions": 2}}))
+    rule.write_text(json.dumps({"at_least": 4, "jurisdictions": 2}))
     site.change_roster("--card", folder / "card.json", "--quorum", rule)
     restart_services(site)
     site.settle()

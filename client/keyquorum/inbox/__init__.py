@@ -1,7 +1,7 @@
 """An operator's inbox, for programs (docs/inbox.md)."""
 
 from keyquorum.admin.inbox import Inbox, Item
-from keyquorum.admin.inbox.consequences import Consequence
+from keyquorum.admin.inbox.effects import Consequence
 from keyquorum.admin.inbox.items import OperatorView
 from keyquorum_core.changes.agreement import Confirmation
 from keyquorum_core.joining.documents import Document

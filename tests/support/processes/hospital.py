@@ -1,4 +1,4 @@
-"""An owner in an aging cluster, with a data set, a grant for alice and a service. It only runs the manual's commands."""
+"""An owner in an aging cluster, with a data set, a grant for alice and a service. It follows the manual."""
 
 from __future__ import annotations
 

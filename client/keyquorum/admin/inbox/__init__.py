@@ -4,6 +4,7 @@
 - ``custodians``: which changes are in force, by the custodians' statements
 - ``holdings``: the keys, data, grants, services and jobs that exist
 - ``rules``: the operators' documents as one value, before or after a change
+- ``effects``: what a change does to one thing, as a record and as lines
 - ``consequences``: what a change would do to the holdings
 - ``items``: the items in the inbox
 - ``decisions``: lists, signs, refuses and postpones

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass
 from typing import Final, NamedTuple
 
+from keyquorum.admin.inbox.effects import Consequence
 from keyquorum.admin.inbox.holdings import Holding, Holdings
 from keyquorum.admin.inbox.rules import Rules
 from keyquorum.admin.status.health import KeyHealth
-from keyquorum.data.uses import some_of
-from keyquorum_core.errors import printable
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.survival import survival
 
-__all__ = ["Consequence", "consequences", "in_lines"]
+__all__ = ["consequences"]
 
 _HAND_OVER: Final = "Let that owner hand it over first"
 _MOVE: Final = {
@@ -26,41 +24,9 @@ _MOVE: Final = {
 }
 
 
-@dataclass(frozen=True, slots=True)
-class Consequence:
-    """What a change does to one thing.
-
-    ``kind`` is ``key``, ``data``, ``files``, ``grant``, ``service``, ``job``, or ``unknown`` if the cluster could not
-    say what exists. With ``breaks``, the thing could no longer be used.
-    """
-
-    kind: str
-    id: str
-    label: str
-    effect: str
-    breaks: bool = False
-
-    def as_dict(self) -> dict[str, object]:
-        """The same data as a dictionary for JSON."""
-        return asdict(self)
-
-
 def consequences(before: Rules, after: Rules, held: Holdings, fingerprints: Mapping[str, str]) -> list[Consequence]:
     """The worst first. ``fingerprints`` are those of the owners' identities, by name."""
     return sorted(_Judge(before, after, held, fingerprints).all(), key=lambda each: not each.breaks)
-
-
-def in_lines(found: Iterable[Consequence]) -> list[str]:
-    """One line for each effect, and one for the things that it concerns."""
-    groups: dict[tuple[bool, str], list[Consequence]] = {}
-    for each in found:
-        groups.setdefault((each.breaks, each.effect), []).append(each)
-    lines = []
-    for (breaks, effect), alike in groups.items():
-        lines.append(f"{'! BREAKS' if breaks else '~ Affects'} {effect}")
-        kinds = dict.fromkeys(each.kind for each in alike if each.kind != "unknown")
-        lines += [f"    {some_of([each.label for each in alike if each.kind == kind])}" for kind in kinds]
-    return [printable(each).replace("\n", " ") for each in lines]
 
 
 class _Epoch(NamedTuple):

@@ -9,14 +9,12 @@ from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
-from keyquorum.admin.inbox.consequences import Consequence, consequences
 from keyquorum.admin.inbox.custodians import as_operator, newest_changes, outcomes
-from keyquorum.admin.inbox.holdings import Holdings, collect
+from keyquorum.admin.inbox.effects import Consequence
 from keyquorum.admin.inbox.items import REQUEST, Item, OperatorView, State
 from keyquorum.admin.inbox.joining import key_file, update_profile
-from keyquorum.admin.inbox.rules import SLOTS, Rules
 from keyquorum.admin.operators.bulletins import kind_named
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.files.profiles import find_profile
@@ -31,6 +29,9 @@ from keyquorum_core.joining.words import parse_words
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.timestamps import utc
+
+if TYPE_CHECKING:
+    from keyquorum.admin.inbox.holdings import Holdings
 
 __all__ = ["Inbox"]
 
@@ -88,6 +89,10 @@ class Inbox:
 
     def consequences(self, documents: Iterable[Document], view: OperatorView | None = None) -> tuple[Consequence, ...]:
         """What these documents together would do to the keys, data, grants, services and jobs that exist now."""
+        # Every client imports this module, and these two load the policy engine.
+        from keyquorum.admin.inbox.consequences import consequences
+        from keyquorum.admin.inbox.rules import SLOTS, Rules
+
         view = view or self.view()
         before = Rules({slot: each for slot in SLOTS if (each := view.base(slot))}, int(time.time()))
         after = before.after(documents)
@@ -99,6 +104,8 @@ class Inbox:
 
     def holdings(self) -> Holdings:
         """What exists in the cluster. The answer is kept for half a minute."""
+        from keyquorum.admin.inbox.holdings import Holdings, collect
+
         with self._lock:
             if not self.profile.exists():
                 return Holdings(unknown="you have not joined yet")

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Final, Literal
 
-from keyquorum.admin.inbox.consequences import Consequence, in_lines
+from keyquorum.admin.inbox.effects import Consequence, in_lines
 from keyquorum.admin.operators.lineage import on_its_way
 from keyquorum_core.joining.documents import MEMBERS, REFUSAL, ROSTER, Document, read_members
 from keyquorum_core.joining.pools import is_pool

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from keyquorum.admin.inbox import Inbox
     from keyquorum.admin.inbox.completion import Completion, KeyStep
-    from keyquorum.admin.inbox.consequences import Consequence
+    from keyquorum.admin.inbox.effects import Consequence
     from keyquorum_core.joining.documents import Document
     from keyquorum_core.operators.roster import Roster
 
@@ -122,7 +122,7 @@ class _Plan:
 def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
     from keyquorum.admin.inbox import planning
     from keyquorum.admin.inbox.completion import key_steps
-    from keyquorum.admin.inbox.consequences import in_lines
+    from keyquorum.admin.inbox.effects import in_lines
 
     view = inbox.view()
     documents = planning.plan(file, view, inbox.request, int(time.time()))
