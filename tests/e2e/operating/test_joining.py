@@ -1,5 +1,6 @@
 """A cluster that is set up with the commands of docs/install.md, and then changed only through the inbox."""
 
+import asyncio
 import json
 import os
 import re
@@ -7,6 +8,7 @@ import secrets
 import signal
 import sys
 import time
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -18,7 +20,9 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster
+from keyquorum_custodian.operator.client import decide, fetch_approvals
 from scripts.rehearse_install import MAX_COMMANDS, Party, Rehearsal, read_steps
+from tests.support.agents import describe
 
 pytestmark = pytest.mark.timeout(900)
 soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; set KEYQUORUM_SOAK")
@@ -26,7 +30,7 @@ soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; se
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    names = [*read_steps(), "jp-1", "ueli"]
+    names = [*read_steps(), "jp-1", "jp-2", "ueli"]
     parties = {name: Party(tmp_path_factory.mktemp(name), Path(sys.executable).parent) for name in names}
     rehearsal = Rehearsal(parties, f"127.{1 + secrets.randbelow(250)}.{secrets.randbelow(250)}.")
     try:
@@ -41,6 +45,11 @@ def cluster(tmp_path_factory):
 def opened(cluster, name, how=keyquorum.connect):
     party = cluster.parties[name]
     return how(party.home / ".config/keyquorum/profile.toml", passphrase=party.passphrase)
+
+
+def words(cluster):
+    with opened(cluster, "olga", Inbox) as inbox:
+        return inbox.words
 
 
 def sign_all(cluster, name):
@@ -114,6 +123,56 @@ def test_the_inbox_names_the_custodian_that_holds_a_change_back(cluster):
     until(lambda: members()["outcome"] == "in force")
 
 
+def approve(cluster, *custodians):
+    """Each admin waits for a request, and approves it."""
+    for name in custodians:
+        command, pending = f"keyquorum-custodian approve --dir ~/{name}", []
+        until(lambda: pending.extend(json.loads(cluster.run(name, f"{command} --json"))["pending"]) or pending)  # noqa: B023
+        cluster.run(name, f"{command} {pending[0]['request_id']} --yes")
+
+
+def test_a_plan_lists_what_the_removal_of_an_owner_would_lose(cluster):
+    file, home = cluster.parties["olga"].home / "cluster.yaml", cluster.parties["alice"].home
+    wide = "{research: {data_sets: true, services: true, maximum_lifetime: 30d}}"
+    change(cluster, r"\[research\]", wide)
+    sign_all(cluster, "per")
+    cluster.run("olga", "keyquorum cluster apply --wait")
+    with opened(cluster, "alice") as client:
+        owner = {"identity": client.profile.owner.key_file, "passphrase": cluster.parties["alice"].passphrase}
+        about = {"to": client.key_export("demo"), "name": "cohort", "classification": "research"}
+        keyquorum.seal(home / "hello/main.py", home / "cohort.kqs", **about, **owner)
+        client.data_push(home / "cohort.kqs")
+        grant = client.grant_create("cohort", to="alice", until="1h", outputs={"rows.txt": 1024})
+        client.service_create(describe(home / "model", "model"), key="demo", until="1h")
+        client.encrypt("demo", home / "hello/main.py", home / "own.kqd", classification="research")
+        job = client.submit(home / "hello", key="demo", regions=["eu"], evidence_types=["tdx"])  # no worker has it
+        with pytest.raises(KeyquorumError, match=f"needed by grant {grant.id} to alice"):
+            client.data_remove("cohort", end_grants=False)
+
+        def broken(text):
+            file.with_name("other.yaml").write_text(text)
+            said = cluster.run("olga", "keyquorum cluster plan other.yaml --json")
+            return sorted(each["label"] for each in json.loads(said)["consequences"] if each["breaks"])
+
+        assert broken(re.sub(r"owners: .*", "owners: {}", file.read_text())) == [
+            f"1 registered file of alice (demo epoch {client.key('demo').epoch})",
+            "data set alice/cohort",
+            f"grant {grant.id[:8]} of alice/cohort to alice",
+            f"job {job.id} of alice",
+            "service alice/model",
+        ]
+        assert broken(file.read_text().replace("services: true", "services: false")) == ["service alice/model"]
+        client.cancel(job)
+
+
+def test_a_renewal_says_what_the_admins_must_run(cluster):
+    process, _ = cluster.start("olga", "keyquorum key rotate demo --fresh")
+    request = cluster.hear("olga", r"ch-1, de-1, is-1. Each runs: keyquorum-custodian approve (\w+) --dir DIR")
+    for name in ("ch-1", "de-1", "is-1"):
+        cluster.run(name, f"keyquorum-custodian approve {request} --yes --dir ~/{name}")
+    assert process.wait() == 0
+
+
 @soak
 def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(cluster):
     join = "keyquorum-custodian join LINK --dir ~/jp-1 --id jp-1 --jurisdiction JP --address 192.0.2.9:7443"
@@ -127,8 +186,20 @@ def test_a_killed_custodian_joins_later_and_everyone_follows_the_new_roster(clus
     assert not (folder(cluster, "jp-1") / "roster.json").exists()
     waiting = json.loads(cluster.run("jp-1", "keyquorum-custodian review --dir ~/jp-1 --json"))["documents"]
     cluster.run("jp-1", "keyquorum-custodian review --dir ~/jp-1 " + " ".join(each["digest"] for each in waiting))
-    assert "documents match" in cluster.run("olga", "keyquorum cluster apply --wait")
-    run_job(cluster, "second")
+    said = cluster.run("olga", "keyquorum cluster apply --yes --wait --wait-for-keys 1s")
+    assert "documents match" in said
+    assert "NOT FINISHED. Waiting: key demo waits for the approval of the admins of ch-1, de-1, is-1, jp-1" in said
+    assert "It is in force now" in cluster.run("olga", "keyquorum sign --all").partition("roster, version 2")[2][:100]
+    following, _ = cluster.start("olga", "keyquorum cluster apply --yes --wait")
+    # A second order would be refused, so this command follows the first one.
+    seen = len(cluster.parties["olga"].screen)
+    second, _ = cluster.start("olga", "keyquorum key rotate demo --fresh")
+    until(lambda: re.search(r"^waits for the approval", cluster.parties["olga"].screen[seen:], re.MULTILINE))
+    approve(cluster, "ch-1", "de-1", "is-1", "jp-1")
+    assert second.wait() == 0
+    assert following.wait() == 0
+    cluster.hear("olga", "Every key is ready")
+    cluster.run("alice", "keyquorum job submit hello --key demo --region eu --wait --out renewed")
     assert peek_roster((folder(cluster, "gpu-1") / "roster.json").read_bytes()).version == 2
 
 
@@ -151,6 +222,29 @@ def test_an_operator_is_replaced(cluster):
     with pytest.raises(KeyquorumError) as refused, opened(cluster, "per") as client:
         client.keys()
     assert refused.value.reason is Reason.REVOKED
+
+
+@soak
+def test_apply_gives_the_old_epochs_to_the_successor_of_a_lost_custodian(cluster):
+    if not folder(cluster, "jp-1").exists():
+        pytest.skip("it continues the two tests before it")
+    for process in cluster.parties["jp-1"].processes:
+        process.kill()
+    join = "keyquorum-custodian join LINK --dir ~/jp-2 --id jp-1 --jurisdiction JP --address 192.0.2.9:7443"
+    cluster.start("jp-2", f"{join} --accept automatic --words '{words(cluster)}'")
+    change(cluster, "jp-1: [a-z ]+", "jp-1: WORDS-OF-JP-2")
+    process, _ = cluster.start("olga", "keyquorum cluster apply --yes --wait")
+    while process.poll() is None:
+        sign_all(cluster, "ueli")
+        for name in ("ch-1", "de-1", "is-1", "jp-2"):
+            with suppress(KeyquorumError):  # it restarts, or has not begun
+                for each in asyncio.run(fetch_approvals(folder(cluster, name))):
+                    asyncio.run(decide(folder(cluster, name), each["request_id"], each["subject"], approve=True))
+        time.sleep(1)
+    assert process.returncode == 0, cluster.parties["olga"].screen[-3000:]
+    with opened(cluster, "olga") as client:
+        assert [each.lacking for each in client.status().keys if each.lacking] == []
+    assert "Then" not in cluster.run("olga", "keyquorum cluster plan")
 
 
 @soak
