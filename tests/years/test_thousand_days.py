@@ -150,8 +150,7 @@ def sign_policies(site, custodians):
         present, made = places[0] / "bulletins/policy.json", site.new_path()
         version = 1 + peek_bulletin(present.read_bytes()).version
         seats = [word for name in names for word in ("--custodian", name)]
-        follows = "--version", version, "--replaces", present
-        site.client("policy", "sign", compiled, *roster, *follows, *seats, *site.signed, "--out", made)
+        site.client("policy", "sign", compiled, *roster, "--version", version, *seats, *site.signed, "--out", made)
         for place in places:
             Path(shutil.copy(made, site.new_path())).replace(place / "bulletins/policy.json")
 
@@ -161,8 +160,8 @@ def raise_the_oldest_release(site):
     site.change_roster("--oldest-release", "0.3")
     restart_services(site)
     site.settle()
-    site.renew_bulletins("--roster", site.layout.coordinator / "roster.json")
     sign_policies(site, list(site.cluster.custodians))
+    site.renew_bulletins("--roster", site.layout.coordinator / "roster.json")
 
 
 def while_admins_approve(site, custodians, *command):

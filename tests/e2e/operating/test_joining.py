@@ -145,7 +145,7 @@ def test_a_plan_lists_what_the_removal_of_an_owner_would_lose(cluster):
         grant = client.grant_create("cohort", to="alice", until="1h", outputs={"rows.txt": 1024})
         client.service_create(describe(home / "model", "model"), key="demo", until="1h")
         client.encrypt("demo", home / "hello/main.py", home / "own.kqd", classification="research")
-        job = client.submit(home / "hello", key="demo", regions=["eu"], evidence_types=["tdx"])  # no worker has it
+        job = client.submit(home / "hello", key="demo", regions=["eu"], evidence=["tdx"])  # no worker has it
         with pytest.raises(KeyquorumError, match=f"needed by grant {grant.id} to alice"):
             client.data_remove("cohort", end_grants=False)
 
