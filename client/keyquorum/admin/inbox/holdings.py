@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from keyquorum_runtime.outlook.prospects import Prospect
@@ -18,9 +18,13 @@ from keyquorum.admin.operators.dependents import Dependent, list_dependents
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.health import KeyHealth
 from keyquorum.admin.status.verified import VerifiedEpochs
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.data.uses import label_of
+from keyquorum_core.changes.statement import MAX_ASKED
+from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_protos.v1 import data_notices_pb2 as pb
@@ -73,19 +77,33 @@ async def collect(connection: Connection, profile: Profile) -> Holdings:
     """Raises the errors of :func:`cluster_status`."""
     status = await status_now(connection, profile, patient=True)
     keys = tuple(each for each in status.keys if not each.canary)
-    unknown, uses, dependents = "", pb.ListUsesResponse(), list[Dependent]()
+    unknown, uses, dependents, heirs = "", pb.ListUsesResponse(), list[Dependent](), dict[str, str]()
     if not (status.verified and status.quorum_reachable):
         unknown = "no quorum of custodians has judged the stored data sets and grants"
     try:
         uses = shown(await connection.unary(DataNoticesStub(connection.channel).ListUses, pb.ListUsesRequest()))
         for key_id in sorted({each.key_id for each in keys}):
             dependents += await list_dependents(connection, key_id, status.now, patient=False)
+        if not unknown:
+            owners = {each.owner for each in (*status.prospects, *uses.uses, *dependents)} - {""}
+            heirs = await _heirs(Changes(connection, profile), sorted(owners))
     except KeyquorumError as error:
         unknown = error.message
     if uses.more:
         unknown = "there are too many jobs and services to list"
     things = tuple(_things([each for each in status.prospects if each.state != "ended"], uses.uses, dependents))
-    return Holdings(keys, things, holds_of(status), unknown)
+    return Holdings(keys, things, holds_of(status), unknown, heirs)
+
+
+async def _heirs(changes: Changes, names: Sequence[str]) -> dict[str, str]:
+    found = {}
+    for first in range(0, len(names), MAX_ASKED):
+        some = names[first : first + MAX_ASKED]
+        statements = (await changes.read(map(transferred, some))).statements
+        for name in some:
+            if statements.newest(transferred(name)).digest and (steps := await steps_of(changes, name)):
+                found[name] = steps[-1][1].heir
+    return found
 
 
 def holds_of(status: ClusterStatus) -> dict[str, frozenset[tuple[str, int]]]:
