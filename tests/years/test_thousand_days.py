@@ -38,6 +38,7 @@ pytestmark = [
 STEP = 100
 PART = os.environ.get("KEYQUORUM_EVENTS", "").split()
 RESTORED, WITH_HSM, NEWCOMER = "de-1", "jp-1", "no-1"
+HEIR = "clinic"
 ARCHIVE, ROLLING = "archive", "rolling"
 """Operators rotate the first key, which keeps all epochs. The second rotates and erases its epochs by itself."""
 CREATE = "import pathlib, sys, keyquorum_local.layout as layout; layout.create(pathlib.Path(sys.argv[1]))"
@@ -87,7 +88,7 @@ def test_after_1000_days_all_keys_work_and_all_data_can_be_read(tmp_path):
     with site.cluster as cluster:
         raise_the_oldest_release(site)
         site.client("key", "create", ARCHIVE, "--retain", "3650d")
-        site.client("key", "create", ROLLING, "--rotate-after", "190d", "--retain", "120d")
+        site.client("key", "create", ROLLING, "--rotate-after", "190d", "--retain", "120d", "--recoverable")
         files, hospital = [site.encrypt(ROLLING)], Hospital(site, ROLLING)
         for number, day in enumerate(days):
             # Services run for up to 300 days. The worker looks at its certificate only once in a real hour.
@@ -200,7 +201,21 @@ def copy_public_files(old, new):
 
 
 def lose_an_owner(site, hospital):
-    """docs/owners.md"""
+    """docs/owners.md. The hospital's key file is lost, so the operators give its name to an heir."""
+
+    def shown():
+        return site.client("identity", "show", hospital.person)
+
+    (site.layout.root / f"{hospital.person}.key.json").unlink()
+    hospital.admit(HEIR)
+    site.client("identity", "transfer", "--owner", hospital.person, "--to", HEIR, "--yes")
+    eventually(lambda: shown()["transfers"][0]["earliest"], "the waiting period begins", 120)
+    site.go_to(site.day + 8)
+    site.settle()
+    eventually(lambda: shown()["controller"] == HEIR, "the heir controls the name", 120)
+    hospital.check()  # before the heir has done anything
+    hospital.person = HEIR
+    hospital.renew()
 
 
 def do_the_yearly_work(site, hospital):

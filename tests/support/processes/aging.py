@@ -57,6 +57,7 @@ class Aging:
 
     def __init__(self, layout: Layout) -> None:
         self.layout = layout
+        self.day = 0
         self.clock = MovedClock(layout.root / "clock")
         self.cluster = Cluster(layout)
         configure(layout.coordinator / "coordinator.toml", cosign_interval=5)  # after a step, cosignatures are too old
@@ -65,6 +66,7 @@ class Aging:
             process.environment |= self.clock.environment
 
     def go_to(self, day: int) -> None:
+        self.day = day
         self.clock.move(day * DAY)
 
     def new_path(self) -> Path:

@@ -14,7 +14,7 @@ from keyquorum_core.survival import survival
 
 __all__ = ["consequences"]
 
-_HAND_OVER: Final = "Let that owner hand it over first"
+_HAND_OVER: Final = "First hand it over with `keyquorum identity transfer`"
 _MOVE: Final = {
     "data": "Its owner runs `keyquorum data rewrap`",
     "files": "Their owner runs `keyquorum data rewrap`",
