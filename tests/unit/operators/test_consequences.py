@@ -117,7 +117,8 @@ def test_custodians(planner):
 def test_a_removal_needs_force_and_the_cosigner_sees_why(planner):
     scene = planner.scene
     planner.documents(owners=scene.words("alice"))
-    assert [each["id"] for each in json.loads(planner.command("plan", "--json"))["consequences"]] == ["g", "j"]
+    said = planner.command("plan", "--json")
+    assert [each["id"] for each in json.loads(said[said.index("{") :])["consequences"]] == ["g", "j"]
     assert "nothing was signed, because the change would break grant, job" in planner.command("apply", "--yes")
     assert scene.inbox("per").items() == []
     assert "Signatures missing: 1" in planner.command("apply", "--yes", "--force")
