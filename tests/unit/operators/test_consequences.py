@@ -123,7 +123,7 @@ def test_a_removal_needs_force_and_the_cosigner_sees_why(planner):
     assert scene.inbox("per").items() == []
     assert "Signatures missing: 1" in planner.command("apply", "--yes", "--force")
     assert "nothing was signed" not in planner.command("apply", "--yes")
-    assert "! BREAKS what needs owner mallory, who is removed" in scene.client("per", "sign")
+    assert "! BREAKS grant\n! BREAKS job\n    Each needs owner mallory, who is removed" in scene.client("per", "sign")
 
 
 def test_an_order_to_destroy_names_what_is_lost(planner):
@@ -147,7 +147,7 @@ def test_while_the_cluster_is_silent_only_a_removal_needs_force(scene):
     declared, file = {"operators": scene.words(*OPERATORS)}, scene.root / "cluster.yaml"
     scene.plan(**declared, owners=scene.words("alice"))
     said = scene.client("olga", "cluster", "apply", file, "--yes")
-    assert "! BREAKS perhaps things that are NOT KNOWN" in said
+    assert "It is NOT KNOWN what depends on this change" in said
     assert "nothing was signed" in said
     scene.plan(**declared, owners=scene.words("alice", "mallory", "bob"))
     assert "Signatures missing: 1" in scene.client("olga", "cluster", "apply", file, "--yes")

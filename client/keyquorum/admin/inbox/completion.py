@@ -129,7 +129,8 @@ class Completion:
             operators = (each.name for roster in view.register.deciding(document) for each in roster.operators)
             names |= dict.fromkeys(name for name in operators if item.missing and name not in item.signed_by)
         missing = max((items[each.digest].missing for each in self._documents), default=0)
-        return f"the other operators must run `keyquorum sign`: {missing} of {', '.join(names)}" if missing else ""
+        who = f"{missing} of " * (missing < len(names)) + ", ".join(names)
+        return f"the other operators must run `keyquorum sign`: {who}" if missing else ""
 
     def _not_in_use(self) -> str:
         view = self._inbox.view()

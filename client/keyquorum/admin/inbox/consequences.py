@@ -15,11 +15,12 @@ from keyquorum_core.survival import survival
 __all__ = ["consequences"]
 
 _HAND_OVER: Final = "First hand it over with `keyquorum identity transfer`"
+_REWRAP: Final = "When the key has its next epoch, the data's owner runs `keyquorum data rewrap`"
 _MOVE: Final = {
-    "data": "Its owner runs `keyquorum data rewrap`",
-    "files": "Their owner runs `keyquorum data rewrap`",
-    "grant": "The data's owner runs `keyquorum data rewrap`",
-    "service": "Its owner runs `keyquorum data rewrap` for its data sets, and `keyquorum service update`",
+    "data": _REWRAP,
+    "files": _REWRAP,
+    "grant": _REWRAP,
+    "service": f"{_REWRAP}, and the service's owner `keyquorum service update`",
     "job": "A job keeps its epoch until it ends",
 }
 
@@ -49,16 +50,16 @@ class _Judge:
         if self._held.unknown:
             # Without an answer, the removal of an owner or a custodian could lose data unnoticed.
             risky = bool(self._left or self._gone or self._after.destroyed)
-            effect = f"{'perhaps ' if risky else ''}things that are NOT KNOWN: {self._held.unknown}"
-            yield Consequence("unknown", "", "", effect, risky)
+            effect = f"is NOT KNOWN what depends on this change: {self._held.unknown}"
+            yield Consequence("unknown", "", "whatever may depend on it", effect, risky)
         for key in self._held.keys:
             yield from self._of_key(key)
         for thing in self._held.things:
             about = thing.kind, thing.id, thing.label
             if broken := next(self._breaks(thing), ""):
-                yield Consequence(*about, f"what {broken}", breaks=True)
+                yield Consequence(*about, broken, breaks=True)
             else:
-                yield from (Consequence(*about, f"what {each}") for each in self._affects(thing))
+                yield from (Consequence(*about, each) for each in self._affects(thing))
 
     # -- keys ----------------------------------------------------------------------------------------------------------
 
@@ -76,16 +77,16 @@ class _Judge:
         if losses < 0 <= was:
             step = "Add the new custodians first, let the owners rewrap and update, and only then remove the old ones"
             return _Epoch(lost=f"is under an epoch that only {names} would hold. That is no quorum. {step}")
-        if 0 <= losses < max(was, _losses(self._after.quorum, self._after.quorum.ids)):
+        if losses >= 0 and (losses < was or rule != self._after.quorum):
             return _Epoch(weaker=f"stays with {names}, and can lose {losses or 'none'} of them")
         return _Epoch()
 
     def _of_key(self, key: KeyHealth) -> Iterator[Consequence]:
         found, label = self._epochs[key.key_id, key.epoch], f"key {key.key_id} epoch {key.epoch}"
         if found.lost:  # owners may have files under it that they have not registered
-            yield Consequence("key", key.key_id, label, f"what {found.lost}", breaks=True)
+            yield Consequence("key", key.key_id, label, found.lost, breaks=True)
         if key.active and key.record and self._before.quorum != self._after.quorum != key.record.quorum:
-            effect = "what takes no new jobs and no new data until it is renewed for the new custodians"
+            effect = "takes no new jobs and no new data until it is renewed for the new custodians"
             yield Consequence("key", key.key_id, f"key {key.key_id}", effect)
 
     # -- what owners have ----------------------------------------------------------------------------------------------
@@ -113,7 +114,7 @@ class _Judge:
         if thing.kind == "job" and self._is_revoked("job", thing.id):
             yield "is revoked"
         if not self._same_policies and (why := after.denial(thing)) and not before.denial(thing):
-            yield f"the policy would refuse: {why}"
+            yield f"would be refused by the policy: {why}"
         if not before.images.isdisjoint(thing.images) and after.images.isdisjoint(thing.images):
             yield f"needs an image that is no longer accepted: {', '.join(thing.images)}"
         if thing.job is None:
@@ -127,7 +128,7 @@ class _Judge:
     def _affects(self, thing: Holding) -> Iterator[str]:
         epochs = (self._epochs.get((thing.key_id, each), _Epoch()) for each in thing.epochs)
         if weaker := next((each.weaker for each in epochs if each.weaker), ""):
-            yield f"{weaker}. When the key is renewed: {_MOVE.get(thing.kind, _MOVE['job'])}"
+            yield f"{weaker}. {_MOVE.get(thing.kind, _MOVE['job'])}"
         for worker in thing.workers:
             member = f"worker {worker}"
             removed = member in self._before.members and member not in self._after.members

@@ -16,7 +16,7 @@ class Consequence:
     """What a change does to one thing.
 
     ``kind`` is ``key``, ``data``, ``files``, ``grant``, ``service``, ``job``, or ``unknown`` if the cluster could not
-    say what exists. With ``breaks``, the thing could no longer be used.
+    say what exists. ``effect`` continues a sentence about the thing. With ``breaks``, it could no longer be used.
     """
 
     kind: str
@@ -31,13 +31,14 @@ class Consequence:
 
 
 def in_lines(found: Iterable[Consequence]) -> list[str]:
-    """One line for each effect, and one for the things that it concerns."""
+    """For each effect: a line for each kind of thing that it concerns, and then the effect."""
     groups: dict[tuple[bool, str], list[Consequence]] = {}
     for each in found:
         groups.setdefault((each.breaks, each.effect), []).append(each)
     lines = []
     for (breaks, effect), alike in groups.items():
-        lines.append(f"{'! BREAKS' if breaks else '~ Affects'} {effect}")
-        kinds = dict.fromkeys(each.kind for each in alike if each.kind != "unknown")
-        lines += [f"    {some_of([each.label for each in alike if each.kind == kind])}" for kind in kinds]
+        for kind in dict.fromkeys(each.kind for each in alike):
+            labels = [each.label for each in alike if each.kind == kind]
+            lines.append(f"{'! BREAKS' if breaks else '~ affects'} {some_of(labels)}")
+        lines.append(f"    {'Each' if len(alike) > 1 else 'It'} {effect}.")
     return [printable(each).replace("\n", " ") for each in lines]

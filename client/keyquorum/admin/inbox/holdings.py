@@ -12,8 +12,6 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
-from keyquorum_runtime.outlook.prospects import Prospect
-
 from keyquorum.admin.operators.dependents import Dependent, list_dependents
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.health import KeyHealth
@@ -29,6 +27,7 @@ from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
+from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.rpc.claimed import shown
 
 __all__ = ["Holding", "Holdings", "collect", "holds_of", "status_now"]

@@ -166,7 +166,7 @@ def _of_admins(before: Roster, after: Roster) -> Iterator[str]:
 def _require_harmless(found: Iterable[Consequence]) -> None:
     from keyquorum.data.uses import some_of
 
-    if broken := [each.label or "what is not known" for each in found if each.breaks]:
+    if broken := [each.label for each in found if each.breaks]:
         raise RefusedError(
             Reason.STATE,
             f"nothing was signed, because the change would break {some_of(broken)}",
