@@ -7,7 +7,7 @@ from typing import Final
 from sqlalchemy import delete, func, select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.places import describe
+from keyquorum_coordinator.jobs.places import describe, leased, leave, refused, take_place
 from keyquorum_coordinator.jobs.stored.moves import check_quarantine
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
@@ -20,7 +20,20 @@ from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_runtime.timestamps import moment
 
-__all__ = ["add", "as_job", "exists", "fetch", "owner_of", "page", "revoke", "scale"]
+__all__ = [
+    "add",
+    "as_job",
+    "exists",
+    "fetch",
+    "leased",
+    "leave",
+    "owner_of",
+    "page",
+    "refused",
+    "revoke",
+    "scale",
+    "take_place",
+]
 
 _MAX_SERVICES: Final = 1000  # of each owner, without those that are revoked
 _KEPT_SECONDS: Final = 30 * 86400  # after a revoked service's end date

@@ -88,7 +88,7 @@ class Service:
                 f"service {self.name} was signed for other machines: {', '.join(nearest)} differs",
                 expected=", ".join(nearest.values()),
                 actual=", ".join(registers.get(name) or "nothing" for name in nearest),
-                next_step="Start the image that the owner named, or ask the owner to create the service for this one.",
+                next_step="Start the image that the owner named, or ask the owner to update the service for this one.",
             )
 
 

@@ -45,7 +45,7 @@ class Planner:
         record = KeyRecord("demo", 1, "", "", 0, THREE, (), 3, roster.quorum_of(), "", KeyPolicy(), "active")
         key = KeyHealth("demo", 1, "active", 0, 0, replace(record, roster_digest=roster.digest), None, {}, None)
         self.held = Holdings((key,), THINGS, dict.fromkeys(THREE, frozenset({("demo", 1)})))
-        monkeypatch.setattr("keyquorum.admin.inbox.Inbox.holdings", lambda _: self.held)
+        monkeypatch.setattr("keyquorum.admin.inbox.Inbox._holdings", lambda _: self.held)
 
     def documents(self, **changes):
         return self.scene.plan(**{**self.declared, "classifications": WIDE, **changes})
@@ -120,7 +120,7 @@ def test_a_removal_needs_force_and_the_cosigner_sees_why(planner):
     said = planner.command("plan", "--json")
     assert [each["id"] for each in json.loads(said[said.index("{") :])["consequences"]] == ["g", "j"]
     assert "nothing was signed, because the change would break grant, job" in planner.command("apply", "--yes")
-    assert scene.inbox("per").items() == []
+    assert [each.title for each in scene.inbox("per").items()] == ["request of owner bob"]
     assert "Signatures missing: 1" in planner.command("apply", "--yes", "--force")
     assert "nothing was signed" not in planner.command("apply", "--yes")
     assert "! BREAKS grant\n! BREAKS job\n    Each needs owner mallory, who is removed" in scene.client("per", "sign")

@@ -25,7 +25,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import ROSTER, Document
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["Completion", "KeyStep", "key_steps"]
+__all__ = ["Completion", "KeyStep", "key_steps", "planned_steps"]
 
 _FOLLOW_SECONDS: Final = 120
 _SETTLE_SECONDS: Final = 60
@@ -50,6 +50,12 @@ class KeyStep:
         if self.kind == "renew":
             return f"renew key {self.key_id} for the roster's custodians. The admin of each runs `{_APPROVE}`"
         return f"rotate key {self.key_id}, so that a replaced custodian's old disk is worthless for new data"
+
+
+def planned_steps(inbox: Inbox, view: OperatorView, roster: Roster) -> list[KeyStep]:
+    """:func:`key_steps` for the keys that the cluster has now."""
+    held = inbox._holdings()
+    return key_steps(roster, view, held.keys, held.holds)
 
 
 def key_steps(
@@ -179,8 +185,8 @@ class Completion:
             return f"waits for {missing} more of the operators to run `keyquorum sign`: {proposal.title}"
         if step in self._ordered:
             return as_operator(self._inbox.profile, partial(self._look_back, step))
-        keys = self._inbox.unlocked()
-        order = as_operator(self._inbox.profile, lambda *both: self._begin(step, Ceremonies(*both, [keys])))
+        keys = self._inbox._unlocked()
+        order = as_operator(self._inbox.profile, lambda link, own: self._begin(step, Ceremonies(link, own, [keys])))
         if order:  # it needs the operators' threshold
             self._inbox.add(order)
         self.has_ordered = True

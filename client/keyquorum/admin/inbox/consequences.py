@@ -14,7 +14,7 @@ from keyquorum_core.survival import survival
 
 __all__ = ["consequences"]
 
-_HAND_OVER: Final = "First hand it over with `keyquorum identity transfer`"
+_HAND_OVER: Final = "First hand it over with `keyquorum identity transfer --to HEIR`"
 _REWRAP: Final = "When the key has its next epoch, the data's owner runs `keyquorum data rewrap`"
 _MOVE: Final = {
     "data": _REWRAP,

@@ -100,9 +100,9 @@ class Inbox:
             return ()
         owners = view.register.admitted("owner", members=view.members())
         fingerprints = {each.name: each.person[1].fingerprint for each in owners}
-        return tuple(consequences(before, after, self.holdings(), fingerprints))
+        return tuple(consequences(before, after, self._holdings(), fingerprints))
 
-    def holdings(self) -> Holdings:
+    def _holdings(self) -> Holdings:
         """What exists in the cluster. The answer is kept for half a minute."""
         from keyquorum.admin.inbox.holdings import Holdings, collect
 
@@ -320,7 +320,7 @@ class Inbox:
         note = self._member.memory.get(f"decision {digest}")
         return "refused" if note == b"refused" else "postponed" if int(note or 0) > time.time() else "waiting"
 
-    def unlocked(self) -> LoadedKeys:
+    def _unlocked(self) -> LoadedKeys:
         """This operator's keys. SECRET."""
         if self._keys is None:
             file = key_file(self.profile, "operator", self.request.name)
@@ -328,7 +328,7 @@ class Inbox:
         return self._keys
 
     def _key(self) -> Identity:
-        return self.unlocked().identity
+        return self._unlocked().identity
 
 
 def _check_words(needed: dict[str, str], typed: str) -> None:

@@ -84,7 +84,8 @@ async def collect(connection: Connection, profile: Profile) -> Holdings:
         for key_id in sorted({each.key_id for each in keys}):
             dependents += await list_dependents(connection, key_id, status.now, patient=False)
         if not unknown:
-            owners = {each.owner for each in (*status.prospects, *uses.uses, *dependents)} - {""}
+            owners = {each.owner for each in status.prospects if each.owner}
+            owners |= {each.owner for each in uses.uses} | {each.owner for each in dependents}
             heirs = await _heirs(Changes(connection, profile), sorted(owners))
     except KeyquorumError as error:
         unknown = error.message

@@ -121,7 +121,7 @@ class _Plan:
 
 def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
     from keyquorum.admin.inbox import planning
-    from keyquorum.admin.inbox.completion import key_steps
+    from keyquorum.admin.inbox.completion import planned_steps
     from keyquorum.admin.inbox.effects import in_lines
 
     view = inbox.view()
@@ -134,8 +134,7 @@ def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
         warn_of_older_nodes(chain[-1].roster, roster, inbox.profile)
     found, steps = inbox.consequences(documents, view), []
     if chain and (roster or chain[-1].version > 1):
-        held = inbox.holdings()
-        steps = key_steps(roster or chain[-1].roster, view, held.keys, held.holds)
+        steps = planned_steps(inbox, view, roster or chain[-1].roster)
     then = [*(_of_admins(chain[-1].roster, roster) if roster and chain else ()), *map(str, steps)]
     if found and not as_json:
         show_changes("Consequences", "", tuple(in_lines(found)))
