@@ -7,7 +7,11 @@ The client library does all verification. The browser gets finished HTML, and ne
 - ``views``: the pages about the cluster and its jobs
 - ``signing``: the pages of the inbox, and an operator's decisions
 - ``approvals``: the page of requests for approvals
-- ``reports``: audit and drill reports
+- ``key_orders``: creates and rotates keys
+- ``holdings``: the pages of data sets and services
+- ``policy``: the page of the policy in force
+- ``reports``: audit and drill reports, the graphs of the ledger, and the calendar
+- ``background``: work that takes longer than a page may load
 - ``followed_jobs``: collects a job's events and log in the background
 - ``caller``: the caller's keys and connections
 - ``rendering``: fills the templates, and escapes every value

@@ -15,10 +15,14 @@ from starlette.routing import Route, Router
 
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.console.approvals import ApprovalPages
+from keyquorum.console.background import unexpected
 from keyquorum.console.caller import Caller
 from keyquorum.console.followed_jobs import Following
 from keyquorum.console.grants import GrantPages
 from keyquorum.console.guard import Guard
+from keyquorum.console.holdings import HoldingPages
+from keyquorum.console.key_orders import KeyOrders
+from keyquorum.console.policy import PolicyPage
 from keyquorum.console.rendering import render
 from keyquorum.console.reports import Reports
 from keyquorum.console.signing import Signing
@@ -50,7 +54,8 @@ async def serving(
         views, signing, reports = Views(caller, following), Signing(caller, say), Reports(caller, folder, log, ca)
         grants = GrantPages(caller, say, log, ca)
         approvals = ApprovalPages(caller, say)
-        for part in (caller, following, reports):
+        holdings, orders = HoldingPages(caller), KeyOrders(caller, say)
+        for part in (caller, following, reports, orders):
             stack.push_async_callback(part.close)
         await (await caller.client()).unlock()
         public = [
@@ -69,6 +74,16 @@ async def serving(
             _view("approvals", approvals.listing),
             _view("approvals/{digest}", approvals.decide, "POST"),
             _view("keys", views.keys),
+            _view("keys/create", orders.create),
+            _view("keys/create", orders.create, "POST"),
+            _view("keys/rotate", orders.rotate),
+            _view("keys/rotate", orders.rotate, "POST"),
+            _view("data", holdings.data_sets),
+            _view("services", holdings.services),
+            _view("policy", PolicyPage(caller).show),
+            _view("calendar", reports.calendar),
+            _view("activity", reports.activity),
+            _view("activity", reports.activity, "POST"),
             _view("ceremonies", views.ceremonies),
             _view("drills", views.drills),
             _view("drills/{id}", reports.drill),
@@ -105,8 +120,8 @@ def _view(path: str, handle: Callable[[Request], Awaitable[Response]], method: s
             problem = error
         except TimeoutError:
             problem = UnavailableError(Reason.TIMEOUT, f"the coordinator did not answer in {duration(_PAGE_SECONDS)}")
-        except Exception as error:  # its text could contain secrets
-            problem = UnavailableError(Reason.INTERNAL, f"unexpected {type(error).__name__} in the console")
+        except Exception as error:
+            problem = unexpected(error)
         return render("error", _STATUS.get(problem.kind, 503), error=problem)
 
     return Route(f"/view/{path}", answer, methods=[method])

@@ -11,6 +11,7 @@ from typing import Final
 
 from keyquorum.admin.inbox.joining import catch_up
 from keyquorum.aio import AsyncClient
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.files.keyfiles import PassphraseSource, passphrase_for
 from keyquorum.cluster.profile import load_profile
 from keyquorum.cluster.progress import silent
@@ -24,12 +25,16 @@ _ROSTER_SECONDS: Final = 60
 
 
 class ConsoleClient(AsyncClient):
-    """The client, with two methods that only the console needs."""
+    """The client, with the methods that only the console needs."""
 
     async def unlock(self) -> None:
         """Open the key files now, while the caller still looks at the terminal."""
         for each in filter(None, (self.profile.owner, self.profile.operator)):
             await self._session.unlocked(each.role)
+
+    def changes(self, role: str) -> Changes:
+        """Asks the custodians about the ledger's changes, as ``role``."""
+        return Changes(self._session.connection(role), self.profile)
 
     async def ending(self, job_id: str) -> Result:
         """The verified result of an ended job, also of a failed one. It is closed, and has no output files."""

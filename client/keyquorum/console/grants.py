@@ -14,6 +14,7 @@ from starlette.responses import Response
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.console.caller import Caller
+from keyquorum.console.holdings import listing
 from keyquorum.console.rendering import render
 from keyquorum_core.errors import printable
 
@@ -28,8 +29,10 @@ class GrantPages:
 
     async def listing(self, request: Request) -> Response:
         client = await self._caller.client()
-        me = client.profile.principal("owner").name
-        return render("grants", items=await client.grant_reviews(), grants=await client.grants(), me=me)
+        owner, status = client.profile.owner, await client.status(patient=False)
+        items, grants = (await client.grant_reviews(), await client.grants()) if owner else ((), ())
+        own = {each.id: (f"{each.owner}/{each.name} to {each.grant.to}", each) for each in grants}
+        return render("grants", items=items, found=listing(request, status, "grant", own), me=owner and owner.name)
 
     async def review(self, request: Request) -> Response:
         with await (await self._caller.client()).grant_review(request.path_params["id"]) as review:

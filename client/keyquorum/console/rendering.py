@@ -8,8 +8,9 @@ import time
 import jinja2
 from starlette.responses import HTMLResponse
 
+from keyquorum.admin.audit import charts
 from keyquorum_core.errors import printable
-from keyquorum_runtime.timestamps import span, utc
+from keyquorum_runtime.timestamps import duration, span, utc
 
 __all__ = ["render"]
 
@@ -33,7 +34,8 @@ _TEMPLATES = jinja2.Environment(
     trim_blocks=True,
     lstrip_blocks=True,
 )
-_TEMPLATES.filters |= {"utc": utc, "span": span, "relative": _relative, "command": shlex.join}
+_TEMPLATES.filters |= {"utc": utc, "span": span, "duration": duration, "relative": _relative, "command": shlex.join}
+_TEMPLATES.globals["columns"] = charts.columns  # it escapes its own texts
 
 
 def render(template: str, code: int = 200, /, **values: object) -> HTMLResponse:

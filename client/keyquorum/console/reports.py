@@ -1,4 +1,4 @@
-"""Audit and drill reports: the pages that the commands write, after the same verification.
+"""Audit and drill reports, the ledger's graphs and the calendar: what the commands give, after the same verification.
 
 A link cannot carry the session's token, so the reports are in a folder with a secret name. The browser opens them in a
 sandbox, without scripts and without access to the console.
@@ -9,18 +9,23 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from starlette.requests import Request
 from starlette.responses import FileResponse, PlainTextResponse, Response
 
-from keyquorum.admin.audit.report import Report, make_report
+from keyquorum.admin.audit.report import Counted, Report, count, make_report
 from keyquorum.admin.operators import drill_page
-from keyquorum.cluster.arguments import seconds
+from keyquorum.admin.status.calendar import icalendar
+from keyquorum.cluster.arguments import seconds, wrong
 from keyquorum.cluster.ledger.trust import of_profile, open_source
-from keyquorum.cluster.progress import Progress
+from keyquorum.cluster.progress import ProgressCallback
+from keyquorum.console.background import Work
 from keyquorum.console.caller import Caller
 from keyquorum.console.rendering import render
 from keyquorum_core.errors import KeyquorumError
@@ -29,6 +34,33 @@ from keyquorum_runtime.disk.atomic import replace_file
 __all__ = ["Reports"]
 
 _SANDBOX: Final = "sandbox allow-downloads; default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'"
+_PERIODS: Final = {
+    "1d": "Last day",
+    "30d": "Last 30 days",
+    "90d": "Last 90 days",
+    "365d": "Last year",
+    "all": "All time",
+}
+_ENTRIES: Final = 100
+_PATIENCE: Final = 2.0  # seconds: a small ledger is shown at once
+_FRESH: Final = 60.0
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class _Period:
+    """One of the periods that a page offers. It ends now."""
+
+    name: str
+    begin: int
+    end: int
+
+    @staticmethod
+    def of(name: str) -> _Period:
+        if name not in _PERIODS:
+            raise wrong("the period", ", ".join(_PERIODS), name)
+        now = int(time.time())
+        return _Period(name, 0 if name == "all" else now - int(seconds(name, "the period")), now + 1)
 
 
 class Reports:
@@ -38,9 +70,10 @@ class Reports:
         self._caller, self._folder, self._log, self._ca = caller, folder, log, ca
         self._secret = secrets.token_urlsafe(32)
         self._files: dict[str, Path] = {}
-        self._audit: asyncio.Task[Report | KeyquorumError] | None = None
-        self._progress: Progress | None = None
-        self._period, self._begin, self._end = "30d", 0, 0
+        self._audit: Work[Report] | None = None
+        self._activity: Work[Counted] | None = None
+        self._audited = self._counted = _Period.of("30d")
+        self._seen_at: float | None = None
 
     def _link(self, path: Path) -> str:
         link = f"/reports/{self._secret}/{path.name}"
@@ -58,36 +91,44 @@ class Reports:
         await asyncio.to_thread(replace_file, path, drill_page.render(report).encode())
         return render("drill", report=report, link=self._link(path))
 
+    async def calendar(self, request: Request) -> Response:
+        client = await self._caller.client()
+        status, path = await client.status(patient=False), self._folder / "calendar.ics"
+        await asyncio.to_thread(
+            lambda: replace_file(path, icalendar(status.calendar, client.profile.cluster, status.now))
+        )
+        search = request.query_params.get("search", "").strip()
+        words = search.casefold().split()
+        found = [
+            each for each in status.calendar if all(word in f"{each.kind} {each.what}".casefold() for word in words)
+        ]
+        shown, more = found[:_ENTRIES], len(found[_ENTRIES:])
+        return render("calendar", entries=shown, more=more, search=search, now=status.now, link=self._link(path))
+
     async def audit(self, request: Request) -> Response:
         """Shows the latest audit. ``POST`` starts the next one."""
-        if request.method == "POST" and (self._audit is None or self._audit.done()):
-            period, now = request.query_params.get("period", "all"), int(time.time())
-            self._begin = 0 if period == "all" else int(max(0, now - seconds(period, "the period")))
-            self._period, self._end, self._progress = period, now + 1, None
-            self._audit = asyncio.create_task(self._try())
-        found = self._audit.result() if self._audit is not None and self._audit.done() else None
-        return render(
-            "audit",
-            running=self._audit is not None and found is None,
-            progress=self._progress,
-            error=found if isinstance(found, KeyquorumError) else None,
-            report=found if isinstance(found, Report) else None,
-            link=self._link,
-            period=self._period,
-            begin=self._begin,
-            end=self._end,
-        )
+        if request.method == "POST" and not (self._audit and self._audit.running):
+            self._audited = period = _Period.of(request.query_params.get("period", "all"))
+            make = partial(make_report, folder=self._folder, begin=period.begin, end=period.end)
+            self._audit = Work(partial(self._on_ledger, make))
+        return render("audit", work=self._audit, link=self._link, period=self._audited, periods=_PERIODS)
 
-    async def _try(self) -> Report | KeyquorumError:
-        try:
-            return await self._make()
-        except KeyquorumError as error:
-            return error
+    async def activity(self, request: Request) -> Response:
+        """Shows the graphs. The first visit reads the ledger, and so do a visit after a minute and ``POST``."""
+        work, period = self._activity, self._counted
+        if work is None or (not work.running and (request.method == "POST" or self._is_old())):
+            self._counted = period = _Period.of(request.query_params.get("period", period.name))
+            self._activity = work = Work(partial(self._on_ledger, partial(count, begin=period.begin, end=period.end)))
+            self._seen_at = None
+            await work.wait(_PATIENCE)
+        # Only a result that someone has seen gets old. Otherwise a slow ledger would be read for ever.
+        self._seen_at = None if work.running else self._seen_at or time.monotonic()
+        return render("activity", work=work, period=period.name, periods=_PERIODS)
 
-    async def _make(self) -> Report:
-        def note(progress: Progress) -> None:
-            self._progress = progress
+    def _is_old(self) -> bool:
+        return self._seen_at is not None and time.monotonic() - self._seen_at > _FRESH
 
+    async def _on_ledger(self, read: Callable[..., Awaitable[T]], progress: ProgressCallback) -> T:
         canaries = ["canary"]
         with suppress(KeyquorumError):  # the ledger can be read without the coordinator
             status = await (await self._caller.client()).status(patient=False)
@@ -95,13 +136,11 @@ class Reports:
         who = await asyncio.to_thread(of_profile, self._caller.path)
         source = open_source(who, self._log, ca=self._ca)
         try:
-            return await make_report(
-                source, who, self._folder, self._begin, self._end, canaries=canaries, progress=note
-            )
+            return await read(source, who, canaries=canaries, progress=progress)
         finally:
             await source.close()
 
     async def close(self) -> None:
-        if self._audit is not None:
-            self._audit.cancel()
-            await asyncio.wait([self._audit])
+        for each in (self._audit, self._activity):
+            if each is not None:
+                await each.close()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from typing import Final
 
 from starlette.requests import Request
@@ -36,14 +37,24 @@ class Views:
             }
             for name in status.jurisdictions
         }
-        return render("cluster", status=status, needing=needing, profile=client.profile)
+        states = Counter((each.kind, each.state) for each in status.prospects)
+        return render("cluster", status=status, needing=needing, profile=client.profile, states=states)
 
     async def keys(self, request: Request) -> Response:
-        status = await (await self._caller.client()).status(patient=False)
+        client = await self._caller.client()
+        status = await client.status(patient=False)
         wanted = request.query_params.get("name", "").strip().lower()
         keys = [key for key in status.keys if wanted in key.key_id.lower()]
         keys.sort(key=lambda key: (key.survival.losses if key.survival else -2, not key.active, key.canary))
-        return render("keys", keys=keys[:_ROWS], more=len(keys[_ROWS:]), wanted=wanted, signed=status.verified)
+        return render(
+            "keys",
+            keys=keys[:_ROWS],
+            more=len(keys[_ROWS:]),
+            wanted=wanted,
+            signed=status.verified,
+            operator=client.profile.operator,
+            failing={each.id: each for each in status.prospects if each.kind == "key" and each.state == "fails"},
+        )
 
     async def ceremonies(self, request: Request) -> Response:
         client = await self._caller.client()
@@ -61,8 +72,9 @@ class Views:
 
     async def jobs(self, request: Request) -> Response:
         client = await self._caller.client()
-        jobs = await client.jobs(limit=_ROWS + 1, after=request.query_params.get("after"))
-        return render("jobs", jobs=jobs[:_ROWS], more=len(jobs) > _ROWS)
+        search = request.query_params.get("search", "").strip()
+        jobs = await client.jobs(limit=_ROWS + 1, after=request.query_params.get("after"), search=search)
+        return render("jobs", jobs=jobs[:_ROWS], more=len(jobs) > _ROWS, search=search)
 
     async def job(self, request: Request) -> Response:
         client = await self._caller.client()

@@ -19,7 +19,7 @@ from keyquorum_core.policy.engine import Decision, ask
 from keyquorum_core.policy.facts import MISSING, Path, Request, Seat
 from keyquorum_core.policy.policies import Policy, PolicySet
 from keyquorum_core.policy.syntax import Condition, paths_of
-from keyquorum_core.times import moment
+from keyquorum_core.times import duration, moment
 
 __all__ = ["ConditionFound", "Explanation", "PolicyFound", "explain", "refusal", "spell", "why_denied"]
 
@@ -177,12 +177,15 @@ def refusal(seat: Seat, policies: PolicySet, request: Request, decision: Decisio
 
 
 def _with_dates(text: str) -> str:
-    """Writes the times in a condition about ``context.now``, or in its values, as dates."""
-    return (
-        re.sub(r"(?<![\w.])[0-9]{10}(?![\w.])", lambda found: moment(int(found[0])), text)
-        if "context.now" in text
-        else text
-    )
+    """Makes the times in a condition, or in its values, readable: dates for ``context.now``, and durations."""
+    if "context.now" in text:
+        text = re.sub(r"(?<![\w.])[0-9]{10}(?![\w.])", lambda found: moment(int(found[0])), text)
+    return re.sub(r"_seconds [<>=!]+ ([0-9]{1,19})\b", _with_duration, text)
+
+
+def _with_duration(found: re.Match[str]) -> str:
+    words = duration(int(found[1]))
+    return found[0] if words.removesuffix(" s") == found[1] else f"{found[0]} ({words})"
 
 
 def why_denied(seat: str, found: Explanation, request: Request, failed: tuple[str, ...]) -> tuple[str, str, str, str]:

@@ -523,6 +523,8 @@ class DescribeResponse(_message.Message):
     ENDS_FIELD_NUMBER: _builtins.int
     REFUSES_WORKERS_FIELD_NUMBER: _builtins.int
     QUARANTINES_FIELD_NUMBER: _builtins.int
+    POLICY_VERSION_FIELD_NUMBER: _builtins.int
+    POLICY_DIGEST_FIELD_NUMBER: _builtins.int
     custodian: _builtins.str
     jurisdiction: _builtins.str
     cluster: _builtins.str
@@ -573,6 +575,9 @@ class DescribeResponse(_message.Message):
     """Why it accepts no worker's evidence, in words. Empty if it could."""
     quarantines: _builtins.int
     """The number of its quarantine entries in force."""
+    policy_version: _builtins.int
+    """The last policy bundle that it accepted: its version, and the SHA-256 of its payload. 0 and empty without one."""
+    policy_digest: _builtins.str
     @_builtins.property
     def keys(self) -> _containers.RepeatedCompositeFieldContainer[Global___KeyEpoch]: ...
     @_builtins.property
@@ -633,10 +638,12 @@ class DescribeResponse(_message.Message):
         ends: _abc.Iterable[Global___End] | None = ...,
         refuses_workers: _builtins.str = ...,
         quarantines: _builtins.int = ...,
+        policy_version: _builtins.int = ...,
+        policy_digest: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "quarantines", b"quarantines", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -120,6 +120,15 @@ async def test_all_that_the_coordinator_and_a_job_say_is_escaped(console, liar, 
     assert "also shows the first 37.0 KiB" in log
 
 
+async def test_a_search_stays_text_and_an_older_roster_gives_no_verdicts(console, job):
+    for view in ("jobs", "calendar"):
+        text = (await console.http.get(f"/view/{view}", params={"search": MARKUP})).text
+        assert ("&lt;i&gt;" in text, "<i>" in text, "\u202e" in text) == (True, False, False)
+    assert job in await console.text(f"jobs?search={job[:8]}")
+    assert "an older release" in await console.text("policy")
+    assert "Would it work" not in await console.text("cluster")
+
+
 async def test_what_fails_verification_is_not_shown(console, liar, job, profile):
     honest = liar.artifact
     liar.artifact = lambda *which: honest(*which)[::-1]
@@ -135,6 +144,8 @@ async def test_what_fails_verification_is_not_shown(console, liar, job, profile)
     text = await settled(console, "audit")
     assert "notice bad" in text
     assert "/reports/" not in text
+    text = await settled(console, "activity")
+    assert ("notice bad" in text, "<svg" in text) == (True, False)
 
     profile.write_text(profile.read_text().replace(liar.world.roster.digest, "0" * 64))
     assert "ROSTER" in await console.text("certificates")

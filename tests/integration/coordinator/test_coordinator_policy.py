@@ -249,8 +249,8 @@ async def test_a_job_denied_at_submission_is_told_to_its_owner_and_to_the_ledger
     with pytest.raises(grpc.aio.AioRpcError) as caught:
         await alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
     error = from_rpc_error(caught.value, "coordinator")
-    assert (error.reason, error.expected) == (Reason.POLICY, "resource.lifetime_seconds <= 600")
-    assert error.actual == "resource.lifetime_seconds = 3010"
+    assert (error.reason, error.expected) == (Reason.POLICY, "resource.lifetime_seconds <= 600 (10 min)")
+    assert error.actual == "resource.lifetime_seconds = 3010 (50 min 10 s)"
     assert error.details["policies"] == "life"
     assert error.details["field"] == "resource.lifetime_seconds"
     (leaf,) = await denials(running)

@@ -73,6 +73,8 @@ def test_numbers_are_those_of_the_leaves(made: Path) -> None:
     assert 28 <= len(over_time) <= 31
     assert sum(summary["refusals"]["by_reason"].values()) == len(denied)
     assert sum(row["count"] for row in summary["refusals"]["by_seat"]) == len(denied)
+    at_submission = sum(leaf.seat == "coordinator" for leaf in denied)
+    assert sum(row["by the coordinator"] for row in summary["refusals"]["over_time"]) == at_submission > 0
     used = {leaf.evidence_sha256 for leaf in releases if leaf.recipient == "worker"}
     assert {row["sha256"] for row in summary["evidence"]["in_use"]} == used
     assert summary["evidence"]["documents"] == len(used)
@@ -284,3 +286,5 @@ def test_drills_and_refused_requests_are_not_counted_as_releases(audited: Desk, 
     assert (found.to_workers, found.development, found.refused, found.per_key) == (2, 2, 1, {"real": 2})
     assert found.in_drills == {"releases": 1, "refused": 1, "ceremonies": 0}
     assert found.totals["release.intent"] == 5
+    refusals = {name: sum(values) for name, values in found.refusals_over_time.items()}
+    assert refusals == {"by custodians": 1, "by the coordinator": 0}

@@ -30,7 +30,7 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.disk.atomic import atomic_file, make_folder, replace_file
 from keyquorum_runtime.timestamps import LAST_SECOND
 
-__all__ = ["Report", "make_report"]
+__all__ = ["Counted", "Report", "count", "make_report"]
 _SHOWN: Final = 300
 """How many leaves of each type the HTML page shows with their proofs. The JSON report contains all."""
 _TITLES: Final = {
@@ -63,6 +63,31 @@ class Report:
     html: Path
     json: Path
     rows: int
+
+
+@dataclass(frozen=True, slots=True)
+class Counted:
+    """The numbers of a period, and the verified log."""
+
+    verified: Verified
+    summary: Summary
+
+
+async def count(
+    source: LogSource,
+    auditor: Auditor,
+    begin: int,
+    end: int,
+    *,
+    canaries: Collection[str] = (),
+    progress: ProgressCallback = silent,
+) -> Counted:
+    """As :func:`make_report`, without files and proofs. The numbers over time cover the whole period, unless ``begin``
+    is 0."""
+    with _scratch() as scratch, contextlib.closing(Facts(scratch, begin, end)) as facts:
+        verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress)
+        facts.separate(auditor.roster.quorum_of(), canaries)
+        return Counted(verified, summarise(facts, (begin, end - 1) if begin else None))
 
 
 async def make_report(

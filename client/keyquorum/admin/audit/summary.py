@@ -31,6 +31,14 @@ SELECT key_id, {_CLASSIFICATION} AS classification, {_REGIONS} AS regions, sum(w
 FROM leaf LEFT JOIN job USING (job_id) WHERE type = '{LEAF_TYPE}'
 GROUP BY key_id, classification, regions ORDER BY count(*) DESC, key_id, classification, regions LIMIT 200
 """  # noqa: S608
+_RELEASED: Final = {
+    "to workers": f"type = '{LEAF_TYPE}' AND word = 'worker'",
+    "to owners": f"type = '{LEAF_TYPE}' AND word = 'owner'",
+}
+_REFUSED: Final = {
+    "by custodians": f"type = '{REFUSED}'",
+    "by the coordinator": f"type = '{JobDenied.TYPE}' AND seat = 'coordinator'",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,12 +79,20 @@ class Summary:
     canaries: tuple[str, ...]
     """The keys of drills. Their leaves count only in ``totals`` and ``in_drills``."""
     in_drills: Mapping[str, int]
+    refusals_over_time: Mapping[str, tuple[int, ...]]
+    """Each request that got no key counts once, however many custodians refused it."""
 
     def as_dict(self) -> dict[str, object]:
         """The members of the JSON report. Each row of a table becomes an object."""
 
         def named(table: Table, *names: str) -> list[dict[str, object]]:
             return [dict(zip(names, row, strict=True)) for row in table]
+
+        def over_time(series: Mapping[str, tuple[int, ...]]) -> list[dict[str, object]]:
+            return [
+                {"from": label, **{name: values[number] for name, values in series.items()}}
+                for number, label in enumerate(self.labels)
+            ]
 
         return {
             "leaves": dict(self.totals),
@@ -91,15 +107,13 @@ class Summary:
                 "groups": named(
                     self.groups, "key_id", "classification", "regions", "to_owners", "to_workers", "development"
                 ),
-                "over_time": [
-                    {"from": label, **{name: values[number] for name, values in self.over_time.items()}}
-                    for number, label in enumerate(self.labels)
-                ],
+                "over_time": over_time(self.over_time),
             },
             "refusals": {
                 "requests": self.refused,
                 "by_reason": dict(self.refusals),
                 "by_seat": named(self.refusal_seats, "reason", "seat", "count"),
+                "over_time": over_time(self.refusals_over_time),
             },
             "evidence": {
                 "documents": self.evidence_documents,
@@ -119,9 +133,9 @@ def _counts(table: Table) -> dict[str, int]:
     return {str(name): int(count) for name, count in table}
 
 
-def summarise(facts: Facts) -> Summary:
-    """Compute all numbers of the period."""
-    labels, over_time = _over_time(facts)
+def summarise(facts: Facts, period: tuple[int, int] | None = None) -> Summary:
+    """Compute all numbers. Those over time cover the first and last second in ``period``, or else of the leaves."""
+    labels, series = _over_time(facts, period)
     released = "FROM leaf LEFT JOIN job USING (job_id) WHERE type = ?"
     to_owners, to_workers, development, unlogged = facts.query(
         "SELECT coalesce(sum(word = 'owner'), 0), coalesce(sum(word = 'worker'), 0), coalesce(sum(development), 0), "
@@ -153,7 +167,8 @@ def summarise(facts: Facts) -> Summary:
         per_region=_counts(facts.query(_RELEASES.format(column=_REGIONS))),
         groups=facts.query(_GROUPS),
         labels=labels,
-        over_time=over_time,
+        over_time={name: values for name, values in series.items() if name in _RELEASED},
+        refusals_over_time={name: values for name, values in series.items() if name in _REFUSED},
         refusals=_counts(facts.query(by_word, JobDenied.TYPE)),
         refusal_seats=facts.query(
             "SELECT word, seat, count(*) FROM leaf WHERE type = ? GROUP BY word, seat "
@@ -193,28 +208,30 @@ def summarise(facts: Facts) -> Summary:
     )
 
 
-def _over_time(facts: Facts) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]:
-    """Releases per hour, day, week or month, depending on the length of the period. Empty intervals are included."""
-    first, last = facts.query("SELECT min(time), max(time) FROM leaf WHERE type != ?", UNREADABLE)[0]
+def _over_time(facts: Facts, period: tuple[int, int] | None) -> tuple[tuple[str, ...], dict[str, tuple[int, ...]]]:
+    """The series per hour, day, week or month, depending on the length of the period. Empty intervals are included."""
+    first, last = period or facts.query("SELECT min(time), max(time) FROM leaf WHERE type != ?", UNREADABLE)[0]
     if not last:
         return (), {}
     span = int(last) - int(first)
     width = 3600 if span <= 48 * 3600 else 86400 if span <= 62 * 86400 else 7 * 86400
-    sums = "sum(word = 'owner'), sum(word = 'worker') FROM leaf WHERE type = ? GROUP BY 1"
+    sums = ", ".join(f"sum({each})" for each in (*_RELEASED.values(), *_REFUSED.values()))
+    sums += f" FROM leaf WHERE type IN ('{LEAF_TYPE}', '{REFUSED}', '{JobDenied.TYPE}') GROUP BY 1"
     if span > 400 * 86400:
         labels = _months(int(first), int(last))
-        found = facts.query(f"SELECT strftime('%Y-%m', time, 'unixepoch'), {sums}", LEAF_TYPE)
+        found = facts.query(f"SELECT strftime('%Y-%m', time, 'unixepoch'), {sums}")
         places = {label: number for number, label in enumerate(labels)}
     else:
         form = "%d %b %H:00" if width == 3600 else "%Y-%m-%d"
         begin = int(first) - int(first) % width
         labels = [_utc(start).strftime(form) for start in range(begin, int(last) + 1, width)]
-        found = facts.query(f"SELECT (time - ?) / ?, {sums}", begin, width, LEAF_TYPE)
+        found = facts.query(f"SELECT (time - ?) / ?, {sums}", begin, width)
         places = {str(number): number for number in range(len(labels))}
-    owners, workers = [0] * len(labels), [0] * len(labels)
-    for place, to_owners, to_workers in found:
-        owners[places[str(place)]], workers[places[str(place)]] = int(to_owners), int(to_workers)
-    return tuple(labels), {"to workers": tuple(workers), "to owners": tuple(owners)}
+    series = {name: [0] * len(labels) for name in (*_RELEASED, *_REFUSED)}
+    for place, *counts in found:
+        for values, count in zip(series.values(), counts, strict=True):
+            values[places[str(place)]] = int(count)
+    return tuple(labels), {name: tuple(values) for name, values in series.items()}
 
 
 def _utc(seconds: int) -> datetime:

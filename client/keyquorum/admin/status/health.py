@@ -92,6 +92,9 @@ class CustodianHealth:
     refuses_workers: str = ""
     """Why it accepts no worker's evidence. Empty if it could."""
     quarantines: int = 0
+    policy_version: int = 0
+    policy_digest: str = ""
+    """The SHA-256 of the policy bundle that it uses. Empty if it has none, or runs an older release."""
 
     @property
     def why_in_words(self) -> str:
@@ -150,6 +153,8 @@ def custodian_health(entry: RosterCustodian, said: pb.CustodianStatus | None, no
         ends=tuple(map(CalendarEntry.read, described.ends[:256])),
         refuses_workers=described.refuses_workers[:512],
         quarantines=described.quarantines,
+        policy_version=described.policy_version,
+        policy_digest=described.policy_digest[:64],
     )
 
 

@@ -61,7 +61,7 @@ async function load(path = route(), method = "GET") {
 }
 
 function refresh() {
-  const inUse = !getSelection().isCollapsed || document.activeElement.matches("input");
+  const inUse = !getSelection().isCollapsed || document.activeElement.matches("input, select") || main.querySelector("details[open]");
   if (document.hidden || inUse) timer = setTimeout(refresh, 500);
   else load();
 }

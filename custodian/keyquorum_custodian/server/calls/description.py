@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.encoding import jcs
+from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__
 from keyquorum_custodian.keys.certificates import Certificates
@@ -96,6 +97,7 @@ def _epoch_list(node: Node) -> EpochList:
 def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str) -> pb.DescribeResponse:
     revoked, announced = node.bulletins.accepted(REVOCATIONS), node.operator_recovery.announced
     inventory = node.bulletins.last(INVENTORY)
+    policy = node.bulletins.accepted(node.bulletins.kind_of(POLICY_KIND))
     return pb.DescribeResponse(
         regions=sorted({each.region for each in inventory.machines.values()})[:1024] if inventory else (),
         release_group=MAX_GROUP,
@@ -125,6 +127,8 @@ def _describe(node: Node, keys: Iterable[pb.KeyEpoch], digest: str) -> pb.Descri
         refuses_workers=outlook.obstacle_for_workers(node),
         ends=outlook.ends(node),
         quarantines=node.quarantine.in_force,
+        policy_version=policy.version if policy is not None else 0,
+        policy_digest=policy.digest if policy is not None else "",
         card=node.offer,
         unheard=node.restore_state.unheard,
         ledger_warnings=node.ledger_warnings(),
