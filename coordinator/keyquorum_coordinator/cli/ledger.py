@@ -63,7 +63,7 @@ def status(directory: Directory, as_json: Json = False) -> None:
             typer.echo(json.dumps(found))
             return
         typer.echo(f"log {found['origin']}: {found['size']} leaves, root {found['root']}")
-        typer.echo(f"  signed at {moment(found['signed_at'])}; {unsealed} leaves are not in tiles yet")
+        typer.echo(f"  signed at {moment(latest.signed_at)}; {unsealed} leaves are not in tiles yet")
         if witnessed is None:
             typer.echo("  not cosigned yet")
         else:
