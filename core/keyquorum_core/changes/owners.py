@@ -87,9 +87,11 @@ def releasing(key_id: str, epoch: int, file_id: str) -> Topic:
     return Topic("releasing", f"{key_id}/{epoch}/{file_id}")
 
 
-def cipher_topic(owner: PublicIdentity, key_id: str, name: str) -> Topic:
-    """The topic that means the oldest epoch that may decrypt the small ciphertexts with this name."""
-    return Topic(CipherValue.KIND, f"{key_id}/{name}", owner)
+def cipher_topic(identity: PublicIdentity, owner: str, key_id: str, name: str) -> Topic:
+    """The topic that means the oldest epoch that may decrypt the small ciphertexts with this name.
+
+    An heir has several owners' names, each with ciphertexts of its own."""
+    return Topic(CipherValue.KIND, f"{owner}/{key_id}/{name}", identity)
 
 
 def replaced(owner: PublicIdentity, name: str) -> Topic:
@@ -212,7 +214,7 @@ class CipherValue(OwnerValue):
 
     @property
     def topic(self) -> Topic:
-        return cipher_topic(self.identity, self.key_id, self.name)
+        return cipher_topic(self.identity, self.owner, self.key_id, self.name)
 
     def effect(self, change: Bulletin, state: State) -> Effect:
         return Effect(self.topic, OwnerValue.effect(self, change, state).digest, str(self.oldest))

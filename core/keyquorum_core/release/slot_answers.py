@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combination, key_check, purpose_key, root
-from keyquorum_core.errors import KeyquorumError, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import DATA_PURPOSE
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
@@ -46,6 +46,12 @@ class SlotAnswers(Answers):
         self._wanted = frozenset(wanted)
         self._columns: dict[str, dict[int, bytes]] = {}
         self._keys: dict[bytes, list[SlotKey]] = {}
+        self.needed_approvals = False
+        """Whether the coordinator has reported that people must approve the request."""
+
+    def take_refusal(self, custodian: str, error: KeyquorumError) -> None:
+        self.needed_approvals |= error.reason is Reason.APPROVAL
+        super().take_refusal(custodian, error)
 
     def _count(self, answer: Answer, leaf_hash: bytes) -> bool:
         name = answer.custodian

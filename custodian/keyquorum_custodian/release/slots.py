@@ -23,7 +23,7 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
         raise RefusedError(Reason.DIGEST, "a request for slots opens no data set")
     # A transfer of the owner's name must not lift its limit. The latest identity that has set one counts.
     holders = request.owner_identity, *control.earlier(request.owner)
-    topics = [cipher_topic(each, request.key_id, request.name) for each in holders]
+    topics = [cipher_topic(each, request.owner, request.key_id, request.name) for each in holders]
     limits = (next(filter(None, map(read, topics)), None) for read in (changes.newest, changes.decided))
     # A higher limit counts from its leaf on. A lower one must be decided, because a fork could open old data.
     oldest = max((int(each.means) for each in limits if each), default=0)

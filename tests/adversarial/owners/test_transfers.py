@@ -10,7 +10,14 @@ import pytest
 from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum.data.key_requests import make_request
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue, Withdrawal
+from keyquorum_core.changes.owners import (
+    CipherValue,
+    DataSetValue,
+    ListedGrant,
+    ListedService,
+    ServiceValue,
+    Withdrawal,
+)
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer
@@ -34,6 +41,7 @@ from tests.support.data_sets import SECRET, key_request, sealing_key_of
 from tests.support.data_sets import Scene as DataScene
 from tests.support.scenes import gate
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.slots import logged, slot_request
 from tests.support.vendor import MEASUREMENT
 
 PERIOD = 100
@@ -392,3 +400,20 @@ def test_a_new_identity_that_an_admin_adds_opens_no_earlier_data_set(scene):
     assert (scene.asks(later), scene.asks(later, scene.header)) == ("ok", Reason.UNKNOWN_OWNER)
     scene.transfer(heir=later, by_operators=True)
     assert (scene.asks(later, scene.recoverable), scene.asks(later, scene.header)) == ("ok", Reason.POLICY)
+
+
+def test_the_oldest_epoch_of_small_secrets_outlasts_a_transfer(scene):
+    def limit(keys, epoch, owner="hospital"):
+        value = CipherValue(owner=owner, identity=keys.identity.public, key_id="key-1", name="secrets", oldest=epoch)
+        enter(scene.committee, owners_change(scene.committee, keys.identity, value))
+
+    def heir_decrypts():
+        asked = slot_request(scene.committee, owner=scene.heir, new_data=False)
+        return scene.outcome(logged(scene.committee, asked, scene.heir.identity))
+
+    limit(scene.hospital, 2)
+    scene.transfer()
+    limit(scene.bob, 1, "bob")
+    assert heir_decrypts() is Reason.EPOCH
+    limit(scene.bob, 1)
+    assert heir_decrypts() == "ok"

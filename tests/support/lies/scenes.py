@@ -294,7 +294,7 @@ KEYS = [
     ),
     Changing(
         prepare=_rotated_key,
-        done=lambda me: bool(me.stage.newest(cipher_topic(me.identity, me.name, "secrets"))),
+        done=lambda me: bool(me.stage.newest(cipher_topic(me.identity, me.owner, me.name, "secrets"))),
         ways={"secret oldest": _command("secret oldest 2 --key {name}")},
         own=False,
     ),

@@ -64,7 +64,10 @@ def source(path: Path) -> Path | IO[bytes]:
 
 def sink(path: Path) -> Path | IO[bytes]:
     """The path, or standard output."""
-    return (_stdout.get(None) or sys.stdout.buffer) if path == DASH else path
+    if path != DASH:
+        return path
+    pipe: IO[bytes] | None = _stdout.get(None)
+    return sys.stdout.buffer if pipe is None else pipe
 
 
 @contextmanager
@@ -89,7 +92,7 @@ def _has_dash(parameters: dict[str, Any], name: str, typed: object) -> bool:
         return "-" in typed
     if isinstance(typed, str) and typed != "-" and Path(typed) == DASH:
         parameters[name] = DASH.absolute()
-    return parameters[name] == DASH
+    return bool(parameters[name] == DASH)
 
 
 def _way(command: str, name: str) -> str:

@@ -51,7 +51,7 @@ class WrappedKey:
 
 def new_key(bits: int) -> bytes:
     """Raises :class:`MalformedError` for a size that data keys do not have."""
-    if not isinstance(bits, int) or bits not in _BITS:
+    if type(bits) is not int or bits not in _BITS:
         raise wrong("bits", "128, 256 or 512", bits)
     return os.urandom(bits // 8)
 
@@ -88,7 +88,7 @@ class AsyncCipher:
         self._reuse = seconds(reuse, "reuse")
         if self._reuse > _LONGEST_REUSE:
             raise wrong("reuse", "at most one day", reuse)
-        if not isinstance(stock, int) or not 0 <= stock <= MAX_SLOTS:
+        if type(stock) is not int or not 0 <= stock <= MAX_SLOTS:
             raise wrong("stock", f"0…{MAX_SLOTS}", stock)
         self._session = session
         self._stock = stock
@@ -283,11 +283,15 @@ class AsyncCipher:
 
     async def _source(self) -> Source:
         if self._opened is None and not self._closed:
-            keys = await self._session.unlocked("owner")
-            self._opened = self._opened or Source(self._session, keys, self._scope, self._stock)
+            await self._open()
         if self._opened is None or self._closed:
             raise StateError(Reason.STATE, "this cipher is closed", next_step="Get another one from the client.")
         return self._opened
+
+    async def _open(self) -> None:
+        keys = await self._session.unlocked("owner")
+        if self._opened is None:  # simultaneous calls share one
+            self._opened = Source(self._session, keys, self._scope, self._stock)
 
     async def _new_keys(self, count: int) -> list[SlotKey]:
         """A key for each of the first items."""

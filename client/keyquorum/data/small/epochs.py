@@ -87,7 +87,7 @@ class Epochs:
             await notify(self._session, self._scope.key_id, epoch, REGISTER, [self._file])
 
     async def _stated(self, topics: Sequence[Topic]) -> list[Stated]:
-        found = []
+        found: list[Stated] = []
         for first in range(0, len(topics), MAX_ASKED):
             some = topics[first : first + MAX_ASKED]
             found += map((await self._changes.read(some)).statements.newest, some)
@@ -121,7 +121,7 @@ class Epochs:
 
     async def _oldest(self, holders: Sequence[PublicIdentity]) -> list[int]:
         """The limit in the newest change, and in the decided one."""
-        topics = [cipher_topic(each, self._scope.key_id, self._scope.name) for each in holders]
+        topics = [cipher_topic(each, self._scope.owner, self._scope.key_id, self._scope.name) for each in holders]
         statements = (await self._changes.read(topics)).statements
         reads = statements.newest, statements.decided
         return [int(next((each.means for each in map(read, topics) if each.means), 1)) for read in reads]

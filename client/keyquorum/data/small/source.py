@@ -72,6 +72,7 @@ class Source:
         self._present: tuple[KeyRecord, Stock] | None = None
         self._changing = asyncio.Lock()
         self._filling = False
+        self._needs_approvals = False  # then a call must not wait for people a second time, only for the stock
         self._doubt = False  # whether the last new slots were not certain
         self._failed = _Failures()
 
@@ -140,6 +141,7 @@ class Source:
         ):
             return tried
         answers, found = await self._ask(record, tickets, new_data=True, grace=grace)
+        self._needs_approvals = answers.needed_approvals
         if (keys := answers.new_keys(found)) is None:
             self._doubt = True
             return self._failed.note(_not_confirmed(record, found))
@@ -160,7 +162,7 @@ class Source:
 
     async def _top_up(self, record: KeyRecord, stock: Stock) -> None:
         """The caller has its keys, so a failure is only a warning."""
-        if self._filling or self._failed.pauses():
+        if self._filling or self._failed.pauses() or self._needs_approvals:
             return
         self._filling = True
         try:
