@@ -153,7 +153,7 @@ class Revocations:
         return RefusedError(
             Reason.REVOKED,
             f"the operators revoked this {entry.target}: {entry.reason}",
-            expected=f"a {entry.target} that is not revoked",
+            expected=f"{'an' if entry.target == 'owner' else 'a'} {entry.target} that is not revoked",
             actual=f"{entry.subject}, revoked at {moment(entry.at)}",
             next_step="If this is a mistake, ask the operators to lift the revocation in the next version of the list.",
             details={"target": entry.target, "revocations_version": str(self.version)},

@@ -27,7 +27,7 @@ from keyquorum_core.derivation import Combination
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest, sign_key_request
 
-__all__ = ["derive", "make_request", "require_confirmed", "with_epoch"]
+__all__ = ["derive", "make_request", "require_confirmed", "warn_if_recoverable", "with_epoch"]
 
 _LOG = logging.getLogger("keyquorum")
 _LIFETIME = 600  # seconds, enough to repeat the request after the coordinator has restarted
@@ -181,6 +181,16 @@ async def _with_newest(
             tried, found = found.epoch, await look_up()
             if found.epoch <= tried:
                 raise
+
+
+async def warn_if_recoverable(session: Session, key: str, before: int, epoch: int) -> None:
+    """Operators could make a key's next epoch recoverable, and wait until the owner has moved its data there."""
+    connection = session.connection("owner")
+    if (await session.certified(connection, key, epoch)).policy.recoverable:
+        if not (await session.certified(connection, key, before)).policy.recoverable:
+            _LOG.warning(
+                "warning: under epoch %d of key %s, the operators can transfer this data to others", epoch, key
+            )
 
 
 def require_confirmed(opened: Combination, purpose: str, committee: Iterable[str]) -> None:

@@ -128,8 +128,8 @@ class Callers:
             raise RefusedError(
                 Reason.REVOKED,
                 f"this TLS certificate of {peer.role} {peer.name} was withdrawn",
-                expected="the certificate that replaced it",
-                next_step="Use the newest certificate, or ask the coordinator's admin for one.",
+                next_step="If you got a newer certificate, use that. Otherwise the operators may have removed you from"
+                " the members: ask them, or the coordinator's admin.",
             )
 
     def renew(self, peer: Peer) -> bytes:

@@ -25,7 +25,7 @@ from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Step, Transfer, retired, transferred
 from keyquorum_core.datasets.grantee import identity_of
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
 
@@ -112,15 +112,20 @@ class Heirs:
     async def _may_have_changed(self) -> set[Topic]:
         async with self._looking:
             if time.monotonic() - self._looked >= _FRESH_SECONDS:
+                # Owners must still get the status while the database is away.
+                with contextlib.suppress(UnavailableError):
+                    await self._look()
                 self._looked = time.monotonic()
-                for content in await self._database.read(lambda session: _new_changes(session, self._seen)):
-                    change = await asyncio.to_thread(peek_bulletin, content)
-                    row = await self._changes.contents.stored(waiting.Waited.read(change).change)
-                    if row is not None and row.kind == transfers.KIND:
-                        found = Transfer.read(peek_bulletin(row.content))
-                        self._involved |= {transferred(found.owner), retired(found.identity.fingerprint)}
-                    self._seen.add(change.digest)
         return self._involved
+
+    async def _look(self) -> None:
+        for content in await self._database.read(lambda session: _new_changes(session, self._seen)):
+            change = await asyncio.to_thread(peek_bulletin, content)
+            row = await self._changes.contents.stored(waiting.Waited.read(change).change)
+            if row is not None and row.kind == transfers.KIND:
+                found = Transfer.read(peek_bulletin(row.content))
+                self._involved |= {transferred(found.owner), retired(found.identity.fingerprint)}
+            self._seen.add(change.digest)
 
 
 def _new_changes(session: Session, known: set[str]) -> list[bytes]:

@@ -75,12 +75,12 @@ class Scene(DataScene):
         making.confirm()
         enter(self.committee, making.certificate)
 
-    def admit(self, name, request=""):
+    def admit(self, name, request="", canary=False):
         keys = replace(self.hospital, name=name, identity=Identity.generate())
         public = PublicKeys(name, "owner", keys.identity.public, keys.recipient.public).to_bytes()
         self.remove(name)
         for each in self.committee.ids:
-            add_owner(self.committee.directory(each) / "owners", public, request=request)
+            add_owner(self.committee.directory(each) / "owners", public, request=request, canary=canary)
         return keys
 
     def remove(self, name):
@@ -275,9 +275,11 @@ def test_custodians_count_only_for_names_that_they_can_vouch_for(scene):
     scene.announce(replace(stranger, identity=Identity.generate()), by_operators=True)
     scene.announce(heir=replace(scene.bob, identity=Identity.generate()))
     scene.announce(scene.committee.owner, by_operators=True, name="nobody")
+    scene.announce(scene.admit("drill", canary=True), name="drill")
     scene.passes(PERIOD)
-    assert (scene.offers(), len(scene.node.waiting.warnings())) == ([], 4)
-    assert all("does not agree" in each for each in scene.node.waiting.warnings())
+    *shown, more = scene.node.waiting.warnings()
+    assert (scene.offers(), len(shown), more) == ([], 4, "WAITING: 1 more changes")
+    assert all("does not agree" in each for each in shown)
 
 
 # -- the heir ----------------------------------------------------------------------------------------------------------

@@ -148,6 +148,8 @@ def test_an_owner_hands_over_data_a_grant_and_a_service_and_is_removed(own, job,
         with Agent(own.layout, "run", "erin/model") as agent:
             agent.ready()
     with bob.connect("erin") as heir, own.connect() as grantee:
+        works = {(each.kind, each.state) for each in heir.status().prospects if each.owner == "erin"}
+        assert works == {("data", "works"), ("grant", "works"), ("service", "works")}
         heir.decrypt(tmp_path / "notes.kqd", tmp_path / "read")
         assert (tmp_path / "read").read_text() == "her notes"
         heir.key_rotate(KEY)
@@ -267,7 +269,7 @@ def test_revoke_finds_every_form_of_a_subject_and_refuses_unknown_ones(own, job,
         ivan.run(capfd, "revoke", "owner", "5e" * 32, "--reason", "in advance", "--unknown")
 
 
-def test_a_key_moves_to_a_stronger_suite_and_its_owner_keeps_the_key_file(own, job, tmp_path, capfd):
+def test_a_key_moves_to_a_stronger_suite_and_its_owner_keeps_the_key_file(own, job, tmp_path, capfd, caplog):
     jana = Person(own, "jana")
     with jana.connect() as client:
         client.key_create("moving")
@@ -275,10 +277,11 @@ def test_a_key_moves_to_a_stronger_suite_and_its_owner_keeps_the_key_file(own, j
         earlier = client.submit(copying(job, "cohort"), key="moving", regions=[own.region]).id
         client.wait(earlier, timeout=120)
         refused(Reason.UNSUPPORTED, lambda: client.key_rotate("moving", suite=f"{STRONGER}+HQC-256"))
-        assert jana.run(capfd, "key", "rotate", "moving", "--suite", STRONGER)["suite"] == STRONGER
+        assert jana.run(capfd, "key", "rotate", "moving", "--suite", STRONGER, "--recoverable")["suite"] == STRONGER
         later = client.submit(job, key="moving", regions=[own.region]).id  # its data still has the earlier suite
         client.wait(later, timeout=120)
         assert (client.data_rewrap("cohort").epoch, read(client, tmp_path, "cohort")) == (2, "rows")
+        assert "the operators can transfer this data" in caplog.text
         client.service_create(describe(tmp_path / "model", "moved"), key="moving", until="1h")
         with Agent(own.layout, "run", "jana/moved") as agent:
             agent.ready()

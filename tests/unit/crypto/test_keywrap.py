@@ -11,8 +11,18 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.keywrap import MAX_MEMLIMIT, MAX_OPSLIMIT, MIN_MEMLIMIT, load_keys, save_keys, unwrap, wrap
+from keyquorum_core.crypto.keywrap import (
+    MAX_MEMLIMIT,
+    MAX_OPSLIMIT,
+    MIN_MEMLIMIT,
+    LoadedKeys,
+    load_keys,
+    save_keys,
+    unwrap,
+    wrap,
+)
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 
 
@@ -152,3 +162,14 @@ def test_key_file_round_trip() -> None:
 def test_a_key_file_with_other_contents_is_malformed(secret: bytes) -> None:
     with pytest.raises(MalformedError):
         load_keys(cheap(secret, "pass", "keyquorum/v1/keys"), "pass")
+
+
+def test_a_key_file_gives_a_key_of_the_other_suite() -> None:
+    seed = b"\x00\x0fMLKEM768_X25519" + bytes(range(32))
+    keys = LoadedKeys("alice", "owner", Identity.from_seeds(b"e" * 32, b"m" * 32), RecipientKey.from_seed_bytes(seed))
+    other = keys.recipient_for("MLKEM1024_P384")
+    secret = transcript("keyquorum/v1/owner-recipient", b"MLKEM1024_P384", b"e" * 32, b"m" * 32, seed)
+    assert other.to_seed_bytes() == b"\x00\x0eMLKEM1024_P384" + hashlib.shake_256(secret).digest(112)
+    assert keys.recipient_for("MLKEM768_X25519") is keys.recipient
+    with pytest.raises(RefusedError, match="another sealing suite"):
+        keys.recipient_for("MLKEM1024_P384+HQC-256")

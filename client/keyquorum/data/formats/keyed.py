@@ -14,7 +14,7 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.file import NO_KEY_CHECK, DataFile
 from keyquorum.data.formats.epochs import kept_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
-from keyquorum.data.key_requests import derive, with_epoch
+from keyquorum.data.key_requests import derive, warn_if_recoverable, with_epoch
 from keyquorum.data.keys import DataKey, DataSink, DataSource, remaining
 from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum_core.encoding.streams import Source
@@ -72,6 +72,7 @@ async def rewrap(
     session: Session, found: DataFile, path: Path, target: KeyRecord, progress: ProgressCallback, *, newest: bool
 ) -> DataFile:
     """Request the data keys of both epochs, then rewrap. With ``newest``, custodians refuse a retired ``target``."""
+    await warn_if_recoverable(session, found.key_id, found.epoch, target.epoch)
     with (
         await _open(session, found.header, progress) as old,
         await _open_key_of(session, found.header, target.epoch, (), progress, new_data=newest) as new,

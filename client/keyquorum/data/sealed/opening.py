@@ -12,7 +12,7 @@ from keyquorum.cluster.asking import gather
 from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
-from keyquorum.data.key_requests import make_request
+from keyquorum.data.key_requests import make_request, warn_if_recoverable
 from keyquorum.data.sealed.granted import grant_to_decrypt
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
@@ -114,6 +114,7 @@ async def rewrap_header(
             expected=f"an epoch after {header.epoch}",
             actual=epoch,
         )
+    await warn_if_recoverable(session, header.key_id, header.epoch, epoch)
     to = await fetch_sealing_key(session, header.key_id, epoch)
     if not to.confirmed:
         raise UnavailableError(
