@@ -186,11 +186,9 @@ async def _with_newest(
 async def warn_if_recoverable(session: Session, key: str, before: int, epoch: int) -> None:
     """Operators could make a key's next epoch recoverable, and wait until the owner has moved its data there."""
     connection = session.connection("owner")
-    if (await session.certified(connection, key, epoch)).policy.recoverable:
-        if not (await session.certified(connection, key, before)).policy.recoverable:
-            _LOG.warning(
-                "warning: under epoch %d of key %s, the operators can transfer this data to others", epoch, key
-            )
+    new, old = [(await session.certified(connection, key, each)).policy for each in (epoch, before)]
+    if new.recoverable and not old.recoverable:
+        _LOG.warning("warning: under epoch %d of key %s, the operators can transfer this data to others", epoch, key)
 
 
 def require_confirmed(opened: Combination, purpose: str, committee: Iterable[str]) -> None:

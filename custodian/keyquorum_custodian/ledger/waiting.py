@@ -104,7 +104,7 @@ class WaitingPeriods:
         found = []
         for digest, end in self.ends(self._open).items():
             change = self._open[digest]
-            what = self.words.get(change.kind, lambda each: f"a change of kind {each.kind}")(change)
+            what = self.words[change.kind](change) if change.kind in self.words else f"a change of kind {change.kind}"
             why = self._objections.get(digest)
             when = f"this custodian does not agree: {why}" if why or not end else f"it can take effect on {moment(end)}"
             found.append(f"WAITING: {what}; {when}")

@@ -7,7 +7,9 @@ on that ends its waiting period, and its heir can act once that leaf is decided.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Protocol
 
+from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.transfers import (
@@ -23,13 +25,21 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.revocations import Revocations
-from keyquorum_custodian.keys.epochs import HeldEpoch
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.owners import Owners
 
 __all__ = ["Control"]
 
 _Steps = Sequence[tuple[Step, InForce]]
+
+
+class _Epoch(Protocol):
+    """What an epoch's certificate says."""
+
+    key_id: str
+    epoch: int
+    policy: KeyPolicy
+    certificate_digest: str
 
 
 class Control:
@@ -101,7 +111,7 @@ class Control:
         if any(step.by_operators for step, _ in self._steps_from(signer)):
             revocations.require_standing("owner", signer.fingerprint)
 
-    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: HeldEpoch) -> None:
+    def require_inherited(self, name: str, earlier: PublicIdentity, user: PublicIdentity, epoch: _Epoch) -> None:
         """``user`` may use what ``earlier`` has sealed to this epoch. Raises ``UNKNOWN_OWNER``, ``POLICY``."""
         if user == earlier:
             return
@@ -113,7 +123,7 @@ class Control:
         # Anyone could ask for another owner's data, or grant it.
         raise _of_another(name, earlier, user)
 
-    def require_derivable(self, name: str, epoch: HeldEpoch) -> None:
+    def require_derivable(self, name: str, epoch: _Epoch) -> None:
         """Whoever controls this name may get this epoch's keys that depend on the name alone. Raises ``POLICY``."""
         steps, request = self._steps_of(name), self._owners.request_of(name)
         keeps_name = not steps or steps[-1][0].heir == name
@@ -179,12 +189,12 @@ class Control:
                     next_step="It counts when a deciding set has. See who is missing with `keyquorum cluster status`.",
                 )
 
-    def _is_later(self, epoch: HeldEpoch, mark: InForce) -> bool:
+    def _is_later(self, epoch: _Epoch, mark: InForce) -> bool:
         """Whether the epoch was made after the mark, so that the earlier identity has never used it."""
         made, marked = self._changes.index_of(epoch.certificate_digest), self._changes.index_of(mark.digest)
         return made is not None and marked is not None and made > marked
 
-    def _require_recoverable(self, name: str, epoch: HeldEpoch, mark: InForce) -> None:
+    def _require_recoverable(self, name: str, epoch: _Epoch, mark: InForce) -> None:
         # Operators could take any owner's data, also after they have changed the key's policy for that.
         if not epoch.policy.recoverable and not self._is_later(epoch, mark):
             raise _not_inherited(name, epoch, f"the operators gave the name {name} to another identity")
@@ -200,7 +210,7 @@ def _of_another(name: str, identity: PublicIdentity, present: PublicIdentity) ->
     )
 
 
-def _not_inherited(name: str, epoch: HeldEpoch, why: str) -> RefusedError:
+def _not_inherited(name: str, epoch: _Epoch, why: str) -> RefusedError:
     allowed = "Operators can transfer it" if epoch.policy.recoverable else "Its policy lets only that owner transfer it"
     return RefusedError(
         Reason.POLICY,
