@@ -30,7 +30,7 @@ soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="slow; se
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    names = [*read_steps(), "jp-1", "jp-2", "ueli"]
+    names = [*read_steps(), "jp-1", "is-2", "ueli"]
     parties = {name: Party(tmp_path_factory.mktemp(name), Path(sys.executable).parent) for name in names}
     rehearsal = Rehearsal(parties, f"127.{1 + secrets.randbelow(250)}.{secrets.randbelow(250)}.")
     try:
@@ -225,29 +225,6 @@ def test_an_operator_is_replaced(cluster):
 
 
 @soak
-def test_apply_gives_the_old_epochs_to_the_successor_of_a_lost_custodian(cluster):
-    if not folder(cluster, "jp-1").exists():
-        pytest.skip("it continues the two tests before it")
-    for process in cluster.parties["jp-1"].processes:
-        process.kill()
-    join = "keyquorum-custodian join LINK --dir ~/jp-2 --id jp-1 --jurisdiction JP --address 192.0.2.9:7443"
-    cluster.start("jp-2", f"{join} --accept automatic --words '{words(cluster)}'")
-    change(cluster, "jp-1: [a-z ]+", "jp-1: WORDS-OF-JP-2")
-    process, _ = cluster.start("olga", "keyquorum cluster apply --yes --wait")
-    while process.poll() is None:
-        sign_all(cluster, "ueli")
-        for name in ("ch-1", "de-1", "is-1", "jp-2"):
-            with suppress(KeyquorumError):  # it restarts, or has not begun
-                for each in asyncio.run(fetch_approvals(folder(cluster, name))):
-                    asyncio.run(decide(folder(cluster, name), each["request_id"], each["subject"], approve=True))
-        time.sleep(1)
-    assert process.returncode == 0, cluster.parties["olga"].screen[-3000:]
-    with opened(cluster, "olga") as client:
-        assert [each.lacking for each in client.status().keys if each.lacking] == []
-    assert "Then" not in cluster.run("olga", "keyquorum cluster plan")
-
-
-@soak
 def test_the_servers_stop_cleanly_and_start_again_with_their_first_commands(cluster):
     for name in ("gpu-1", "ch-1", "main"):
         process = cluster.parties[name].processes[0]
@@ -258,3 +235,25 @@ def test_the_servers_stop_cleanly_and_start_again_with_their_first_commands(clus
     cluster.hear("main", r"(?s)board\.serving.*board\.serving")
     cluster.run("olga", "keyquorum cluster apply --wait")
     run_job(cluster, "fourth")
+
+
+@soak
+def test_apply_gives_the_old_epochs_to_the_successor_of_a_lost_custodian(cluster):
+    cosigner = "ueli" if cluster.parties["ueli"].processes else "per"
+    for process in cluster.parties["is-1"].processes:
+        process.kill()
+    join = "keyquorum-custodian join LINK --dir ~/is-2 --id is-1 --jurisdiction IS --address 192.0.2.8:7443"
+    cluster.start("is-2", f"{join} --accept automatic --words '{words(cluster)}'")
+    change(cluster, "is-1: [a-z ]+", "is-1: WORDS-OF-IS-2")
+    process, _ = cluster.start("olga", "keyquorum cluster apply --yes --wait")
+    while process.poll() is None:
+        sign_all(cluster, cosigner)
+        for name in ("ch-1", "de-1", "jp-1", "is-2"):
+            with suppress(KeyquorumError):  # it restarts, or has not joined
+                for each in asyncio.run(fetch_approvals(folder(cluster, name))):
+                    asyncio.run(decide(folder(cluster, name), each["request_id"], each["subject"], approve=True))
+        time.sleep(1)
+    assert process.returncode == 0, cluster.parties["olga"].screen[-3000:]
+    with opened(cluster, "olga") as client:
+        assert [each.lacking for each in client.status().keys if each.lacking] == []
+    assert "Then" not in cluster.run("olga", "keyquorum cluster plan")
