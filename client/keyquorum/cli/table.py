@@ -133,10 +133,10 @@ _IDENTITY = CommandGroup(
     {
         "create": Command("keyquorum.cli.owners.identity:create"),
         "request": Command("keyquorum.cli.owners.identity:request"),
-        "show": Command("keyquorum.cli.owners.transfer:show"),
-        "transfer": Command("keyquorum.cli.owners.transfer:transfer"),
-        "cancel": Command("keyquorum.cli.owners.transfer:cancel"),
-        "send": Command("keyquorum.cli.owners.transfer:send"),
+        "show": Command("keyquorum.cli.operators.transfer:show"),
+        "transfer": Command("keyquorum.cli.operators.transfer:transfer"),
+        "cancel": Command("keyquorum.cli.operators.transfer:cancel"),
+        "send": Command("keyquorum.cli.operators.transfer:send"),
     },
 )
 _CLUSTER = CommandGroup(

@@ -59,6 +59,7 @@ NAMES = [
     "KeyquorumError",
     "MalformedError",
     "Manifest",
+    "OwnerRecord",
     "Principal",
     "Profile",
     "Progress",
@@ -84,6 +85,7 @@ NAMES = [
     "SubmittedJob",
     "Telemetry",
     "TelemetryRecord",
+    "TransferRecord",
     "UnavailableError",
     "WorkerInfo",
     "WrappedKey",
@@ -95,6 +97,7 @@ NAMES = [
     "seal",
 ]
 METHODS = [
+    *("order_transfer", "owner", "subjects", "transfer", "transfer_cancel", "transfer_send"),
     *("team", "team_add", "team_remove"),
     *("approval_ask", "approvals", "approve"),
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",

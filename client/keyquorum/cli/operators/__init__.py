@@ -16,4 +16,5 @@
 - ``renew``: ``rekey``, which replaces a custodian's keys
 - ``drill``: rehearses failures
 - ``collateral``: fetches the vendors' certificates and lists
+- ``transfer``: passes an owner's name to an heir, for that owner and for operators
 """

@@ -18,6 +18,5 @@
 - ``console``: serves the web console
 - ``gateway``: serves keys to programs for Vault and Kubernetes
 - ``worker``: shows the cluster's workers
-- ``transfer``: passes an owner's name to an heir
 - ``team``: ``keyquorum team``
 """
