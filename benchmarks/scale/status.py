@@ -12,6 +12,7 @@ import os
 import secrets
 import statistics
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -19,6 +20,7 @@ from pathlib import Path
 from sqlalchemy import create_engine, select
 from sqlalchemy.orm import Session
 
+from benchmarks.release import cpu_seconds
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.profile import load_profile
 from keyquorum_coordinator.storage.data_tables import DataSetRow
@@ -97,7 +99,7 @@ async def _ms(call: Awaitable[object]) -> float:
     return 1000 * (time.perf_counter() - began)
 
 
-async def _measure(layout: Layout) -> dict[str, object]:
+async def _measure(layout: Layout, servers: list[int]) -> dict[str, object]:
     async with AsyncClient(load_profile(layout.profile), passphrase=layout.owner_passphrase.read_text()) as client:
         await _fill(client, layout)
         began = time.perf_counter()
@@ -108,10 +110,13 @@ async def _measure(layout: Layout) -> dict[str, object]:
                 prospects = (await client.status()).prospects
         first, changes = time.perf_counter() - began, client._session.changes()
         assert changes is not None
-        found: dict[str, list[float]] = {"floor_ms": [], "status_ms": [], "after_a_new_grant_ms": []}
+        found: dict[str, list[float]] = defaultdict(list)
         for _ in range(ROUNDS):
             found["floor_ms"].append(await _ms(changes.ask()))
+            own, theirs = time.process_time(), cpu_seconds(servers)
             found["status_ms"].append(await _ms(client.status()))
+            found["client_cpu_ms"].append(1000 * (time.process_time() - own))
+            found["servers_cpu_ms"].append(1000 * (cpu_seconds(servers) - theirs))
         for _ in range(3):
             await client.grant_create("other", to="alice", until="1d")
             found["after_a_new_grant_ms"].append(await _ms(client.status()))
@@ -131,5 +136,5 @@ def measure(scratch: Path) -> dict[str, object]:
             for name in ("other", *(f"data-{each}" for each in range(SUBJECTS // 2 // GROUP))):
                 push(running, client, scratch / "plain", name)
             folder = describe(scratch / "service", "model", 'shared = true\ndata = ["other"]')
-            client.service_create(folder, key=KEY, until="20d")
-        return asyncio.run(_measure(layout))
+            client.service_create(folder, key=KEY, until="10d")
+        return asyncio.run(_measure(layout, [each.pid for each in (*cluster.custodians.values(), cluster.coordinator)]))

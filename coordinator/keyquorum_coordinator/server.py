@@ -529,13 +529,16 @@ class CoordinatorServer:
         """Measure the prospects and the calendar. This also keeps the custodians' verdicts ready for a status."""
         await asyncio.sleep(2 * _MEASURE_SECONDS)  # until custodians are connected, nothing would work
         while True:
+            pause = _OUTLOOK_SECONDS
             try:
                 prospects, calendar = await self.status_reporter.outlook(self.outlook)
                 self.metrics.judged(prospects)
+                if any(each.state == "unknown" for each in prospects):  # custodians judge only while they are asked
+                    pause = _MEASURE_SECONDS
                 self.metrics.calendar.show(calendar, int(self._clock()))
             except KeyquorumError as error:
                 _log.error("metrics.not_measured", reason=str(error.reason), message=error.message)
-            await asyncio.sleep(_OUTLOOK_SECONDS)
+            await asyncio.sleep(pause)
 
     async def stop(self, grace: float) -> None:
         """Stop accepting calls, tell waiting callers to try again, give other calls ``grace`` seconds, and close

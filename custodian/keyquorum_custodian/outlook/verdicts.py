@@ -29,7 +29,7 @@ _UNREADABLE_WEIGHT: Final = 1 << 10
 _UNUSED_SECONDS: Final = 3600
 _STEP_SECONDS: Final = 0.002
 _ANSWER_SECONDS: Final = 1.5
-_KEPT_SECONDS: Final = 600
+_KEPT_SECONDS: Final = 3600
 """A verdict is made again after one to two times this long, even if nothing is known to have changed."""
 _RUNS: Final = "runs"
 
@@ -190,7 +190,7 @@ class Verdicts:
             node.gate.revoked_grants.count(),
             sum(each.at <= now for each in ends(node)),
             sum(0 < verdict.until <= now for _, verdict in self._general),
-            now // (60 if timed else 86400),
+            now // 60 if timed else 0,
         )
 
 

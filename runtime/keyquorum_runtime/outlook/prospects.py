@@ -263,7 +263,8 @@ class Outlooks:
                 result = result._replace(stops_at=not_after, stops_because=f"the {kind} ends")
             labels = needs.classification, needs.export_control, needs.regions, needs.images, needs.data
             names = subject.id[:64], subject.owner[:64], subject.name[:64], subject.grantee[:64], key_id[:64]
-            found.append(Prospect(kind, *names, subject.epoch, not_after, *labels, epochs, *result))
+            members = (kind, *names, subject.epoch, not_after, *labels, epochs, *result)
+            found.append(Prospect(*members))
         return tuple(sorted(found, key=lambda each: (KINDS.index(each.kind), each.owner, each.name, each.id)))
 
     def _subjects(self, given: Circumstances, active: Mapping[str, int]) -> Iterator[tuple[bytes, pb.Subject]]:

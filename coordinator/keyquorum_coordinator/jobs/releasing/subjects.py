@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from typing import Final
 
 from sqlalchemy import select
@@ -50,7 +50,7 @@ class Subjects:
         self._database = database
         self._grants = Grants(database, clock)
         self._clock = clock
-        self._listed: dict[tuple[_Columns, object], Listed] = {}
+        self._listed: dict[tuple[_Columns, str], Listed] = {}
         self._data_of: dict[str, tuple[str, ...]] = {}
         """The digests of the data sets of each service."""
 
@@ -67,13 +67,17 @@ class Subjects:
         granted: dict[tuple[str, str], list[str]] = {}
         for row in (row for row in rows if row[0] == "grant"):
             granted.setdefault((data_of_grants[row[1]], row[4]), []).append(row[1])
-        listed = {}
-        for row in rows[:MAX_SUBJECTS]:
-            digests = known.get(row[1]) if row[0] == "service" else None
-            key = row, tuple((stored.get(x), *granted.get((x, row[2]), ())) for x in digests) if digests else ()
-            listed[key] = self._listed.get(key) or _listed(*key)
-        self._listed = dict(listed.items())
-        return list(listed.values())
+
+        @cache
+        def inputs(owner: str, digests: tuple[str, ...]) -> str:
+            """A text that changes with the headers and grants that a service gets. Its own data needs no grant."""
+            foreign = [each for each in digests if each in stored and stored[each][2] != owner]
+            found = [stored.get(each) for each in digests], [granted.get((each, owner)) for each in foreign]
+            return hashlib.sha256(repr(found).encode()).hexdigest()
+
+        keys = [(row, inputs(row[2], known[row[1]]) if row[0] == "service" else "") for row in rows[:MAX_SUBJECTS]]
+        self._listed = {key: self._listed.get(key) or _listed(*key) for key in keys}
+        return list(self._listed.values())
 
     def _rows(self, session: Session) -> tuple[list[_Columns], dict[str, str]]:
         """All subjects, and the digest of each grant's data set."""
@@ -95,11 +99,13 @@ class Subjects:
         rows: list[_Columns] = list(sets.values())
         services = select(ServiceRow.service_id, ServiceRow.owner, ServiceRow.name, ServiceRow.key_id, ServiceRow.epoch)
         services = services.where(~ServiceRow.revoked, ServiceRow.not_after > now)
-        for service_id, owner, name, key_id, epoch, end in run(services.add_columns(ServiceRow.not_after)):
+        for service_id, owner, name, key_id, epoch, end in run(services.add_columns(ServiceRow.not_after)).all():
             rows.append(("service", service_id, owner, name, "", key_id, epoch, end))
         grants = select(GrantRow.grant_id, GrantRow.data_sha256, GrantRow.grantee, GrantRow.not_after)
         data_of = {}
-        for grant_id, digest, grantee, end in sorted(run(grants.where(~GrantRow.revoked, GrantRow.not_after > now))):
+        for grant_id, digest, grantee, end in sorted(
+            map(tuple, run(grants.where(~GrantRow.revoked, GrantRow.not_after > now)).all())
+        ):
             if digest in sets:
                 _, _, owner, name, _, key_id, epoch, _ = sets[digest]
                 rows.append(("grant", grant_id, owner, name, grantee, key_id, epoch, end))
@@ -162,7 +168,7 @@ def _data_of(services: Sequence[str], session: Session) -> dict[str, tuple[str, 
     return found
 
 
-def _listed(row: _Columns, inputs: object) -> Listed:
+def _listed(row: _Columns, inputs: str) -> Listed:
     kind, own_id, owner, name, grantee, key_id, epoch, end = row
     subject = pb.Subject(
         kind=kind, id=own_id, owner=owner, name=name, grantee=grantee, key_id=key_id, epoch=epoch, not_after=end
