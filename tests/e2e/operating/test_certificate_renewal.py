@@ -76,13 +76,15 @@ def test_the_certificates_in_the_roster_are_renewed_every_ten_years(site):
     services = site.cluster.coordinator, *site.cluster.custodians.values()
     pinned = [site.layout.coordinator / "tls-cert.pem", *site.layout.root.glob("custodians/*/*-cert.pem")]
 
-    def resume(day):
+    def resume(day, *, documents=True):
         site.cluster.stop()
         site.go_to(day)
         site.coordinator("renew-authority")
         site.issue_certificate("owner", "alice")
         site.issue_certificate("operator", "ops")
         site.change_roster()
+        if documents:
+            site.renew_bulletins()
         site.restart(*services)
 
     for day in (3600, 7200):
@@ -99,7 +101,7 @@ def test_the_certificates_in_the_roster_are_renewed_every_ten_years(site):
         assert not before & {each.read_bytes() for each in pinned}
 
     # The third time, the operators are too late.
-    resume(10_900)
+    resume(10_900, documents=False)
     assert "has expired" in site.client("job", "list", status=1)["error"]["message"]
     assert "is-1 EXPIRED" in str(site.coordinator("status", status=1))
     assert "next/card.json" in site.custodian("is-1", "status", status=1)["error"]["next_step"]
