@@ -35,7 +35,7 @@ async def test_an_operator_signs_exactly_what_the_page_showed(founded):  # noqa:
             await expect(page.get_by_role(role)).to_contain_text(text)
 
         await choose(older.digest)
-        await expect(page.locator(".changes")).to_contain_text("internal")
+        await expect(page.locator(".changes").first).to_contain_text("internal")
         await check_looks(page, "document")
         await press("Postpone", "status", "postponed")
 
