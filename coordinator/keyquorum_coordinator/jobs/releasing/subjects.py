@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
+from operator import itemgetter
 from typing import Final
 
 from sqlalchemy import select
@@ -103,9 +104,8 @@ class Subjects:
             rows.append(("service", service_id, owner, name, "", key_id, epoch, end))
         grants = select(GrantRow.grant_id, GrantRow.data_sha256, GrantRow.grantee, GrantRow.not_after)
         data_of = {}
-        for grant_id, digest, grantee, end in sorted(
-            map(tuple, run(grants.where(~GrantRow.revoked, GrantRow.not_after > now)).all())
-        ):
+        in_force = run(grants.where(~GrantRow.revoked, GrantRow.not_after > now)).all()
+        for grant_id, digest, grantee, end in sorted(in_force, key=itemgetter(0)):
             if digest in sets:
                 _, _, owner, name, _, key_id, epoch, _ = sets[digest]
                 rows.append(("grant", grant_id, owner, name, grantee, key_id, epoch, end))
