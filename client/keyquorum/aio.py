@@ -28,7 +28,7 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import CONFIRM_GRACE, Session
 from keyquorum.data.methods import DataMethods
-from keyquorum.data.small.cipher import DEFAULT_NAME, DEFAULT_STOCK, AsyncCipher
+from keyquorum.data.small.cipher import DEFAULT_NAME, DEFAULT_STOCK, AsyncCipher, Room
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.jobs.approvals.methods import ApprovalMethods
 from keyquorum.jobs.grants.methods import GrantMethods
@@ -75,6 +75,7 @@ class AsyncClient(AsyncMethods):
         self._transfers = TransferMethods(session)
         self._admin = AdminMethods(session)
         self._ciphers = WeakSet[AsyncCipher]()
+        self._room = Room()
 
     def __repr__(self) -> str:
         return f"AsyncClient({self.profile.cluster} at {self.profile.coordinator}, {self.profile.callers()})"
@@ -103,7 +104,7 @@ class AsyncClient(AsyncMethods):
         how long this process may keep a slot's key, at most a day. With 0, a quorum decides on every call. ``stock`` is
         the number of confirmed slots to keep for times when a custodian is away.
         """
-        made = AsyncCipher(self._session, key, name, (classification, export_control), reuse, stock)
+        made = AsyncCipher(self._session, key, name, (classification, export_control), reuse, stock, self._room)
         self._ciphers.add(made)
         return made
 

@@ -81,6 +81,10 @@ class ParquetKeys:
 
         Otherwise they name the columns of each master key, and other columns are NOT ENCRYPTED.
         """
+        for each in (column_keys or {}).values():
+            # Its letters would count as the names, and the column itself would stay in plaintext.
+            if isinstance(each, str):
+                raise wrong("the columns of a master key", "a list of names", each)
         columns = {"column_keys": {name: list(each) for name, each in (column_keys or {}).items()}}
         configuration = pe.EncryptionConfiguration(
             footer_key=footer_key,
@@ -91,5 +95,8 @@ class ParquetKeys:
         return self._factory.file_encryption_properties(pe.KmsConnectionConfig(), configuration)
 
     def decryption(self) -> Any:
-        """``decryption_properties`` for one file. Only the keys of the columns that are read are asked for."""
+        """``decryption_properties`` for one file. Only the keys of the columns that are read are asked for.
+
+        With them, pyarrow also reads a file that is NOT ENCRYPTED, and says nothing.
+        """
         return self._factory.file_decryption_properties(pe.KmsConnectionConfig(), pe.DecryptionConfiguration())

@@ -91,4 +91,4 @@ def _editing(path: Path, *, create: bool) -> Iterator[Any]:
         replace_file(path, changed, mode=0o644 if before is None else before.st_mode & 0o777)
         if before is not None and hasattr(os, "chown"):
             with suppress(OSError):  # root edits the file of the gateway's user, who must still be able to read it
-                os.chown(path, before.st_uid, before.st_gid)
+                os.chown(path, before.st_uid, before.st_gid, follow_symlinks=False)  # that user could plant a link

@@ -23,6 +23,7 @@ _UNDECIDED: Final = frozenset(
     {
         Reason.NO_QUORUM,
         Reason.BLAME,
+        Reason.RESTORED,
         Reason.STALE,
         Reason.STATE,
         *(each for each in Reason if each.startswith("LEDGER_")),

@@ -32,6 +32,7 @@ BUDGET: Final = 6 << 20
 _SMALL: Final = 4 << 10
 """A body up to this size needs no budget, so that large requests cannot shut out the usual ones."""
 _STOP_SECONDS: Final = 20
+_HANDSHAKE: Final = 22  # the type of a TLS record
 _OFFER: Final = b"\r\nUpgrade: h2c\r\n"
 
 
@@ -355,18 +356,61 @@ def _too_large(part: str, limit: int) -> MalformedError:
     return MalformedError(Reason.TOO_LARGE, f"the {part} of the request is larger than {limit} bytes")
 
 
+class _Hellos:
+    """Follows the sizes of the handshake's messages that are not encrypted (RFC 8446 §4 and §5.1)."""
+
+    def __init__(self) -> None:
+        self._record = self._message = b""  # the headers, as far as they have come
+        self._record_left = self._message_left = 0
+
+    def check(self, data: bytes) -> None:
+        """Takes the connection's next bytes. Raises :class:`ssl.SSLError`."""
+        while data:
+            if len(self._record) < 5:
+                taken = 5 - len(self._record)
+                self._record += data[:taken]
+                self._record_left = int.from_bytes(self._record[3:], "big")
+            else:
+                taken = min(self._record_left, len(data))
+                self._record_left -= taken
+                if self._record[0] == _HANDSHAKE:
+                    self._check_messages(data[:taken])
+                if not self._record_left:
+                    self._record = b""
+            data = data[taken:]
+
+    def _check_messages(self, data: bytes) -> None:
+        while data:
+            if self._message_left:
+                taken = min(self._message_left, len(data))
+                self._message_left -= taken
+            else:
+                taken = 4 - len(self._message)
+                self._message += data[:taken]
+                if len(self._message) == 4:
+                    self._message, self._message_left = b"", int.from_bytes(self._message[1:], "big")
+                # OpenSSL reserves what a message announces: nine bytes from a stranger would take 128 KiB.
+                if self._message_left > MAX_HEAD:
+                    raise ssl.SSLError("a message of the handshake is too large")
+            data = data[taken:]
+
+
 class _TlsLayer:
     """TLS for one connection. That of asyncio takes 256 KiB for each, and its handshakes cannot be counted."""
 
     def __init__(self, context: ssl.SSLContext) -> None:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._session = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        self._hellos = _Hellos()
 
     def decrypt(self, data: bytes) -> bytes:
         """Also continues the handshake. Raises :class:`ssl.SSLError`."""
         parts = []
         for start in range(0, len(data), MAX_HEAD):  # OpenSSL's buffers never shrink
-            self._incoming.write(data[start : start + MAX_HEAD])
+            piece = data[start : start + MAX_HEAD]
+            if self._session.version() is None:  # the handshake has not ended
+                self._hellos.check(piece)
+            self._incoming.write(piece)
             with suppress(ssl.SSLWantReadError):
                 while part := self._session.read(MAX_HEAD):
                     parts.append(part)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Final
 
 from keyquorum.aio import AsyncClient
 from keyquorum.data.small.cipher import AsyncCipher
@@ -20,6 +21,8 @@ from keyquorum_core.errors import MalformedError, Reason
 
 __all__ = ["serving"]
 
+_KEPT_SLOTS: Final = 4000  # for all keys together; each takes 3 KiB
+
 
 @asynccontextmanager
 async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[str, str]]:
@@ -34,6 +37,7 @@ async def serving(options: Options, client: AsyncClient) -> AsyncIterator[dict[s
             reuse=settings.reuse,
         )
 
+    client._room.limit = _KEPT_SLOTS
     tls = None if options.tls is None else sockets.ServerTls(*options.tls)
     if options.listen and tls is None:
         sockets.check_private(options.listen)

@@ -226,17 +226,19 @@ class Transit:
         finally:
             self._batched -= call.items
         errors = [each.error for each in request.items if each.error is not None]
-        call.failed, status = len(errors), 200
+        call.failed, status, shown = len(errors), 200, 0
         if errors:
             worst = max(errors, key=status_of)
             call.reason, status = worst.reason, status_of(worst)
             if call.failed < call.items:
-                status = request.partial_status or status
+                shown = request.partial_status
             elif status != 400:  # clients show only `errors`
                 raise worst
-        return self._answered(call, {"batch_results": results}, status, request.warnings)
+        return self._answered(call, {"batch_results": results}, status, request.warnings, shown)
 
-    def _answered(self, call: Call, data: Members, status: int = 200, warnings: Sequence[str] = ()) -> Response:
+    def _answered(
+        self, call: Call, data: Members, status: int = 200, warnings: Sequence[str] = (), shown: int = 0
+    ) -> Response:
         document = {
             "request_id": call.id,
             "lease_id": "",
@@ -248,19 +250,20 @@ class Transit:
             "auth": None,
             "mount_type": "transit",
         }
-        return self._logged(call, status, document)
+        return self._logged(call, status, document, shown)
 
     def _failed(self, call: Call, error: KeyquorumError, status: int = 0) -> Response:
         call.reason, call.failed = error.reason, call.items
         status = status or (error.status if isinstance(error, _NoRouteError) else status_of(error))
         return self._logged(call, status, {"errors": [str(error)]})
 
-    def _logged(self, call: Call, status: int, document: Mapping[str, object]) -> Response:
+    def _logged(self, call: Call, status: int, document: Mapping[str, object], shown: int = 0) -> Response:
+        """Only the caller gets the status ``shown``. It chose that, and could fill the metrics or mislead the log."""
         try:
             self._log.record(call, status)
         except UnavailableError as error:
-            status, document = 503, {"errors": [str(error)]}
-        return Response(status, json.dumps(document).encode())
+            shown, document = 503, {"errors": [str(error)]}
+        return Response(shown or status, json.dumps(document).encode())
 
 
 async def _one(operation: str, key: ServedKey, item: Item) -> Members:

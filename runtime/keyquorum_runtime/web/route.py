@@ -118,6 +118,9 @@ def _proxy_for(parts: SplitResult, host: str, settings: Mapping[str, str]) -> Pr
         raise ProxyError("not an HTTP proxy") from None
     if proxy.scheme not in _PORTS or not proxy.hostname:
         raise ProxyError("not an HTTP proxy")
+    # A password with / ? or # ends the URL's host early. Its first part would be looked up in DNS, and shown in errors.
+    if "@" in proxy.path + proxy.query + proxy.fragment:
+        raise ProxyError("in a proxy's user and password, write / as %2F, ? as %3F and # as %23")
     headers = {}
     if proxy.username is not None:
         # The connection to a proxy has no TLS, but this URL would promise that the password is encrypted.

@@ -134,6 +134,9 @@ def test_a_batch_keeps_its_order_and_reports_each_failure(scene):
         answer = scene.gateway.call(scene.token, "decrypt/app", batch_input=mixed, **more)
         results = [(each["plaintext"], each.get("error", "")[:6]) for each in answer.json()["data"]["batch_results"]]
         assert (answer.status_code, results) == (status, [("", "MALFOR"), (b64(b"1"), ""), ("", "UNSEAL")])
+        logged = scene.gateway.calls()[-1]
+        assert (logged["status"], logged["items"], logged["failed"]) == (400, 3, 2)
+    assert 'status="207"' not in scene.gateway.probe("/metrics").text
     refused(scene.gateway.call(scene.token, "encrypt/app", batch_input=[*items, items[0]]), 400, "MALFORMED")
 
 

@@ -48,3 +48,8 @@ def test_shorter_keys_are_refused(settings):
     configuration = pe.EncryptionConfiguration(footer_key="footer", uniform_encryption=True, **settings)
     with pytest.raises(MalformedError, match="too short"):
         factory.file_encryption_properties(pe.KmsConnectionConfig(), configuration)
+
+
+def test_a_name_in_place_of_a_list_of_columns_is_refused():
+    with pytest.raises(MalformedError, match="a list of names"):
+        ParquetKeys(None, "key", {}).encryption("footer", {"pii": "ab"})

@@ -233,3 +233,31 @@ def test_only_a_dead_socket_is_replaced(tmp_path):
     with pytest.raises(UnavailableError, match="not a socket"):
         sockets.listen(f"unix:{tmp_path}/file")
     assert (tmp_path / "file").read_text() == "kept"
+
+
+def records(data, size):
+    pieces = [data[at : at + size] for at in range(0, len(data), size)]
+    return b"".join(b"\x16\x03\x01" + len(each).to_bytes(2, "big") + each for each in pieces)
+
+
+@pytest.mark.parametrize("size", [1, 3, 1000])
+def test_a_stranger_cannot_reserve_memory_by_announcing_a_large_handshake(tmp_path, size):
+    files = tmp_path / "tls.crt", tmp_path / "tls.key"
+    for file, data in zip(files, certificate(1), strict=True):
+        file.write_bytes(data)
+    context, large = sockets.ServerTls(*files).context(), records(b"\x01\x02\x01\x00", size)
+    sent = ssl.MemoryBIO()
+    with pytest.raises(ssl.SSLWantReadError):
+        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_bio(ssl.MemoryBIO(), sent, server_hostname="a").do_handshake()
+    hello = records(sent.read()[5:], size)
+    layer = http._TlsLayer(context)
+    for byte in hello:
+        layer.decrypt(bytes([byte]))
+    assert layer.output()
+    with pytest.raises(ssl.SSLError, match="handshake is too large"):
+        layer.decrypt(large)  # a server can ask for a second hello
+    layer = http._TlsLayer(context)
+    for byte in large[:-1]:
+        layer.decrypt(bytes([byte]))
+    with pytest.raises(ssl.SSLError, match="handshake is too large"):
+        layer.decrypt(large[-1:])

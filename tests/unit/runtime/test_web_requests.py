@@ -100,6 +100,14 @@ def test_the_rule_for_proxies(monkeypatch, variables, url, proxy):
     assert Route.to(url, direct=True).proxy is None
 
 
+@pytest.mark.parametrize("user", ["me:4711/a", "me:a@secret#1", "secret?a"])
+def test_no_part_of_a_password_is_taken_for_the_proxy(monkeypatch, user):
+    monkeypatch.setenv("https_proxy", f"http://{user}@a.test:1")
+    with pytest.raises(ValueError, match="%2F") as refused:
+        Route.for_calls("log.test:1")
+    assert not any(each in str(refused.value) for each in ("4711", "secret"))
+
+
 def test_a_proxy_that_is_not_http_is_not_skipped(monkeypatch):
     monkeypatch.setenv("https_proxy", "socks5://a.test:1")
     with pytest.raises(ValueError, match="not an HTTP proxy"):

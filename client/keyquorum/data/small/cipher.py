@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Final, Self, TypeVar
+from weakref import WeakValueDictionary
 
 from keyquorum.cluster.arguments import Duration, seconds, wrong
 from keyquorum.cluster.ledger.data_uses import EpochUse, find_slot_uses
@@ -23,7 +24,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.release.ciphertext import HEADER_BYTES, NONCE_BYTES, OVERHEAD, Header, SlotKey, check_sizes
 from keyquorum_core.release.slots import MAX_SLOTS, Scope
 
-__all__ = ["DEFAULT_NAME", "DEFAULT_STOCK", "AsyncCipher", "Item", "WrappedKey", "new_key"]
+__all__ = ["DEFAULT_NAME", "DEFAULT_STOCK", "AsyncCipher", "Item", "Room", "WrappedKey", "new_key"]
 
 DEFAULT_NAME: Final = "secrets"
 DEFAULT_STOCK: Final = 32
@@ -75,6 +76,21 @@ def _one(outcomes: Sequence[bytes | KeyquorumError]) -> bytes:
     return outcomes[0]
 
 
+class Room:
+    """The limit for the keys that all ciphers of one client keep. Use it on their event loop."""
+
+    def __init__(self) -> None:
+        self.limit = _KEPT_KEYS
+        self._caches = WeakValueDictionary[int, Cache[bytes, tuple[SlotKey, float]]]()
+
+    def trim(self, grown: Cache[bytes, tuple[SlotKey, float]]) -> None:
+        """The cipher with the most keys loses its oldest, so a busy one cannot take the share of another."""
+        self._caches[id(grown)] = grown
+        caches = list(self._caches.values())
+        for _ in range(sum(map(len, caches)) - self.limit):
+            max(caches, key=len).popitem(last=False)
+
+
 class AsyncCipher:
     """Encrypts and decrypts small secrets. Get it from :meth:`AsyncClient.cipher`, and use it on one event loop.
 
@@ -82,7 +98,7 @@ class AsyncCipher:
     """
 
     def __init__(
-        self, session: Session, key: str, name: str, labels: tuple[str, str], reuse: Duration, stock: int
+        self, session: Session, key: str, name: str, labels: tuple[str, str], reuse: Duration, stock: int, room: Room
     ) -> None:
         self._scope = Scope(key, session.profile.principal("owner").name, name, *labels)
         self._reuse = seconds(reuse, "reuse")
@@ -92,6 +108,7 @@ class AsyncCipher:
             raise wrong("stock", f"0…{MAX_SLOTS}", stock)
         self._session = session
         self._stock = stock
+        self._room = room
         self._opened: Source | None = None
         self._closed = False
         self._epoch = 0  # the newest that `prepare` has reported
@@ -353,6 +370,7 @@ class AsyncCipher:
             return False
         for key in keys:
             self._reading[key.header] = key, until
+        self._room.trim(self._reading)
         if self._sweep is None:
             self._drop_ended()
         return True
