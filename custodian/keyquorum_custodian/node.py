@@ -452,6 +452,8 @@ def _vouch_for_transfers(waiting: WaitingPeriods, control: Control, withdrawn: W
         revocations.require_standing("owner", found.heir_fingerprint)
         if not found.by_operators:
             revocations.require_standing("owner", found.identity.fingerprint)
+        # The name can have got an owner since the count began.
+        control.require_no_third(found)
 
     waiting.to_begin[transfers.KIND] = lambda change: control.require_credible(Transfer.read(change))
     waiting.to_end[transfers.KIND] = require_standing

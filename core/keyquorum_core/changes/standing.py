@@ -29,7 +29,7 @@ def first_named(name: str) -> Topic:
 
 
 def renamed(name: str) -> Topic:
-    """The mark that means the digest of the last other request that got the name."""
+    """The mark that means the digest of the request to which the name has passed last. That can be the first one."""
     return Topic("renamed", name)
 
 
@@ -65,7 +65,7 @@ def _of_members(change: Bulletin, state: State) -> dict[Topic, str]:
         first = _means(first_named(name), state)
         if not first:
             marks[first_named(name)] = request
-        elif request not in (first, _means(renamed(name), state)):
+        elif request != (_means(renamed(name), state) or first):
             marks[renamed(name)] = request
     return marks
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.standing import require_not_revoked
+from keyquorum_core.changes.standing import first_named, renamed, require_not_revoked
 from keyquorum_core.changes.state import Effect, InForce, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
@@ -200,6 +200,11 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
     own = found.identity.fingerprint
     # Two owners could name each other at the same time.
     if state.newest(retired(found.heir_fingerprint)) is not None:  # check
+        return None
+    began, given = state.newest(waiting.topic(change.digest)), (first_named(found.owner), renamed(found.owner))
+    is_given = began is not None and any(each.index > began.index for each in filter(None, map(state.newest, given)))
+    # The coordinator could keep what custodians have signed until another owner has the name, and has used its keys.
+    if is_given and found.heir != found.owner:  # check
         return None
     marks = {retired(own): str(Step(found.owner, found.heir, found.heir_fingerprint, found.by_operators))}
     first = state.newest(transferred(found.owner))

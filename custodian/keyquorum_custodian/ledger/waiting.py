@@ -101,9 +101,10 @@ class WaitingPeriods:
     def warnings(self) -> list[str]:
         """A sentence about each change that waits, for this custodian's admin and for everyone who asks for the
         cluster's status."""
-        found = []
-        for digest, end in self.ends(self._open).items():
-            change = self._open[digest]
+        found, ends = [], self.ends(self._open)
+        # Anyone can make changes that wait. They must not hide those for whose names this custodian has vouched.
+        for digest in sorted(ends, key=lambda each: (not ends[each], self._open[each].kind not in self.to_begin)):
+            change, end = self._open[digest], ends[digest]
             what = self.words[change.kind](change) if change.kind in self.words else f"a change of kind {change.kind}"
             why = self._objections.get(digest)
             when = f"this custodian does not agree: {why}" if why or not end else f"it can take effect on {moment(end)}"

@@ -130,15 +130,14 @@ class Control:
         # This custodian's own admin has given the name to this identity.
         if (keeps_name and not request) or epoch.policy.canary:
             return
-        if not steps:
-            first = self._changes.newest(first_named(name))
-            if first is None or first.means == request:
+        if keeps_name:
+            is_own = self._request_at(name, epoch) in ("", request)
+            is_heir = bool(steps) and self.person(name).fingerprint == steps[-1][0].heir_fingerprint
+            # Operators could read any owner's files by giving its name to another identity, also to an earlier one.
+            if not is_own and not is_heir:
+                raise _not_inherited(name, epoch, f"another identity had the name {name}")
+            if not steps or (self._has_stayed(name, steps) and (is_own or self._was_handed_on(name, steps))):
                 return
-            mark = self._changes.newest(renamed(name))
-            # Operators could read any owner's files by giving its name to another identity.
-            if mark is None or mark.means != request or not self._is_later(epoch, mark):
-                raise _not_inherited(name, epoch, f"an earlier owner had the name {name}")
-            return
         given = self._changes.newest(renamed(name))
         if not keeps_name:  # a list of members has no say about a name that another owner has inherited
             given = self._changes.at(renamed(name).tag, steps[-1][1].index)
@@ -159,17 +158,43 @@ class Control:
         # The heir could be a key that no one has admitted.
         if transfer.heir != name and self.identity(transfer.heir).fingerprint != transfer.heir_fingerprint:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.heir} has another identity")
-        try:
-            present = self.identity(name)
-        except KeyquorumError:
-            if transfer.by_operators:  # the owner is gone
-                return
-            raise
+        if transfer.by_operators:
+            self.require_no_third(transfer)
         # Anyone can sign a transfer with its own keys and a known owner's name.
-        if present != transfer.identity and not (
-            transfer.by_operators and present.fingerprint == transfer.heir_fingerprint
-        ):
+        elif self.identity(name) != transfer.identity:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{name} has another identity")
+
+    def require_no_third(self, transfer: Transfer) -> None:
+        """No one but the two identities in a transfer controls its name."""
+        try:
+            present = self.identity(transfer.owner)
+        except KeyquorumError:  # the owner is gone
+            return
+        # That owner would lose its name by a transfer that it cannot cancel.
+        if present != transfer.identity and present.fingerprint != transfer.heir_fingerprint:
+            raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.owner} has another identity")
+
+    def _request_at(self, name: str, epoch: _Epoch) -> str:
+        """The request that had the name when the epoch was made, or else the first one. Empty if none ever had it."""
+        made = self._changes.index_of(epoch.certificate_digest) or 0
+        mark = self._changes.at(renamed(name).tag, made) or self._changes.newest(first_named(name))
+        return "" if mark is None else mark.means
+
+    def _has_stayed(self, name: str, steps: _Steps) -> bool:
+        """Whether these are all transfers of the name, and none has taken it away from the list of members."""
+        mark = self._changes.newest(transferred(name))
+        is_only = mark is not None and self._changes.at(transferred(name).tag, mark.index) is None
+        return is_only and all(step.owner == step.heir == name for step, _ in steps)
+
+    def _was_handed_on(self, name: str, steps: _Steps) -> bool:
+        """Whether each earlier holder of the name has signed one of these steps itself."""
+        first, mark = self._changes.newest(first_named(name)), self._changes.newest(renamed(name))
+        begun = self._changes.newest(transfer_topic(self.earlier(name)[-1].fingerprint))
+        if first is None or begun is None or begun.index < first.index:  # the first signer was in no list
+            return False
+        for _ in steps:  # the list had each signer, so one more change would be to a stranger
+            mark = mark and self._changes.at(renamed(name).tag, mark.index)
+        return mark is None and not any(step.by_operators for step, _ in steps)
 
     def _steps_from(self, identity: PublicIdentity) -> _Steps:
         return steps_from(identity.fingerprint, self._changes.newest)

@@ -75,8 +75,8 @@ class Scene(DataScene):
         making.confirm()
         enter(self.committee, making.certificate)
 
-    def admit(self, name, request="", canary=False):
-        keys = replace(self.hospital, name=name, identity=Identity.generate())
+    def admit(self, name, request="", canary=False, identity=None):
+        keys = replace(self.hospital, name=name, identity=identity or Identity.generate())
         public = PublicKeys(name, "owner", keys.identity.public, keys.recipient.public).to_bytes()
         self.remove(name)
         for each in self.committee.ids:
@@ -119,6 +119,13 @@ class Scene(DataScene):
         return sign_bulletin(
             Bulletin("demo", kind, version, now, now + 9999, body, **place), [committee.operator.identity]
         )
+
+    def member(self, request, keys=None):
+        """The list of members gives the name dora to this request, with new keys unless some are given."""
+        for node in self.committee.nodes.values():
+            DocumentReview(node.config).choose("automatic")
+        enter(self.committee, self.order("members", {"owner dora": request * 32}))
+        return self.admit("dora", request * 32, identity=keys and keys.identity)
 
     def revocation(self, keys):
         entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "has left", "at": gate.START}
@@ -395,6 +402,69 @@ def test_the_list_of_members_gives_a_name_but_not_its_keys(scene):
     assert scene.asks(later, key_id="key-3") == "ok"
     scene.transfer(later, name="dora")
     assert (scene.asks(replace(scene.bob, name="dora")), scene.asks(scene.bob)) == (Reason.POLICY, "ok")
+
+
+def test_an_identity_that_had_the_name_once_gets_no_keys_of_another_holder(scene):
+    dora, theirs = scene.member("aa"), scene.member("bb")
+    scene.member("aa", dora)
+    scene.generate("key-3")
+    assert (scene.asks(dora), scene.asks(dora, key_id="key-3")) == ("ok", "ok")
+    assert scene.asks(scene.member("bb", theirs), key_id="key-3") is Reason.POLICY
+
+
+def test_the_first_holder_of_a_name_gets_no_keys_of_a_later_one(scene):
+    stolen, dora = scene.member("aa"), scene.member("bb")
+    scene.generate("key-3")
+    assert scene.asks(dora, key_id="key-3") == "ok"
+    assert scene.asks(scene.member("aa", stolen), key_id="key-3") is Reason.POLICY
+
+
+def test_an_old_transfer_does_not_take_the_name_from_its_next_holder(scene):
+    scene.announce(scene.member("aa"), name="dora")
+    scene.passes(PERIOD)
+    kept, dora = scene.offers(), scene.member("bb")
+    assert len(kept) == 3
+    scene.generate("key-3")
+    enter(scene.committee, *kept)
+    assert scene.asks(replace(scene.bob, name="dora"), key_id="key-3") is Reason.SIGNATURE
+    assert scene.asks(dora, key_id="key-3") == "ok"
+
+
+def test_operators_cannot_take_a_name_through_an_identity_that_never_had_it(scene):
+    scene.remove("hospital")  # only until the custodians count. The hospital could not cancel this transfer
+    scene.announce(replace(scene.hospital, identity=Identity.generate()), by_operators=True)
+    scene.admit("hospital", identity=scene.hospital.identity)
+    scene.passes(PERIOD)
+    assert scene.offers() == []
+
+
+def test_an_owners_next_identity_keeps_its_keys_and_a_third_one_gets_none(scene):
+    following = replace(scene.hospital, name="dora", identity=Identity.generate())
+    scene.transfer(scene.member("aa"), following, name="dora")
+    assert scene.asks(scene.member("bb", following)) == "ok"
+    third = scene.member("cc")
+    assert (scene.asks(third), scene.asks(third, key_id="key-2")) == (Reason.POLICY, Reason.POLICY)
+
+
+def test_a_transfer_gives_recoverable_keys_only_to_its_heir(scene):
+    lost, dora = scene.member("aa"), scene.member("bb")
+    scene.transfer(lost, dora, by_operators=True, name="dora")
+    assert scene.asks(dora, key_id="key-2") == "ok"
+    assert scene.asks(scene.member("cc"), key_id="key-2") is Reason.POLICY
+
+
+def test_a_new_identity_keeps_its_own_keys_when_operators_pass_on_the_old_ones(scene):
+    lost, dora = scene.member("aa"), scene.member("bb")
+    scene.generate("key-3")
+    scene.transfer(lost, dora, by_operators=True, name="dora")
+    assert (scene.asks(dora, key_id="key-3"), scene.asks(dora)) == ("ok", Reason.POLICY)
+
+
+def test_strangers_changes_do_not_hide_the_warning_about_a_real_transfer(scene):
+    for _ in range(4):
+        scene.announce(replace(scene.hospital, identity=Identity.generate()), name="nobody")
+    scene.announce()
+    assert "the owner's transfer of hospital" in scene.node.waiting.warnings()[0]
 
 
 def test_a_new_identity_that_an_admin_adds_opens_no_earlier_data_set(scene):

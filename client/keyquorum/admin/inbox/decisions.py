@@ -208,7 +208,10 @@ class Inbox:
             raise StateError(
                 Reason.STATE, f"{pending.title} waits for you", next_step="Sign or refuse it first: `keyquorum sign`."
             )
-        return pending or view.base(slot)
+        # The coordinator could keep this operator's proposal waiting. Its body would undo what was decided since.
+        if pending and pending.replaces == view.replaced_by_next(slot, pending.cluster_id):
+            return pending
+        return view.base(slot)
 
     def view(self) -> OperatorView:
         """Exchanges documents with the board, restores those that it has lost, and updates the profile."""
@@ -290,9 +293,6 @@ class Inbox:
                 next_step="Compare the words again. If they are right, someone else made this request: refuse it.",
             )
         base, now = self._latest(view, MEMBERS), int(time.time())
-        # The coordinator could keep this operator's proposal waiting. Its body would undo what was decided since.
-        if base and base in view.signed(MEMBERS) and base.replaces != view.replaced_by_next(MEMBERS, base.cluster_id):
-            base = view.base(MEMBERS)
         body = {**(base.body if base else {}), str(request): digest}
         made = Bulletin(request.cluster, MEMBERS, view.next_version(MEMBERS), now, now + 365 * _DAY, body)
         return self._propose(view, Document.peek(sign_bulletin(view.as_change(made), ())))
