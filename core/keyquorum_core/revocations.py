@@ -177,7 +177,7 @@ NOTHING: Final = Revocations(0, "", MappingProxyType({}), MappingProxyType({}))
 def check_follows(previous: Revocations, following: Revocations) -> None:
     """Check that ``following`` lists every revoked entry of ``previous``, as revoked or as lifted.
 
-    Raises :class:`RefusedError` (``ROLLBACK``) if an entry is missing.
+    Raises :class:`RefusedError` (``ROLLBACK``) if an entry is missing, or if its lift is older than the entry.
     """
     missing = [name for name in previous.revoked if name not in following.revoked and name not in following.lifted]
     if missing:
@@ -187,6 +187,16 @@ def check_follows(previous: Revocations, following: Revocations) -> None:
             expected="every earlier entry, as revoked or as lifted",
             actual=f"missing: {_some(missing)}",
             next_step="Sign a version with all earlier entries. `keyquorum revoke` makes it from the previous version.",
+        )
+    # Lists keep their lifts. So one that is built on an old version would end a later revocation of the same subject.
+    old = [name for name, lift in following.lifted.items() if lift.at < previous.revoked.get(name, lift).at]
+    if old:
+        raise RefusedError(
+            Reason.ROLLBACK,
+            f"version {following.version} of the revocations lifts what was lifted before, and revoked again since",
+            expected=f"lifts that are not older than the entries of version {previous.version}",
+            actual=f"older: {_some(old)}",
+            next_step="Revoke these subjects again with `keyquorum revoke`. You can lift them afterwards.",
         )
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
-from typing import Protocol
+from typing import Final, Protocol
 
 from keyquorum.admin.operators.revocations import HeldRevocations
 from keyquorum.admin.operators.rosters import SignedRoster, change_roster, cosign_roster
@@ -17,6 +17,7 @@ from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.crypto.signing import Identity, open_multi
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, RosterCustodian, open_card, peek_roster
 from keyquorum_runtime.timestamps import utc
 
@@ -32,6 +33,8 @@ __all__ = [
     "unready",
     "uses_old_keys",
 ]
+
+_YEAR: Final = 365 * 86400
 
 
 class ClusterReader(Protocol):
@@ -139,11 +142,10 @@ def next_roster(
     """Make the roster after ``current``, with the card's keys, and sign it with ``signers``.
 
     ``made`` is this roster if another operator has made and signed it already; then the signatures are added. Raises
-    :class:`RefusedError` (``ROSTER``) if ``made`` contains any other change.
+    :class:`RefusedError` (``ROSTER``) if ``made`` contains any other change, or has unusual dates.
     """
     if made is None:
-        year = now + 365 * 86400
-        return change_roster(current, issued_at=now, expires_at=year, cards=[card], signers=signers)
+        return change_roster(current, issued_at=now, expires_at=now + _YEAR, cards=[card], signers=signers)
     found = peek_roster(made)
     after = open_card(card, cluster=current.cluster).custodian
     entries = tuple(after if each.id == after.id else each for each in current.custodians)
@@ -164,9 +166,24 @@ def next_roster(
             actual=f"version {found.version}, {found.digest}",
             next_step="Read it with `keyquorum roster show`, and ask the operator who made it.",
         )
+    _require_usual_dates(found, current, now)
     signed = {found.operator_identities()[name] for name in signers_of(made, found)}
     missing = [each for each in signers if each.public not in signed]
     return cosign_roster(made, missing) if missing else SignedRoster(found, made)
+
+
+def _require_usual_dates(found: Roster, current: Roster, now: int) -> None:
+    """The cosigner is shown only the custodian's keys. So the first signer must not be free to choose the dates."""
+    earliest, latest = min(current.expires_at, now + _YEAR // 2), max(current.expires_at, now + _YEAR + MAX_AHEAD)
+    # A roster that begins later or ends soon would stop the cluster. One that never ends would outlive stolen keys.
+    if found.issued_at > now + MAX_AHEAD or not earliest <= found.expires_at <= latest:
+        raise RefusedError(
+            Reason.ROSTER,
+            "the roster that another operator made has unusual dates",
+            expected="a roster that is valid from now on, for about a year",
+            actual=f"{utc(found.issued_at)} to {utc(found.expires_at)} UTC",
+            next_step="Ask the operator who made it. If you agree to these dates, use `keyquorum sign FILE`.",
+        )
 
 
 def signers_of(envelope: bytes, roster: Roster) -> tuple[str, ...]:

@@ -19,6 +19,7 @@ from tests.support.renewing import prepared
 
 ME = "no-1"
 NOW = 1_800_000_000
+YEAR = 365 * 86400
 
 
 @pytest.fixture(scope="module")
@@ -72,10 +73,10 @@ def test_nothing_else_slips_into_the_roster_that_another_operator_made(committee
     stranger = Identity.generate()
 
     def made(**changes: object) -> bytes:
-        members = {"issued_at": NOW, "expires_at": NOW + 9, "cards": [card], "signers": [olga], **changes}
+        members = {"issued_at": NOW, "expires_at": NOW + YEAR, "cards": [card], "signers": [olga], **changes}
         return change_roster(current, **members).envelope  # type: ignore[arg-type]
 
-    assert next_roster(current, card, made(), [olga], NOW).roster.expires_at == NOW + 9
+    assert next_roster(current, card, made(), [olga], NOW).roster.expires_at == NOW + YEAR
     other = prepared(committee, "ch-1").envelope
     for envelope in (
         made(cards=[card, other]),
@@ -86,6 +87,9 @@ def test_nothing_else_slips_into_the_roster_that_another_operator_made(committee
     ):
         error = refused(Reason.ROSTER, next_roster, current, card, envelope, [olga], NOW)
         assert "contains other changes" in error.message
+    # The command does not show the dates. With these, the cluster would stop, or the roster would never end.
+    for envelope in (made(expires_at=NOW + 9), made(issued_at=NOW + YEAR // 2), made(expires_at=NOW + 100 * YEAR)):
+        assert "dates" in refused(Reason.ROSTER, next_roster, current, card, envelope, [olga], NOW).message
     later = Roster.parse(made_payload(made()))
     refused(Reason.ROSTER, next_roster, later, card, made(), [olga], NOW)
 

@@ -19,6 +19,7 @@ from keyquorum.cluster.profile import Profile
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, peek_bulletin, sign_bulletin, verify_bulletin
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
@@ -142,9 +143,10 @@ def successor(
             actual=f"{entry.subject[:200]}: {revoked[entry.name].reason}",
         )
     for each in entries:
-        revoked.pop(each.name, None)
-        lifted.pop(each.name, None)
-        (lifted if lift else revoked)[each.name] = each
+        # Custodians compare these dates, and operators' clocks differ.
+        undone = (revoked if lift else lifted).pop(each.name, None)
+        earliest = 0 if undone is None else min(undone.at + (not lift), MAX_INTEGER)
+        (lifted if lift else revoked)[each.name] = replace(each, at=max(each.at, earliest))
     body: dict[str, object] = {
         "revoked": [each.as_json() for _, each in sorted(revoked.items())],
         "lifted": [each.as_json() for _, each in sorted(lifted.items())],
