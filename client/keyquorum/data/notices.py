@@ -18,7 +18,7 @@ from keyquorum_core.changes.epochs import ERASED, too_late
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.job.data_notice import DEREGISTER, MAX_FILES, REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 
@@ -28,9 +28,16 @@ _LOG = logging.getLogger("keyquorum")
 
 
 async def notify(
-    session: Session, key_id: str, epoch: int, change: str, files: Iterable[str] = (), until: int = 0
+    session: Session,
+    key_id: str,
+    epoch: int,
+    change: str,
+    files: Iterable[str] = (),
+    until: int = 0,
+    *,
+    releases_slots: bool = False,
 ) -> None:
-    """Sign and send notices about any number of files.
+    """Sign and send notices about any number of files. Only with ``releases_slots`` may they give up small secrets.
 
     Raises the custodians' refusal, or :class:`UnavailableError` (``NO_QUORUM``) unless a quorum has confirmed them:
     only a quorum is sure to have an honest member."""
@@ -44,6 +51,14 @@ async def notify(
         notice = DataNotice(
             profile.cluster, key_id, epoch, owner.name, int(session.clock() * 1000), change, some, until
         )
+        # Whoever writes a file chooses its id. A member could have its owner give up the team's small secrets.
+        if notice.waits and not releases_slots:
+            raise MalformedError(
+                Reason.MALFORMED,
+                "this file id stands for small secrets",
+                actual=notice.slot_files[0],
+                next_step="To give up their epochs, use `keyquorum secret release`.",
+            )
         if changes is None:
             await record_notice(session, notice, owner)
         else:

@@ -282,6 +282,12 @@ class Notice(OwnerValue):
         # A member could give up all small secrets of its team.
         if notice.waits and self.delegate is not None:
             raise RefusedError(Reason.DELEGATION, "only the owner itself can release the epochs of small secrets")
+        # Revoking the heir would not cancel this release, and the heir's own mark would still say "kept".
+        if notice.waits and self.signer is not None:
+            raise RefusedError(Reason.UNKNOWN_OWNER, "an heir releases epochs of small secrets under its own identity")
+        # A thief could set a mark that no later notice of the owner replaces.
+        if notice.slot_files and self.delegate is None:
+            notice.check_time(state.time)
         for file_id in notice.slot_files:
             mark = releasing(notice.key_id, notice.epoch, file_id)
             # Each notice cancels the release that waits. So one release at most waits for each file.
@@ -306,6 +312,9 @@ class Notice(OwnerValue):
                 # Anyone can sign as a delegate. With a date in the future, its mark would outlast the owner's notices.
                 counted = number if self.delegate is not None and notice.change == REGISTER else notice.number
                 marks[mark] = f"{counted}/{notice.change}"
+            elif notice.waits:
+                # Custodians lower a number from the future, so they may count this release. Ciphers must then register.
+                marks[mark] = f"{number}/{notice.change}"
         return marks
 
 

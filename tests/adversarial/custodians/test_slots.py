@@ -7,7 +7,7 @@ import pytest
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import OrderedBy
-from keyquorum_core.changes.owners import CipherValue, Notice
+from keyquorum_core.changes.owners import CipherValue, Notice, kept
 from keyquorum_core.crypto.hpke import seal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.parts import DataInput
@@ -186,10 +186,11 @@ def test_a_higher_limit_counts_at_once_and_a_lower_one_when_it_is_decided(three)
     node.gate.release(asked)
 
 
-def notice(committee, change, *, everything=False):
+def notice(committee, change, *, everything=False, ahead=0):
     committee.clock.now += 1
     owner, files = committee.owner, () if everything else (slots_file(committee.owner.name, "secrets"),)
-    said = DataNotice(committee.cluster, "key-1", 1, owner.name, int(committee.clock() * 1000), change, files)
+    number = int((committee.clock() + ahead) * 1000)
+    said = DataNotice(committee.cluster, "key-1", 1, owner.name, number, change, files)
     return owners_change(
         committee, owner.identity, Notice(owner=owner.name, identity=owner.identity.public, notice=said)
     )
@@ -220,6 +221,26 @@ def test_a_thief_cannot_release_an_epoch_at_once(three):
     assert is_kept(three)
     enter(three, *others)
     assert not is_kept(three)
+
+
+@pytest.mark.parametrize("ledger_ahead", [0, 999 * DAY])
+def test_a_date_in_the_future_cannot_make_a_released_epoch_look_kept(three, ledger_ahead):
+    """A cipher registers an epoch only if the mark says that it is not kept."""
+    owner = three.owner
+    mark = kept(owner.identity.public, "key-1", 1, slots_file(owner.name, "secrets"))
+
+    def looks_kept():
+        return three.nodes["ch-1"].changes.decided(mark).means.endswith(f"/{REGISTER}")
+
+    enter(three, notice(three, REGISTER))
+    three.ledger.enter(notice(three, REGISTER, ahead=999 * DAY), at=int(three.clock()) + ledger_ahead)
+    show(three)
+    three.clock.now += 600
+    enter(three, notice(three, DEREGISTER))
+    enter(three, *wait(three, 8))
+    assert (is_kept(three), looks_kept()) == (False, False)
+    enter(three, notice(three, REGISTER))
+    assert (is_kept(three), looks_kept()) == (True, not ledger_ahead)
 
 
 def test_a_scheduled_rotation_waits_for_everyone_while_slots_are_used(tmp_path):

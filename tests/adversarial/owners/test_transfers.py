@@ -15,6 +15,7 @@ from keyquorum_core.changes.owners import (
     DataSetValue,
     ListedGrant,
     ListedService,
+    Notice,
     ServiceValue,
     Withdrawal,
 )
@@ -27,10 +28,12 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service, revocation_id
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.key_request import peek_request
+from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_local.layout import SERVICES
@@ -489,3 +492,22 @@ def test_the_oldest_epoch_of_small_secrets_outlasts_a_transfer(scene):
     assert heir_decrypts() is Reason.EPOCH
     limit(scene.bob, 1)
     assert heir_decrypts() == "ok"
+
+
+def test_revoking_an_heir_stops_its_release_of_small_secrets(scene):
+    committee, heir = scene.committee, scene.bob.identity
+
+    def tell(change, named):
+        now, files = int(committee.clock()), (slots_file("hospital", "secrets"),)
+        said = DataNotice("demo", "key-1", 1, "hospital", now * 1000, change, files)
+        value = Notice(owner="hospital", identity=named.public, notice=said)
+        enter(committee, value.signed(heir, committee.roster, now))
+
+    scene.transfer()
+    tell(REGISTER, heir)
+    scene.passes(1)
+    tell(DEREGISTER, scene.hospital.identity)  # the thief of the heir's key names the retired identity
+    enter(committee, scene.revocation(scene.bob))
+    scene.passes(PERIOD)
+    enter(committee, *scene.offers())
+    assert [each.owner for each in dependents(scene.node.keystore, "key-1", 1)] == ["hospital"]

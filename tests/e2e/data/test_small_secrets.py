@@ -12,6 +12,7 @@ import pytest
 import keyquorum.aio
 from keyquorum.cli import run
 from keyquorum_core.errors import KeyquorumError, RefusedError, UnavailableError
+from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.release.ciphertext import OVERHEAD, Header, epoch_of
 from tests.support.cluster import eventually
 
@@ -168,6 +169,19 @@ def test_the_owner_ends_old_epochs(client, command):
     cipher.set_oldest(1)
     assert [(each.kept, each.release_at) for each in cipher.state().epochs] == [(True, None)] * 2
     assert client.derive_key("tokenize", "names", key="ageing", **RESEARCH).epoch == 2
+
+
+def test_a_rewrap_uses_no_kept_key_of_a_retired_epoch(client):
+    client.key_create("moving")
+    ciphers = [client.cipher("moving", stock=0, reuse="1h", **RESEARCH) for _ in range(2)]
+    old = [each.encrypt(b"old") for each in ciphers]
+    client.key_rotate("moving")
+    assert [epoch_of(each) for each in (ciphers[0].rewrap(old[0]), *ciphers[1].rewrap_many(old))] == [2, 2, 2]
+
+
+def test_a_file_id_cannot_release_small_secrets(running, client):
+    """A member of a team chooses the ids of its files, which the owner later rewraps or deregisters."""
+    assert reason_of(client.data_deregister, running.key, 1, [slots_file("alice", "secrets")]) == "MALFORMED"
 
 
 def test_encrypting_continues_while_a_custodian_is_away(running, client, command):

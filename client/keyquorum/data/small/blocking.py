@@ -58,7 +58,7 @@ class Cipher:
 
     def rewrap(self, ciphertext: bytes, associated_data: bytes = b"") -> bytes:
         """Encrypt a ciphertext's content again, under the newest epoch."""
-        return self.encrypt(self.decrypt(ciphertext, associated_data), associated_data)
+        return self._run(self._async.rewrap(ciphertext, associated_data))
 
     def data_key(self, bits: int = 256, associated_data: bytes = b"") -> WrappedKey:
         """Make a random key of 128, 256 or 512 bits, with a ciphertext of it."""

@@ -111,7 +111,7 @@ class AsyncCipher:
         self._room = room
         self._opened: Source | None = None
         self._closed = False
-        self._epoch = 0  # the newest that `prepare` has reported
+        self._epoch = 0  # the newest that a look-up has found
         # Keys are kept with the time at which they end. The two tasks are requests that simultaneous calls share.
         self._writing: tuple[SlotKey, float] | None = None
         self._reading: Cache[bytes, tuple[SlotKey, float]] = Cache(_KEPT_KEYS)
@@ -230,6 +230,12 @@ class AsyncCipher:
         given = list(items)
         outcomes = await self.decrypt_many(given)
         opened = {at: (each, _pair(given[at], "")[1]) for at, each in enumerate(outcomes) if isinstance(each, bytes)}
+        # The caller may next give up the old epoch. So a kept key must not hide a rotation.
+        if opened and self._reuse:
+            try:
+                self._move_to(await (await self._source()).newest_epoch())
+            except KeyquorumError as error:
+                return [error if at in opened else each for at, each in enumerate(outcomes)]
         for at, each in zip(opened, await self.encrypt_many(opened.values()), strict=True):
             outcomes[at] = each
         return outcomes
@@ -242,10 +248,13 @@ class AsyncCipher:
         :meth:`encrypt` does this itself. A program that seldom encrypts should call this about once a minute, so that
         it has a stock soon after each rotation. It raises an error only if encrypting would fail.
         """
-        self._epoch = max(await (await self._source()).prepare(), self._epoch)
+        self._move_to(await (await self._source()).prepare())
+        return self._epoch
+
+    def _move_to(self, epoch: int) -> None:
+        self._epoch = max(epoch, self._epoch)
         if self._writing is not None and self._writing[0].epoch < self._epoch:
             self._writing = None
-        return self._epoch
 
     async def state(self) -> CipherState:
         """The epochs, which of them ciphertexts may depend on, and the oldest one that may decrypt."""
@@ -321,7 +330,7 @@ class AsyncCipher:
             if self._renewing is None:
                 self._renewing = _shared(self._renew())
             key = await asyncio.shield(self._renewing)
-            if key.epoch >= least:  # otherwise the request began before `prepare` found a rotation
+            if key.epoch >= least:  # otherwise the request began before a look-up found a rotation
                 return [key] * count
 
     async def _renew(self) -> SlotKey:

@@ -156,10 +156,11 @@ class Epochs:
     async def release(self) -> tuple[int, ...]:
         """Begin to release the kept epochs that may no longer decrypt. Returns all whose release waits."""
         oldest, state = min(await self._oldest(await self._holders())), await self.state()
+        key_id = self._scope.key_id
         ended = [each for each in reversed(state.epochs) if each.epoch < oldest and each.kept]
         for each in ended:
             if each.release_at is None:
-                await notify(self._session, self._scope.key_id, each.epoch, DEREGISTER, [self._file])
+                await notify(self._session, key_id, each.epoch, DEREGISTER, [self._file], releases_slots=True)
         return tuple(each.epoch for each in ended)
 
 

@@ -88,6 +88,10 @@ class Source:
                 raise
         return record.epoch
 
+    async def newest_epoch(self) -> int:
+        """Move to the newest epoch, and return its number."""
+        return (await self._newest())[0].epoch
+
     async def _newest(self, *, unless_known: bool = False) -> tuple[KeyRecord, Stock]:
         async with self._changing:
             if unless_known and self._present is not None:
@@ -153,8 +157,9 @@ class Source:
         tickets, checks = zip(*stock.take(count), strict=True)
         slots = new_slots(self._keys.identity.public, tickets)
         wanted = [Header.of(self.digest, record.epoch, *each).to_bytes() for each in zip(slots, checks, strict=True)]
-        await asyncio.to_thread(stock.save)
         answers, found = await self._ask(record, tickets, new_data=True, wanted=wanted)
+        # Only now: a process that has missed a rotation must not replace the new epoch's stock with its own.
+        await asyncio.to_thread(stock.save)
         keys = list(answers.wanted_keys(found).values()) or answers.new_keys(found)
         if keys is None:
             raise _not_confirmed(record, found)

@@ -22,8 +22,8 @@ _LOG = logging.getLogger("keyquorum")
 class Stock:
     """Tickets with their key checks, in memory and in the file ``path``. The methods block.
 
-    ``made_for`` is a digest of all that the slots depend on. A file with another one counts as empty. A changed file
-    does no harm, because a key must match its check. Processes that share the file may take the same slot.
+    ``made_for`` is a digest of all that the slots depend on. A file with another one counts as empty. A damaged file
+    gives no wrong key, because a key must match its check. Processes that share the file may take the same slot.
     """
 
     def __init__(self, path: Path, made_for: bytes) -> None:
