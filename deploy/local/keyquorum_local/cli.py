@@ -169,6 +169,7 @@ def up(
             console.print(
                 _plain(f"keyquorum up --dir {directory} --stop {first}    # later: --start {first}\n"), soft_wrap=True
             )
+            console.print("For a second owner or another policy, see docs/local-cluster.md.")
             console.print("Press Ctrl-C to stop the cluster. Its files are kept.")
         supervisor = Supervisor(cluster, lambda text: console.print(_plain(text), soft_wrap=True))
         while not stop.wait(LOOK_SECONDS):

@@ -17,11 +17,12 @@ from rich.console import Console
 
 from keyquorum.admin.status.calendar import icalendar
 from keyquorum.admin.status.cluster import ClusterStatus
+from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.verified import VerifiedEpochs
 from keyquorum.aio import AsyncClient
 from keyquorum.cli import run
 from keyquorum.cli.operators.cluster import Look
-from keyquorum.cli.ui.cluster import away
+from keyquorum.cli.ui.cluster import away, view
 from keyquorum.sync import Client, connect
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan, new_ceremony_id
@@ -450,3 +451,17 @@ async def test_the_calendar_joins_what_custodians_report_and_warns_of_near_ends(
     assert max(map(len, lines)) <= 75
     assert [each.decode() for each in lines].count("END:VEVENT") == len(status.calendar)
     assert b"inventory  END:VEVENT\\;" in b"".join(lines)
+
+
+async def test_what_several_custodians_say_is_shown_once(world: World, tmp_path: Path) -> None:
+    async with cluster(world, tmp_path) as (_, client):
+        status = await client.status()
+    first, second, third, *_ = (each.custodian for each in status.custodians)
+    said = [(first, "a transfer waits"), (second, "a full disk"), (third, "a transfer waits"), ("demo", "a full disk")]
+    shown = io.StringIO()
+    Console(file=shown, width=200).print(view(replace(status, findings=tuple(Finding(False, *each) for each in said))))
+    assert [line for line in shown.getvalue().splitlines() if line.startswith("· ")] == [
+        f"· {first}, {third}: a transfer waits",
+        f"· {second}: a full disk",
+        "· demo: a full disk",
+    ]

@@ -88,7 +88,7 @@ async def resolve(session: Session, target: str, text: str) -> tuple[str, ...]:
         return require_exact(target, text, why)
     raise StateError(
         Reason.NOT_FOUND,
-        f"no custodian knows such a {target}, and neither does the coordinator",
+        f"no custodian knows this {target}, and neither does the coordinator",
         actual=text,
         next_step=f"See `keyquorum revoke {target} --help`. To revoke it in advance, give it in full with --unknown.",
     )

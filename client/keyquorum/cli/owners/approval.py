@@ -86,6 +86,8 @@ def decide(
                 _show_state(client.approve(each.digest, refuse=reason))
         if not found:
             output.line("The coordinator reports no requests that wait for you.")
+        elif not (asks or digests or everything):
+            output.note("Nothing was signed. To approve a request without a question: keyquorum sign DIGEST")
 
 
 def _show(record: ApprovalRecord) -> None:

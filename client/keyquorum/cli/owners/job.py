@@ -256,6 +256,9 @@ def list_jobs(
     if as_json:
         output.emit({"jobs": [each.as_dict() for each in found]})
         return
+    if search and not found:
+        output.line("No job has all of these words in its name, or as its state, key or id.")
+        return
     columns = ["job", "state", "key", "worker", "updated"]
     rows = [[each.id, _state(each), each.key_id, each.worker or "-", output.when(each.updated_at)] for each in found]
     if any(each.name for each in found):

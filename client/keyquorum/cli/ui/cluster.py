@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import groupby
 
 from rich import box
@@ -11,6 +12,7 @@ from rich.table import Table
 from rich.text import Text
 
 from keyquorum.admin.status.cluster import ClusterStatus
+from keyquorum.admin.status.findings import Finding
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_runtime.outlook.prospects import Prospect
@@ -91,13 +93,22 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
     if status.drills:
         passed = [f"{printable(each.kind)} {_ago(status.now, each.last_passed)}" for each in status.drills]
         yield Text.assemble((f"last passed drills{star}: ", "bold"), ", ".join(passed))
-    for finding in status.findings:
+    for finding in _merged(status):
         mark = Text("! ", style="bold red") if finding.critical else Text("· ", style="yellow")
         yield Text.assemble(mark, (printable(finding.about), "bold"), f": {printable(finding.text)}")
     if status.not_promised:
         yield Text("The roster names no oldest release, so some promises do not hold yet:", style="yellow")
         yield from (Text(f"  {each}") for each in status.not_promised)
     yield Text(_SIGNED if status.verified else _SOURCES, style="dim")
+
+
+def _merged(status: ClusterStatus) -> Iterator[Finding]:
+    """The findings, with one for all custodians that have the same text."""
+    custodians = {each.custodian for each in status.custodians}
+    alike: dict[Finding, list[str]] = {}
+    for each in status.findings:
+        alike.setdefault(replace(each, about="") if each.about in custodians else each, []).append(each.about)
+    return (replace(each, about=", ".join(dict.fromkeys(names))) for each, names in alike.items())
 
 
 def _prospects(kind: str, prospects: Sequence[Prospect], now: int) -> Sequence[Text]:

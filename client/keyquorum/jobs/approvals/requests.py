@@ -91,9 +91,8 @@ def open_request(content: bytes, cluster_id: str) -> Opened:
 def _key_lines(request: KeyRequest, where: str) -> tuple[str, ...]:
     if request.slots:
         use = "encrypt new" if request.new_data else "decrypt"
-        return (
-            f"+ one release to the asker: {request.slot_count} keys to {use} secrets named {request.name}, of {where}",
-        )
+        keys = "1 key" if request.slot_count == 1 else f"{request.slot_count} keys"
+        return (f"+ one release to the asker: {keys} to {use} secrets named {request.name}, of {where}",)
     return (
         f"+ one release to the asker: the {request.purpose} key {request.name}, of {where}",
         "  The asker can keep this key, and read everything that it encrypts.",
