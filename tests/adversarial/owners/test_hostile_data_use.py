@@ -18,6 +18,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import Subject
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin
+from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.keystore.restore_state import Mark
 from keyquorum_custodian.release.data_sets import DataSets
@@ -170,10 +171,15 @@ def test_the_grantee_never_gets_parts_itself(scene):
         asked = {"key_id": "key-1", "epoch": 1, "purpose": "data", "name": scene.header.digest}
         asked |= {"classification": "personal", "export_control": "", **changes}
         asked = make_request(owner, owner.recipient, now=gate.START, **asked)
-        return replace(key_request(scene.committee, asked, owner), data=request.data)
+        return replace(key_request(scene.committee, asked, owner), data=(DataInput(scene.header.encoded, b""),))
 
     assert scene.node.gate.release(own(scene.hospital))
     scene.refuses(own(scene.committee.owner), "UNKNOWN_OWNER")
+    # A grant in a key request asks to decrypt, which the ledger must show and the grant must allow.
+    granted = replace(own(scene.committee.owner), data=request.data)
+    scene.refuses(granted, "LEAF", "leaf")
+    leaf = replace(Leaf.parse(granted.leaf), data=(scene.header.digest,)).to_bytes()
+    scene.refuses(scene.committee.logged(replace(granted, leaf=leaf)), "GRANT")
     scene.refuses(own(scene.hospital, classification="public"), "POLICY")
     scene.refuses(own(scene.hospital, name="files"), "DIGEST")
 

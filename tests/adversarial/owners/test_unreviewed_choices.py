@@ -15,6 +15,7 @@ from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.folders.foreign import read_foreign_folder
 from keyquorum.jobs.submit import prepare
 from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.code import NOT_COVERED, JobCode, code_digest
 from keyquorum_core.datasets.grant import Grant
@@ -31,7 +32,7 @@ from keyquorum_gpu_worker.plaintext import unpack
 from tests.support.ceremonies import refused
 
 DATA = "d" * 64
-LAB = SimpleNamespace(name="lab", identity=Identity.generate(), recipient=RecipientKey.generate())
+LAB = LoadedKeys(role="owner", name="lab", identity=Identity.generate(), recipient=RecipientKey.generate())
 WHEELS = {"a_b-1.0": b"first", "c-2": b"second"}
 A, C = (hashlib.sha256(each).hexdigest() for each in WHEELS.values())
 PINNED = f"""--index-url https://index.example/simple
