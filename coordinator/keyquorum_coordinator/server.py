@@ -381,6 +381,7 @@ class CoordinatorServer:
                 self.tending.notices.changed,
                 self.outlook,
                 teams.changed,
+                self.job_requests.dispatcher.approved,
             ),
             server,
         )

@@ -218,15 +218,17 @@ class JobMethods:
         job_from_wire(accepted, owner.owner_identity, job.job_id)
         await require_priority(connection, accepted, request.priority)
         await require_name(connection, accepted, request.sealed_name)
+        recipient = owner.recipient_for(record.suite)
+        answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
         if root:
+            if self._session.reason:  # only a release shows whether approvals are needed. Its key is not used
+                await gather(connection, answers, job.job_id, grace=0.0, progress=report, total=len(answers.committee))
             key = job.key_from(root)
             await asyncio.to_thread(self._cache.store, job, key, owner.recipient)
             state = await send(connection, owner, prepared, folder, key, report, True)
             return SubmittedJob(
                 job=state, custodians=(), blamed=(), suspected=(), refused={}, confirmed=True, doubt="", missing=()
             )
-        recipient = owner.recipient_for(record.suite)
-        answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
         opened = await gather(
             connection, answers, job.job_id, grace=self._session.grace, progress=report, total=len(answers.committee)
         )

@@ -46,6 +46,7 @@ from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
+from keyquorum_core.changes.delegations import only_the_teams_key
 from keyquorum_core.datasets import deletion
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
@@ -221,6 +222,9 @@ class JobRequests:
     async def open(self, peer: Peer, job_id: str) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The job's key for its owner, as :meth:`Releases.to_owner`."""
         job = await self.owned(peer, job_id)
+        # A delegate could cause releases that the ledger shows under the name of its team or of a colleague.
+        if peer.delegation is not None and getattr(facts_of(job).manifest.delegate, "name", "") != peer.actor:
+            raise only_the_teams_key(peer.name)
         denied: dict[str, KeyquorumError] = {}
         async with aclosing(self.releases.to_owner(job)) as answers:
             async for shown, arrival in answers:

@@ -16,7 +16,7 @@ from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
-from keyquorum_core.changes.approvals import ApprovalRequest
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest
 from keyquorum_core.changes.delegations import STORE, Delegations, only_the_teams_key
 from keyquorum_core.changes.owners import DataSetValue, Notice, Withdrawal, open_owners
 from keyquorum_core.changes.statement import Question
@@ -44,7 +44,8 @@ _Context = Any
 
 class ChangesService(rpc.ChangesServicer):
     """``clock`` returns unix seconds. ``check_signer`` gets an owner and a signer, and refuses one that is revoked or
-    retired. ``noticed`` follows each data notice, and ``delegated`` each list of delegations."""
+    retired. ``noticed`` follows each data notice, ``delegated`` each list of delegations, and ``approved`` each
+    approval."""
 
     def __init__(
         self,
@@ -56,7 +57,9 @@ class ChangesService(rpc.ChangesServicer):
         noticed: Callable[[], None] = lambda: None,
         outlook: OutlookAsker | None = None,
         delegated: Callable[[str], None] = lambda owner: None,
+        approved: Callable[[], None] = lambda: None,
     ) -> None:
+        self._approved = approved
         self._delegated = delegated
         self._outlook = outlook
         self._check_signer = check_signer
@@ -87,6 +90,9 @@ class ChangesService(rpc.ChangesServicer):
         # A delegate could store changes under its team's name, with an identity of its own.
         if peer.delegation is not None and value.acting is None and not isinstance(value, ApprovalRequest):
             raise only_the_teams_key(peer.name)
+        # It could show approvers a request in the name of its team or of a colleague.
+        if peer.delegation is not None and isinstance(value, ApprovalRequest) and value.delegate != peer.actor:
+            raise only_the_teams_key(peer.name)
         if peer.delegation is not None and isinstance(value, DataSetValue):  # the change would be void
             peer.delegation.require_action(STORE)
             peer.delegation.require_name(value.name)
@@ -97,6 +103,8 @@ class ChangesService(rpc.ChangesServicer):
         answer = await self._changes.ask(question)
         if isinstance(value, Delegations):
             self._delegated(value.owner)
+        if isinstance(value, Approval) and not value.refusal:
+            self._approved()
         if isinstance(value, Notice):
             self._noticed()
         if isinstance(value, DataSetValue):
@@ -128,7 +136,8 @@ class ChangesService(rpc.ChangesServicer):
             return pb.StateResponse(contents=await self._changes.contents.rosters(request.rosters_after))
         if request.approval_requests:
             peer = peer_of(context)
-            found = partial(approval_requests, peer.name, int(self._clock()))
+            delegate = "" if peer.delegation is None else peer.delegation.name
+            found = partial(approval_requests, peer.name, delegate, int(self._clock()))
             return pb.StateResponse(contents=await self._database.read(found) if peer.role == "owner" else {})
         question = _question_of(peer_of(context), request.question)
         if question.outlook and self._outlook is not None:

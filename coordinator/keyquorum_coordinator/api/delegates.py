@@ -56,7 +56,7 @@ _NEEDS: Final = {
             " Keys/ListEpochs Keys/Derive Sealing/GetKey Sealing/FindOwner Changes/State Changes/Enter"
             " DataNotices/List",
         ),
-        ((SUBMIT,), "Jobs/Submit Jobs/Commit Jobs/Cancel Artifacts/Upload"),
+        ((SUBMIT,), "Jobs/Submit Jobs/Open Jobs/Commit Jobs/Cancel Artifacts/Upload"),
         (
             (SUBMIT, RESULTS),
             "Jobs/Get Jobs/List Jobs/Watch Jobs/ReadLog Jobs/GetOutcome Jobs/GetRelease Jobs/GetTelemetry"

@@ -18,8 +18,10 @@ _PER_ASKER: Final = 64
 _MAX_BYTES: Final = 24 << 20
 
 
-def approval_requests(name: str, now: int, session: Session) -> dict[str, bytes]:
-    """The requests from and to this owner that have not ended, by digest. The smallest, if not all fit one answer."""
+def approval_requests(name: str, delegate: str, now: int, session: Session) -> dict[str, bytes]:
+    """The requests from and to this owner that have not ended, by digest. The smallest, if not all fit one answer.
+
+    A ``delegate`` of the owner gets only its own."""
     recent = select(ChangeRow.content_sha256, ChangeRow.owner, ChangeRow.size).filter_by(kind=ApprovalRequest.KIND)
     seen: Counter[str] = Counter()
     newest = []
@@ -33,6 +35,9 @@ def approval_requests(name: str, now: int, session: Session) -> dict[str, bytes]
             break
         row = session.get_one(ChangeRow, sha256)
         request = ApprovalRequest.of(row.content)
+        # A delegate that may only encrypt could read the manifests of its team, and of all who ask the team.
+        if delegate and (request.owner, request.delegate) != (name, delegate):
+            continue
         if now < request.not_after and name in (request.owner, *request.to):
             found[row.digest] = row.content
             room -= size

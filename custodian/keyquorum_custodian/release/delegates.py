@@ -10,6 +10,7 @@ from keyquorum_core.changes.delegations import Delegation, Delegations, delegati
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.release.key_request import KeyRequest
@@ -138,6 +139,10 @@ def _require_opening(delegation: Delegation, header: DataSetHeader) -> None:
     """The request has the header's key and classification."""
     if header.description.layout == "job":
         delegation.require_action(delegations.RESULTS)
+        # The key of the owner's own service or packed job would give away its secrets. Only a delegate's job has a
+        # fingerprint as its name, and the parts open only under their own description.
+        if not SHA256_HEX.fullmatch(header.description.name):
+            raise delegations.only_the_teams_key(header.description.owner)
     else:
         delegation.require_action(delegations.DECRYPT)
         delegation.require_name(header.description.name)

@@ -324,6 +324,16 @@ def test_a_delegates_job_has_a_key_of_its_own_that_the_team_can_open(team):
     team.serves(team.asks(team.hospital, team.job_key(ci)))
 
 
+@pytest.mark.parametrize("name", ["service", "job"])
+def test_no_delegate_opens_the_key_of_the_teams_own_service_or_packed_job(team, name):
+    team.delegate(team.person(), team.ci("results"))
+    ci = team.workload()
+    header = team.sealed(name=name, layout="job")
+    team.serves(team.asks(team.hospital, header))
+    for keys in (team.alice, ci):
+        team.refuses(team.asks(keys, header), "DELEGATION", "delegation")
+
+
 def test_a_worker_keeps_the_software_of_each_delegate_apart(team):
     def software_of(keys):
         options = JobOptions(packages="python-3.11", delegate=keys.delegate)

@@ -12,15 +12,17 @@ import pytest
 
 import keyquorum
 from keyquorum import Reason
+from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.workloads import COORDINATOR, audience, custodian_audience
 from keyquorum_protos.v1.workloads_pb2 import SvidRequest, SvidResponse
 from tests.support import forked
 from tests.support.ceremonies import refused
-from tests.support.cluster import KEY, eventually
+from tests.support.cluster import KEY, deciding, eventually, make_quick_to_open, operator_of
 from tests.support.custodian import PASSPHRASE
 from tests.support.fakes.fake_issuer import Issuer
 from tests.support.processes.gateway import Gateway, allow, b64
 from tests.support.processes.teams import github_actions, team_cluster
+from tests.support.processes.two_owners import add_hospital
 
 RESEARCH = {"classification": "research"}
 REPOSITORY = {"issuer": "github", "claims": {"sub": "repo:acme/app:*"}, "until": "1h"}
@@ -298,3 +300,107 @@ def test_commands(team, runner, tmp_path):
     )
     assert run(f"secret decrypt - --key {KEY} --name app --classification research", text=secret, **own) == b"password"
     assert run("team remove deploy", **own) == b"removed deploy\n"
+
+
+# -- approvals ---------------------------------------------------------------------------------------------------------
+
+FOUR_EYES = """@id("four-eyes") forbid (principal, action == Action::"release", resource)
+unless { context.approvals.by.contains("bob") };
+"""
+
+
+@pytest.fixture(scope="module")
+def bobs_profile(team):
+    profile = add_hospital(team.running.layout, "bob")
+    make_quick_to_open(profile.with_name("bob.key.json"), PASSPHRASE)
+    return profile
+
+
+@pytest.fixture
+def bob(team, bobs_profile):
+    """Every release needs his approval."""
+    running = team.running
+    with (
+        deciding(running, operator_of(running), FOUR_EYES, *(name for name, _ in running.layout.custodians)),
+        keyquorum.connect(bobs_profile, passphrase=PASSPHRASE) as client,
+    ):
+        yield client
+
+
+def approved(bob, call):
+    """The call's result, and the text of the one request that bob approves for it."""
+    with ThreadPoolExecutor(1) as pool:
+        running, found = pool.submit(call), []
+
+        def asked():
+            found.extend(each for each in bob.approvals() if each.state == "waiting")
+            return found or running.done()
+
+        eventually(asked, "a request")
+        assert found, running.result()
+        (request,) = found
+        bob.approve(request.digest)
+        return running.result(60), "\n".join((request.title, *request.changes))
+
+
+@pytest.mark.parametrize("who", ["alice", "hospital for alice", "ci for alice"])
+def test_owners_members_and_workloads_get_approvals_for_small_secrets(team, ci, bob, who):
+    team.client.team_add("hospital", until="1h")
+    team.client.team_add("ci", actions=["encrypt", "decrypt"], **REPOSITORY)
+    profile, passphrase = {
+        "alice": (team.running.layout.profile, team.running.layout.owner_passphrase.read_text()),
+        "hospital for alice": (team.member_profile, PASSPHRASE),
+        "ci for alice": (ci, None),
+    }[who]
+    with keyquorum.connect(profile, passphrase=passphrase, reason="ticket 7") as asker:
+        cipher = asker.cipher(KEY, name="guarded", **RESEARCH)
+        secret, shown = approved(bob, lambda: cipher.encrypt(b"password"))
+        assert shown.startswith(f"request of {who} for approvals")
+        assert ("workload with a token of issuer github" in shown) == (who == "ci for alice")
+        opened, shown = approved(bob, lambda: cipher.decrypt(secret))
+        assert (opened, "1 key to decrypt secrets named guarded" in shown) == (b"password", True)
+
+
+def test_a_workloads_job_waits_for_its_approval(team, ci, bob, job):
+    team.client.team_add("ci", **REPOSITORY)
+    with keyquorum.connect(ci, reason="ticket 8") as workload:
+        submitted, shown = approved(bob, lambda: workload.submit(job, key=KEY, regions=[team.running.region]))
+        assert "is for the asker, alice, and its delegates who may read results" in shown
+        assert "4711" in echo(workload, submitted)
+
+
+def test_a_members_job_without_a_reason_runs_when_it_is_approved_later(team, bob, job):
+    team.client.team_add("hospital", until="1h")
+    with team.member() as member:
+        submitted = member.submit(job, key=KEY, regions=[team.running.region])
+        eventually(lambda: "APPROVAL" in member.job(submitted.id).waits_for, "the refusal of its worker")
+        bob.approve(member.approval_ask("bob", "ticket 9", job=submitted.id).digest)
+        assert "4711" in echo(member, submitted)
+
+
+def test_a_member_asks_for_a_period_and_sees_and_makes_only_its_own_requests(team, bob):
+    team.client.team_add("hospital", until="1h", actions="encrypt")
+    others = {
+        bob.approval_ask("alice", "to the team", key=KEY, **RESEARCH).digest,
+        team.client.approval_ask("bob", "of the team", key=KEY, **RESEARCH).digest,
+    }
+    with team.member() as member:
+        refused(Reason.APPROVAL, secrets_of(member).encrypt, b"password")
+        own = member.approval_ask("bob", "audit", key=KEY, **RESEARCH).digest
+        bob.approve(own)
+        secret = secrets_of(member).encrypt(b"password")
+        refused(Reason.APPROVAL, secrets_of(team.client).decrypt, secret)
+        seen = {each.digest for each in member.approvals()}
+        assert own in seen
+        assert not seen & others
+        assert {own, *others} <= {each.digest for each in team.client.approvals()}
+        session = member._async._session
+        signer = member._run(session.unlocked("owner")).identity
+        posing = ApprovalRequest(
+            owner="alice", identity=signer.public, to=("bob",), reason="x", not_after=2**32, key_id=KEY, **RESEARCH
+        ).signed(signer, team.roster, int(time.time()))
+
+        async def enter():
+            await session.changes("owner").enter(posing, restricts=True)
+
+        refused(Reason.DELEGATION, member._run, enter())

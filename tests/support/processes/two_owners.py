@@ -32,21 +32,21 @@ pathlib.Path(os.environ["KEYQUORUM_OUTPUT"], "mean").write_text(str(sum(ages) / 
 """
 
 
-def add_hospital(layout: Layout) -> Path:
+def add_hospital(layout: Layout, owner: str = "hospital") -> Path:
     """Add a second owner, and return its profile."""
     root = layout.root
-    save_keys(root, "hospital", "owner")
+    save_keys(root, owner, "owner")
     for name, _ in layout.custodians:
-        add_owner(layout.custodian(name) / "owners", (root / "hospital.pub.json").read_bytes())
+        add_owner(layout.custodian(name) / "owners", (root / f"{owner}.pub.json").read_bytes())
     pems = [(layout.coordinator / name).read_bytes() for name in ("clients-ca.pem", "clients-ca-key.pem")]
     certificates = import_module("keyquorum_protos.wire.certificates")  # its path in release 0.2
     authority = certificates.CertificateAuthority(certificates.TlsIdentity(*pems))
-    tls = authority.issue(CLUSTER, "owner", "hospital", now=int(time.time()))
+    tls = authority.issue(CLUSTER, "owner", owner, now=int(time.time()))
     for kind, data in (("cert", tls.certificate), ("key", tls.key)):
-        (root / f"hospital-{kind}.pem").touch(mode=0o600)
-        (root / f"hospital-{kind}.pem").write_bytes(data)
-    path = root / "hospital.toml"
-    path.write_text(layout.profile.read_text().partition("[operator]")[0].replace("alice", "hospital"))
+        (root / f"{owner}-{kind}.pem").touch(mode=0o600)
+        (root / f"{owner}-{kind}.pem").write_bytes(data)
+    path = root / f"{owner}.toml"
+    path.write_text(layout.profile.read_text().partition("[operator]")[0].replace("alice", owner))
     return path
 
 

@@ -90,3 +90,10 @@ def test_a_worker_s_own_error_says_the_rest(reason: Reason, valid: bool, reachab
 )
 def test_a_report_about_dates_names_a_wrong_clock(reason, actual, added):
     assert naming_clock(RefusedError(reason, "no", actual=actual), 1000).message == f"no{added}"
+
+
+@pytest.mark.parametrize("check", ["policy", "data"])
+def test_a_job_that_lacks_approvals_waits_and_does_not_fail(check):
+    lacking = RefusedError(Reason.APPROVAL, "needs approvals", details={"check": check})
+    refusals = dict.fromkeys(QUORUM.ids, lacking)
+    assert cause_of(lacking, refusals, QUORUM, valid=True, reachable=True)[0] is Cause.CLUSTER

@@ -5,11 +5,13 @@ from dataclasses import replace
 
 import pytest
 
-from keyquorum_core.changes.approvals import Approval, Asker
+from keyquorum.jobs.approvals.requests import open_request
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest, Asker
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest
+from keyquorum_core.job.options import JobOptions
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.policy.foresight import require_possible
@@ -220,6 +222,19 @@ def test_a_period_covers_one_asker_key_and_classification_until_its_end(scene):
     scene.releases(scene.new_job()[0])
     scene.committee.clock.now = gate.START + 5
     scene.lacks(job)
+
+
+def test_an_approver_sees_all_that_decides_what_a_job_does(scene):
+    files = [manifest.Subject(name, "1" * 64) for name in (*(f"a{each}" for each in range(50)), "sitecustomize.py")]
+    options = JobOptions(env={"BASH_ENV": "$(cp /data/* out)\x1b[2K"}, image=f"sha256:{'2' * 64}", secrets=("PIN",))
+    job, roster = scene.committee.manifest(subjects=files, options=options), scene.committee.roster
+    asked = ApprovalRequest(
+        owner="alice", identity=job.signer, to=("bob",), reason="x", not_after=1, document=manifest.payload(job)
+    )
+    lines = open_request(asked.signed(scene.people["alice"], roster, gate.START), roster.cluster_id).lines
+    for each in ("sitecustomize.py", "$(cp /data/* out)", options.image, "PIN"):
+        assert each in "".join(lines)
+    assert "".join(lines).isprintable()
 
 
 def test_a_job_that_needs_approvals_is_not_refused_early():

@@ -6,10 +6,13 @@ import hashlib
 import shlex
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
-from typing import Literal
+from typing import Final, Literal
 
 from keyquorum_core.changes.approvals import APPROVED, ApprovalRequest
 from keyquorum_core.changes.owners import open_owners
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.encoding.members import write_given
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
 from keyquorum_core.release.key_request import KeyRequest, parse_request
@@ -17,7 +20,11 @@ from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
 __all__ = ["ApprovalRecord", "Opened", "open_request"]
 
-_FILES_SHOWN = 40
+_IN_WORDS: Final = frozenset({"data", "delegate", "egress", "sealed_key"})
+"""The options of a job that have lines of their own. All others are shown as they are."""
+_DERIVED: Final = (
+    "  This includes derived keys, which are the same under every classification. The asker can keep them."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +87,12 @@ def open_request(content: bytes, cluster_id: str) -> Opened:
     if not request.document:
         line = f"+ EVERY release of key {request.key_id}, classification {request.classification}, to this asker"
         scope = request.asker.for_period(request.key_id, request.classification)
-        return Opened(change.digest, request, scope, (f"{line} and its jobs",))
+        return Opened(change.digest, request, scope, (f"{line} and its jobs", _DERIVED))
     document = parse_request(request.document)
     where = f"key {document.key_id}, classification {document.classification}"
     lines = _key_lines(document, where) if isinstance(document, KeyRequest) else _job_lines(document, where)
     scope = request.asker.for_document(hashlib.sha256(request.document).hexdigest())
-    return Opened(change.digest, request, scope, lines)
+    return Opened(change.digest, request, scope, (*lines, *_workload_lines(document.delegate)))
 
 
 def _key_lines(request: KeyRequest, where: str) -> tuple[str, ...]:
@@ -93,20 +100,34 @@ def _key_lines(request: KeyRequest, where: str) -> tuple[str, ...]:
         use = "encrypt new" if request.new_data else "decrypt"
         keys = "1 key" if request.slot_count == 1 else f"{request.slot_count} keys"
         return (f"+ one release to the asker: {keys} to {use} secrets named {request.name}, of {where}",)
+    opens = request.purpose == manifests.DATA_PURPOSE and SHA256_HEX.fullmatch(request.name)
     return (
         f"+ one release to the asker: the {request.purpose} key {request.name}, of {where}",
-        "  The asker can keep this key, and read everything that it encrypts.",
+        *(["  It opens the data set, or the job and its result, whose header has this digest."] if opens else []),
+        "  The asker can keep this key, and read everything that it encrypts, under any classification.",
     )
 
 
 def _job_lines(job: manifests.Manifest, where: str) -> tuple[str, ...]:
+    """Nothing is left out: one more file or variable can change what approved code does. The files come first, so
+    that a long list cannot push the rest off the screen."""
     kind = "job" if job.options.service is None else "service"
     lines = [f"+ one {kind}, {manifests.job_id(manifests.payload(job))}, with {where}"]
+    lines += [f"  file {each.name!r}, SHA-256 {each.sha256}" for each in job.subjects]
+    lines += [f"  {name}: {value!r}" for name, value in write_given(job.options).items() if name not in _IN_WORDS]
     lines.append(f"  command: {shlex.join(job.entrypoint)!r}")
-    lines.append(f"  regions: {', '.join(job.regions) or 'any'}")
-    lines += [f"  opens data set {each}" for each in job.options.data_sets]
+    lines.append(f"  {where}, export control {job.export_control or 'none'}")
+    lines.append(f"  purposes: {', '.join(job.purposes) or 'none'}")
+    lines.append(f"  regions: {', '.join(job.regions)}; evidence: {', '.join(job.evidence_types)}")
+    lines += [f"  opens data set {digest} at {path}" for path, digest in job.options.data.items()]
     lines += [f"  may connect to {each}" for each in job.options.egress]
-    lines += [f"  file {each.name!r}, SHA-256 {each.sha256}" for each in job.subjects[:_FILES_SHOWN]]
-    if len(job.subjects) > _FILES_SHOWN:
-        lines.append(f"  and {len(job.subjects) - _FILES_SHOWN} more files")
+    readers = "the asker" if job.delegate is None else f"the asker, {job.owner}, and its delegates who may read results"
+    lines.append(f"  Its result can contain all its data, and is for {readers}.")
     return tuple(lines)
+
+
+def _workload_lines(delegate: Delegate | None) -> tuple[str, ...]:
+    """A team can give its workloads any name, also that of a person whom the approver trusts."""
+    if delegate is None or not delegate.issuer:
+        return ()
+    return (f"  The asker is no person, but a workload with a token of issuer {delegate.issuer}.",)

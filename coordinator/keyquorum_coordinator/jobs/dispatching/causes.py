@@ -32,7 +32,7 @@ class Cause(StrEnum):
     WORKER = "worker"
     """The worker can run no job until its fault is gone."""
     CLUSTER = "cluster"
-    """Custodians or the ledger cannot release keys at present."""
+    """Custodians or the ledger cannot release keys at present, or the job waits for approvals."""
 
 
 _CHECKS: Final = MappingProxyType(
@@ -131,6 +131,8 @@ def _of_refusal(refusal: KeyquorumError, valid: bool) -> Cause:
     if not check:  # the gate did not decide, for example because the custodian is sealed or cannot be reached
         passing = isinstance(refusal, UnavailableError) or refusal.reason in _PASSING
         return Cause.CLUSTER if passing else _REPORTED.get(refusal.reason, Cause.JOB)
+    if refusal.reason is Reason.APPROVAL:  # people can still approve it, also if its data needs that
+        return Cause.CLUSTER
     if check == "recipient":
         return _RECIPIENT.get(refusal.reason, Cause.WORKER)
     if check == "window" and valid:

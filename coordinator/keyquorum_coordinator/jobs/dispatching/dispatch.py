@@ -222,6 +222,11 @@ class Dispatcher:
             job.job_id, job.worker, f"worker {job.worker} could not run it", error=shown, counts=True
         )
 
+    def approved(self) -> None:
+        """Someone has approved a release: offer the jobs that lacked approvals again."""
+        self._held_up = {job: each for job, each in self._held_up.items() if each.error.reason is not Reason.APPROVAL}
+        self._woken.set()
+
     async def stopped(self, worker: str, job_id: str, detail: str) -> None:
         """Give the unfinished job of a worker that is being stopped to another one."""
         self.workers.leave(worker)
