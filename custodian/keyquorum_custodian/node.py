@@ -74,6 +74,7 @@ from keyquorum_custodian.trust.bulletins import BULLETIN_KINDS, Bulletins
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.data_notices import DataNotices, release_in_words
+from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.members import require_member
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
@@ -333,7 +334,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     withdrawn = Withdrawn(bulletins, leases, store, older_list.require_known)
     canary = Canary()
     owners = Owners(config.path(config.owners), partial(require_member, bulletins))
-    control = Control(owners, reader.changes)
+    control = Control(owners, reader.changes, RequestIdentities(config.directory))
     waiting = WaitingPeriods(store, reader, steady, config.waiting_period)
     _vouch_for_transfers(waiting, control, withdrawn)
     waiting.words[Notice.KIND] = release_in_words

@@ -9,7 +9,7 @@ import copy
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from keyquorum_core.changes.rules import NO_HISTORY, judge, next_history
@@ -24,7 +24,10 @@ from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Changes"]
+__all__ = ["Changes", "Place"]
+
+Place = tuple[int, int]
+"""The number of a log among those that this custodian has followed, and a leaf in it."""
 
 _TOPIC: Final = """
 SELECT digest, means, leaf_index, content_sha256 FROM change_topics JOIN changes USING (log, leaf_index)
@@ -33,6 +36,9 @@ WHERE log = ? AND tag = ? AND leaf_index < ? ORDER BY leaf_index DESC LIMIT 1
 _VALID: Final = """
 SELECT leaf_index, leaf, digest, content_sha256 FROM changes
 WHERE log = ? AND leaf_index >= ? AND digest <> '' ORDER BY leaf_index LIMIT 1000
+"""
+_EARLIER: Final = """
+SELECT log, decided FROM ledger_reading JOIN accepted_logs USING (log) WHERE log <> ? AND accepted > 0 ORDER BY accepted
 """
 _LAST: Final = "SELECT history, time FROM changes WHERE log = ? AND leaf_index < ? ORDER BY leaf_index DESC LIMIT 1"
 
@@ -137,6 +143,22 @@ class Changes:
         """The leaf of the valid change with this digest."""
         rows = self._keystore.select("SELECT leaf_index FROM changes WHERE log = ? AND digest = ?", self._log, digest)
         return number(rows[0][0]) if rows and digest else None
+
+    def logs(self) -> list[tuple[Changes, int]]:
+        """The logs that this custodian has followed, this one last. Each comes with the number of leaves that count."""
+        return [*self._earlier_logs, (self, MAX_INTEGER)]
+
+    @cached_property
+    def _earlier_logs(self) -> list[tuple[Changes, int]]:
+        rows = self._keystore.select(_EARLIER, self._log)
+        return [(Changes(self._keystore, str(log), self.cluster_id), number(decided)) for log, decided in rows]
+
+    def place_of(self, digest: str) -> Place | None:
+        """Where a valid change came first. A new log cannot move what an earlier one has decided."""
+        for position, (log, size) in enumerate(self.logs()):
+            if (index := log.index_of(digest)) is not None and index < size:
+                return position, index
+        return None
 
     def valid(self, kinds: Collection[str], first: int) -> Iterator[tuple[str, InForce]]:
         """The valid changes of these kinds from leaf ``first`` on, in order, each with its kind. Without ``means``."""

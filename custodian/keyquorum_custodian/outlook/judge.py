@@ -210,7 +210,8 @@ class Judge:
 
     def _of_members(self, owners: Iterable[str]) -> _End:
         """An owner who joined through the board counts only while the list of members is in date."""
-        return _NEVER if self._joined.isdisjoint(owners) else self._end_of([ADMITTED.name])
+        acting = map(self._node.control.acting_for, owners)
+        return _NEVER if self._joined.isdisjoint(acting) else self._end_of([ADMITTED.name])
 
     def _situations(self, now: int) -> list[tuple[Foresight, Situation]]:
         return [(foresight, replace(situation, now=now)) for foresight, situation in self._policies]

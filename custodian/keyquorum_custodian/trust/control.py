@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from keyquorum_core.ceremony.key_policy import KeyPolicy
-from keyquorum_core.changes.standing import first_named, renamed
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.transfers import (
     Step,
@@ -25,7 +24,8 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.revocations import Revocations
-from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.ledger.changes import Changes, Place
+from keyquorum_custodian.trust.holders import Holder, RequestIdentities, holders_of
 from keyquorum_custodian.trust.owners import Owners
 
 __all__ = ["Control"]
@@ -45,9 +45,10 @@ class _Epoch(Protocol):
 class Control:
     """Used from one thread. Methods raise :class:`RefusedError`, and the errors of :meth:`Owners.identity`."""
 
-    def __init__(self, owners: Owners, changes: Changes) -> None:
+    def __init__(self, owners: Owners, changes: Changes, requests: RequestIdentities) -> None:
         self._owners = owners
         self._changes = changes
+        self._requests = requests
 
     def identity(self, name: str) -> PublicIdentity:
         """The one identity that may sign for this name now. Raises ``UNKNOWN_OWNER`` and ``LEDGER_UNWITNESSED``."""
@@ -60,6 +61,11 @@ class Control:
             message = f"{name} was transferred to another identity of {last.heir}"
             raise RefusedError(Reason.UNKNOWN_OWNER, message, expected=last.heir_fingerprint, actual=known.fingerprint)
         return known
+
+    def acting_for(self, name: str) -> str:
+        """The own name of the owner that controls this name."""
+        steps = self._steps_of(name)
+        return steps[-1][0].heir if steps else name
 
     def person(self, name: str) -> PublicIdentity:
         """The own identity of the owner with this name, and never that of an heir. Raises ``UNKNOWN_OWNER``."""
@@ -117,7 +123,7 @@ class Control:
             return
         for step, mark in self._steps_from(earlier):
             if step.by_operators:
-                self._require_recoverable(name, epoch, mark)
+                self._require_recoverable(name, epoch, self._changes.place_of(mark.digest))
             if step.heir_fingerprint == user.fingerprint:
                 return
         # Anyone could ask for another owner's data, or grant it.
@@ -130,21 +136,22 @@ class Control:
         # This custodian's own admin has given the name to this identity.
         if (keeps_name and not request) or epoch.policy.canary:
             return
+        holders = holders_of(name, self._changes, self._requests)
         if keeps_name:
-            is_own = self._request_at(name, epoch) in ("", request)
+            is_own = not holders or request in self._holder_at(holders, epoch).requests
             is_heir = bool(steps) and self.person(name).fingerprint == steps[-1][0].heir_fingerprint
             # Operators could read any owner's files by giving its name to another identity, also to an earlier one.
             if not is_own and not is_heir:
                 raise _not_inherited(name, epoch, f"another identity had the name {name}")
-            if not steps or (self._has_stayed(name, steps) and (is_own or self._was_handed_on(name, steps))):
+            if not steps or (self._has_stayed(name, steps) and (is_own or self._was_handed_on(name, steps, holders))):
                 return
-        given = self._changes.newest(renamed(name))
-        if not keeps_name:  # a list of members has no say about a name that another owner has inherited
-            given = self._changes.at(renamed(name).tag, steps[-1][1].index)
-        by_operators = (mark for step, mark in steps if step.by_operators)
-        for each in (given, self._changes.newest(recovered(name)), *by_operators):
-            if each is not None:
-                self._require_recoverable(name, epoch, each)
+        given = [each.since for each in holders[1:]]
+        # A list of members has no say about a name that another owner has inherited.
+        if not keeps_name and (inherited := self._changes.place_of(steps[-1][1].digest)) is not None:
+            given = [each for each in given if each < inherited]
+        marks = self._changes.newest(recovered(name)), *(mark for step, mark in steps if step.by_operators)
+        for place in (*given[-1:], *(self._changes.place_of(each.digest) for each in marks if each is not None)):
+            self._require_recoverable(name, epoch, place)
 
     def require_credible(self, transfer: Transfer) -> None:
         """This custodian can vouch for the names in a transfer. The ledger alone knows no owners."""
@@ -174,11 +181,10 @@ class Control:
         if present != transfer.identity and present.fingerprint != transfer.heir_fingerprint:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.owner} has another identity")
 
-    def _request_at(self, name: str, epoch: _Epoch) -> str:
-        """The request that had the name when the epoch was made, or else the first one. Empty if none ever had it."""
-        made = self._changes.index_of(epoch.certificate_digest) or 0
-        mark = self._changes.at(renamed(name).tag, made) or self._changes.newest(first_named(name))
-        return "" if mark is None else mark.means
+    def _holder_at(self, holders: Sequence[Holder], epoch: _Epoch) -> Holder:
+        """The one that had the name when the epoch was made, or else the first one."""
+        made = self._changes.place_of(epoch.certificate_digest)
+        return next((each for each in reversed(holders) if made is not None and each.since < made), holders[0])
 
     def _has_stayed(self, name: str, steps: _Steps) -> bool:
         """Whether these are all transfers of the name, and none has taken it away from the list of members."""
@@ -186,15 +192,15 @@ class Control:
         is_only = mark is not None and self._changes.at(transferred(name).tag, mark.index) is None
         return is_only and all(step.owner == step.heir == name for step, _ in steps)
 
-    def _was_handed_on(self, name: str, steps: _Steps) -> bool:
+    def _was_handed_on(self, name: str, steps: _Steps, holders: Sequence[Holder]) -> bool:
         """Whether each earlier holder of the name has signed one of these steps itself."""
-        first, mark = self._changes.newest(first_named(name)), self._changes.newest(renamed(name))
-        begun = self._changes.newest(transfer_topic(self.earlier(name)[-1].fingerprint))
-        if first is None or begun is None or begun.index < first.index:  # the first signer was in no list
-            return False
-        for _ in steps:  # the list had each signer, so one more change would be to a stranger
-            mark = mark and self._changes.at(renamed(name).tag, mark.index)
-        return mark is None and not any(step.by_operators for step, _ in steps)
+        for signer in self.earlier(name):
+            signed = self._changes.newest(transfer_topic(signer.fingerprint))
+            begun = None if signed is None else self._changes.place_of(signed.digest)
+            if begun is None or begun < holders[0].since:  # this signer was in no list
+                return False
+        # The list had each signer and the heir, so one more holder would be a stranger.
+        return len(holders) <= len(steps) + 1 and not any(step.by_operators for step, _ in steps)
 
     def _steps_from(self, identity: PublicIdentity) -> _Steps:
         return steps_from(identity.fingerprint, self._changes.newest)
@@ -214,14 +220,11 @@ class Control:
                     next_step="It counts when a deciding set has. See who is missing with `keyquorum cluster status`.",
                 )
 
-    def _is_later(self, epoch: _Epoch, mark: InForce) -> bool:
-        """Whether the epoch was made after the mark, so that the earlier identity has never used it."""
-        made, marked = self._changes.index_of(epoch.certificate_digest), self._changes.index_of(mark.digest)
-        return made is not None and marked is not None and made > marked
-
-    def _require_recoverable(self, name: str, epoch: _Epoch, mark: InForce) -> None:
+    def _require_recoverable(self, name: str, epoch: _Epoch, given: Place | None) -> None:
+        made = self._changes.place_of(epoch.certificate_digest)
+        is_later = made is not None and given is not None and made > given  # the earlier identity has never used it
         # Operators could take any owner's data, also after they have changed the key's policy for that.
-        if not epoch.policy.recoverable and not self._is_later(epoch, mark):
+        if not epoch.policy.recoverable and not is_later:
             raise _not_inherited(name, epoch, f"the operators gave the name {name} to another identity")
 
 

@@ -18,6 +18,7 @@ from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER,
 from keyquorum_core.joining.register import Register
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.trust.bulletins import replace_file
+from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners, add_owner
 from keyquorum_custodian.trust.review import BOARD, DocumentReview
 from keyquorum_runtime.joining.differences import differences
@@ -133,6 +134,7 @@ class Delivery:
                 (folder / f"{name}.json").unlink(missing_ok=True)
             elif not (folder / f"{name}.json").exists():
                 added.add(digest)
+        self._note_identities(register, listed - added)
         for digest in listed - added:
             request = register.requests.get(digest)
             # Operators read the name in the list. The request must not give its keys another name or role.
@@ -146,6 +148,14 @@ class Delivery:
                     logger().error("an admitted owner was not added", **error.as_dict())
         left = {digest: name for digest, name in unnamed.items() if digest in listed - added}
         self._memory.note(owners=json.dumps(left).encode(), **{"added owners": json.dumps(sorted(added)).encode()})
+
+    def _note_identities(self, register: Register, new: set[str]) -> None:
+        """An owner that has joined again keeps its keys, so its earlier requests on the board are noted too."""
+        requests = [each for each in register.requests.values() if each.role == "owner"] if new else []
+        people = {each.person for each in requests if each.digest in new}
+        identities = RequestIdentities(self._config.directory)
+        for request in (each for each in requests if each.person in people):
+            identities.note(request)
 
 
 def follow_board(config: CustodianConfig, new_roster: Callable[[], object]) -> None:

@@ -31,12 +31,17 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service, revocation_id
+from keyquorum_core.joining.register import Register
+from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.key_request import peek_request
+from keyquorum_custodian.outlook.judge import Judge
 from keyquorum_custodian.trust.data_notices import dependents
+from keyquorum_custodian.trust.delivery import Delivery
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_local.layout import SERVICES
+from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support import policies
 from tests.support.ceremonies import Make, refused
 from tests.support.custodian import THREE
@@ -45,6 +50,7 @@ from tests.support.data_sets import Scene as DataScene
 from tests.support.scenes import gate
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.slots import logged, slot_request
+from tests.support.scenes.transitions import approve, asked, continue_log, vouch
 from tests.support.vendor import MEASUREMENT
 
 PERIOD = 100
@@ -130,13 +136,39 @@ class Scene(DataScene):
         enter(self.committee, self.order("members", {"owner dora": request * 32}))
         return self.admit("dora", request * 32, identity=keys and keys.identity)
 
+    def joins(self, keys, *on_board):
+        """Dora makes a new request with these keys, and is admitted. Custodians take her file from the board."""
+        public = PublicKeys("dora", "owner", keys.identity.public, keys.recipient.public).to_bytes()
+        request = JoinRequest("demo", "owner", "dora", secrets.token_hex(32), {"csr": b"", "public": public})
+        for node in self.committee.nodes.values():
+            DocumentReview(node.config).choose("automatic")
+        enter(self.committee, self.order("members", {"owner dora": request.digest}))
+        board = Register("demo", None, [], [each.encode() for each in (request, *on_board)], 0)
+        for node in self.committee.nodes.values():
+            delivery = Delivery.__new__(Delivery)  # without a connection to a board
+            delivery._config, delivery._review = node.config, DocumentReview(node.config)
+            delivery._memory = JoiningStore(node.config.directory)
+            delivery._install_owners(board)
+        return request
+
+    def continues(self, *order):
+        """A new log has the old one's changes in this order, or all. Admins approve it, if they are asked."""
+        committee = self.committee
+        continue_log(committee, committee.ledger.checkpoint().checkpoint, order or committee.ledger.contents)
+        vouch(committee)
+        for node in committee.nodes.values():
+            if asked(node, "continuation"):
+                approve(node, "continuation")
+        assert not vouch(committee)
+        self.passes(0)
+
     def revocation(self, keys):
         entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "has left", "at": gate.START}
         return self.order("revocations", {"revoked": [entry], "lifted": []})
 
     def asks(self, keys, header=None, key_id="key-1"):
         """What ch-1 says to a request for a data set's key, or without a header for a key that depends on the name."""
-        asked = make_request(
+        signed = make_request(
             keys,
             keys.recipient,
             key_id=header.key_id if header else key_id,
@@ -147,7 +179,7 @@ class Scene(DataScene):
             export_control="",
             now=int(self.committee.clock()),
         )
-        request = key_request(self.committee, asked, keys)
+        request = key_request(self.committee, signed, keys)
         return self.outcome(replace(request, data=(DataInput(header.encoded),) if header else ()))
 
     def outcome(self, request):
@@ -483,8 +515,8 @@ def test_the_oldest_epoch_of_small_secrets_outlasts_a_transfer(scene):
         enter(scene.committee, owners_change(scene.committee, keys.identity, value))
 
     def heir_decrypts():
-        asked = slot_request(scene.committee, owner=scene.heir, new_data=False)
-        return scene.outcome(logged(scene.committee, asked, scene.heir.identity))
+        signed = slot_request(scene.committee, owner=scene.heir, new_data=False)
+        return scene.outcome(logged(scene.committee, signed, scene.heir.identity))
 
     limit(scene.hospital, 2)
     scene.transfer()
@@ -511,3 +543,65 @@ def test_revoking_an_heir_stops_its_release_of_small_secrets(scene):
     scene.passes(PERIOD)
     enter(committee, *scene.offers())
     assert [each.owner for each in dependents(scene.node.keystore, "key-1", 1)] == ["hospital"]
+
+
+# -- an owner that joins again, and a new log --------------------------------------------------------------------------
+
+
+def test_an_owner_that_joins_again_keeps_its_keys_and_can_pass_them_on(scene):
+    dora = replace(scene.hospital, name="dora", identity=Identity.generate())
+    scene.joins(dora)
+    assert scene.asks(dora) == "ok"
+    scene.joins(dora)
+    assert scene.asks(dora) == "ok"
+    scene.transfer(dora, name="dora")
+    scene.remove("dora")
+    assert scene.asks(replace(scene.bob, name="dora")) == "ok"
+
+
+def test_a_new_custodian_learns_earlier_requests_from_the_board(scene):
+    dora, other = (replace(scene.hospital, name="dora", identity=Identity.generate()) for _ in range(2))
+    first = scene.joins(dora)
+    shutil.rmtree(scene.committee.directory("ch-1") / "requests")
+    second = scene.joins(dora)
+    assert scene.asks(dora) is Reason.POLICY
+    third = scene.joins(dora, first, second)
+    assert scene.asks(dora) == "ok"
+    scene.joins(other, first, second, third)
+    assert scene.asks(other) is Reason.POLICY
+
+
+def test_an_honest_continuation_changes_no_ones_keys(scene):
+    scene.member("aa")
+    dora = scene.member("bb")
+    scene.transfer(by_operators=True)
+    scene.generate("key-3")
+    scene.continues()
+    for keys in (dora, scene.heir):
+        assert (scene.asks(keys), scene.asks(keys, key_id="key-3")) == (Reason.POLICY, "ok")
+    scene.transfer(dora, name="dora")
+    assert scene.asks(replace(scene.bob, name="dora"), key_id="key-3") == "ok"
+
+
+def test_a_new_log_cannot_make_an_epoch_later_than_a_transfer_or_a_new_holder(scene):
+    scene.member("aa")
+    scene.generate("key-3")
+    certificate = max(scene.committee.ledger.contents)
+    header = scene.sealed(to=sealing_key_of(scene.committee, "key-3"), name="notes")
+    puppet = scene.member("bb")
+    scene.transfer(by_operators=True)
+    scene.continues(*(each for each in scene.committee.ledger.contents if each != certificate), certificate)
+    assert (scene.asks(scene.heir, header), scene.asks(puppet, key_id="key-3")) == (Reason.POLICY, Reason.POLICY)
+
+
+def test_a_new_log_that_has_lost_a_certificate_takes_no_keys_from_their_holder(scene):
+    scene.member("aa")
+    dora = scene.member("bb")
+    scene.generate("key-3")
+    scene.continues(*list(scene.committee.ledger.contents)[:-1])
+    assert scene.asks(dora, key_id="key-3") == "ok"
+
+
+def test_the_status_knows_that_an_heir_counts_only_while_the_members_have_it(scene):
+    scene.transfer(heir=scene.member("aa"))
+    assert "members" in Judge(scene.node)._of_members(["hospital"])[1]

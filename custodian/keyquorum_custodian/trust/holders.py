@@ -1,0 +1,78 @@
+"""Finds out who has had an owner's name, and when (docs/spec/transfer.md, "What operators can pass on").
+
+The ledger's marks name requests to join. An owner that joins again has another request, but is the same holder.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from keyquorum_core.changes.standing import first_named, renamed
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.joining.request import JoinRequest
+from keyquorum_custodian.ledger.changes import Changes, Place
+from keyquorum_custodian.trust.bulletins import replace_file
+from keyquorum_runtime.disk.files import read_bytes
+
+__all__ = ["Holder", "RequestIdentities", "holders_of"]
+
+_FOLDER: Final = "requests"
+
+
+class RequestIdentities:
+    """The fingerprint in each owner's request, in a file with the request's digest as its name. The digest covers the
+    identity, so it does not matter who has shown the request."""
+
+    def __init__(self, directory: Path) -> None:
+        self._folder = directory / _FOLDER
+
+    def note(self, request: JoinRequest) -> None:
+        """Raises ``STORAGE``."""
+        if self.of(request.digest) != (fingerprint := request.person[1].fingerprint):
+            replace_file(self._folder / request.digest, fingerprint.encode())
+
+    def of(self, digest: str) -> str:
+        """The fingerprint. For an unknown request it is a text that no other request has."""
+        with suppress(KeyquorumError):
+            found = read_bytes(self._folder / digest, "a request's fingerprint", 64).decode("ascii", "replace")
+            # Two damaged files must not make two owners one.
+            if SHA256_HEX.fullmatch(found):
+                return found
+        return f"request {digest}"
+
+
+class Holder(NamedTuple):
+    """One identity has had the name from ``since`` on, by these requests."""
+
+    since: Place
+    requests: frozenset[str]
+
+
+def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> list[Holder]:
+    """The holders of a name in the lists of members, the first one first."""
+    marks: dict[str, tuple[Place, str]] = {}
+    # A new log could leave out the list of an earlier holder.
+    for number, (log, size) in enumerate(changes.logs()):
+        for mark in _marks(name, log, size):
+            marks.setdefault(mark.digest, ((number, mark.index), mark.means))
+    if len(marks) < 2:  # the usual case needs no file
+        return [Holder(since, frozenset({request})) for since, request in marks.values()]
+    found = [(since, request, identities.of(request)) for since, request in marks.values()]
+    return [
+        Holder(since, frozenset(request for _, request, other in found if other == who))
+        for index, (since, _, who) in enumerate(found)
+        if index == 0 or found[index - 1][2] != who
+    ]
+
+
+def _marks(name: str, log: Changes, size: int) -> list[InForce]:
+    found = list[InForce]()
+    while (mark := log.at(renamed(name).tag, size)) is not None:
+        found.append(mark)
+        size = mark.index
+    first = log.at(first_named(name).tag, size)
+    return [] if first is None else [first, *reversed(found)]
