@@ -115,6 +115,8 @@ class _Slot:
     """Whether the last accepted document has a cluster id."""
     newest: Accepted[object] | None = None
     """The newest valid change in the ledger."""
+    rises: Callable[[], bool] = bool
+    """Whether that change has a higher version than all before it in the ledger."""
     overtaken: bool = False
     """Whether this custodian's admin has installed what the operators signed after that change."""
     fallen: KeyquorumError | None = None
@@ -241,10 +243,13 @@ class Bulletins:
 
     # -- accepting -------------------------------------------------------------------------------------------------
 
-    def expect(self, kind: BulletinKind[object], newest: Accepted[object] | None) -> None:
-        """Note the ledger's newest change of ``kind``. It is not stored, so a fork has no lasting effect."""
+    def expect(self, kind: BulletinKind[object], newest: Accepted[object] | None, rises: Callable[[], bool]) -> None:
+        """Note the ledger's newest change of ``kind``. It is not stored, so a fork has no lasting effect.
+
+        ``rises`` says whether its version is higher than those of all changes before it.
+        """
         slot = self._slots[kind.name]
-        slot.newest, slot.overtaken = newest, False
+        slot.newest, slot.rises, slot.overtaken = newest, rises, False
         slot.overtaken = self._is_overtaken(slot)
 
     def _is_by_hand(self, slot: _Slot) -> bool:
@@ -259,6 +264,9 @@ class Bulletins:
             return False
         # With testimony, the coordinator can bring a change that the ledger has refused.
         if not self._is_by_hand(slot):
+            return False
+        # One operator could draft a later change with an old version and date, so that it never restricts here.
+        if not slot.rises():
             return False
         # The coordinator could have shown its signers an old list of revocations.
         try:
@@ -406,7 +414,7 @@ class Bulletins:
         self._keystore.save_bulletin(slot.kind.name, accepted.version, accepted.digest, envelope, now)
         slot.version, slot.digest, slot.accepted, slot.fallen = accepted.version, accepted.digest, accepted, None
         slot.last, slot.envelope_sha256, slot.is_change = accepted.value, sha256, bool(bulletin.cluster_id)
-        self.expect(slot.kind, slot.newest)
+        self.expect(slot.kind, slot.newest, slot.rises)
         self._events.append(
             (
                 "bulletin accepted",

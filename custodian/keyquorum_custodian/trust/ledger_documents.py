@@ -107,8 +107,17 @@ class LedgerDocuments:
             with suppress(KeyquorumError):
                 known = accepted if accepted and accepted.digest == digest else None
                 parsed = known or Accepted.of(peek_bulletin(content), followed.kind)
-        self._bulletins.expect(followed.kind, parsed)
+        self._bulletins.expect(followed.kind, parsed, lambda: parsed is not None and self._rises(parsed))
         followed.newest = digest
+
+    def _rises(self, change: Accepted[object]) -> bool:
+        """Whether all earlier changes of its topic have lower versions. The ledger does not require that."""
+        tag, index = Topic(change.kind).tag, self._changes.index_of(change.digest) or MAX_INTEGER
+        while (earlier := self._changes.at(tag, index)) is not None:
+            if int(earlier.means) >= change.version:
+                return False
+            index = earlier.index
+        return True
 
     def _accept(self, followed: _Followed, decided: InForce | None) -> None:
         name = followed.kind.name

@@ -276,6 +276,14 @@ class Inbox:
                     )
         elif isinstance(document.content, Bulletin):
             last = view.base(document.slot)
+            # The ledger would take it, but custodians would hold it back for ever.
+            if last and document.replaces == last.digest and document.version <= last.version:
+                raise RefusedError(
+                    Reason.ROLLBACK,
+                    f"{document.title} has no higher version than the one that it replaces",
+                    expected=f"version {last.version + 1}",
+                    next_step="Refuse it. Its author can make it again from the version in force.",
+                )
             if document.version > (last.version if last else 0) + _MAX_SKIP:
                 raise RefusedError(Reason.BULLETIN, f"{document.title} skips too many versions", next_step="Refuse it.")
             if document.kind != MEMBERS:
