@@ -86,6 +86,7 @@ from keyquorum_coordinator.ledger.restoring.newest_file import keep_newest
 from keyquorum_coordinator.ledger.restoring.recovery import Recovery
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.ledger.setup import check_log_key, open_log
+from keyquorum_coordinator.ledger.team_ends import TeamEnds
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
@@ -295,6 +296,7 @@ class CoordinatorServer:
             database=self.database,
             policy=policy,
             certificates=self.certificates,
+            teams=TeamEnds(self.withdrawals.teams, self.database, clock),
             clock=clock,
         )
         self.outlook = OutlookAsker(Subjects(self.database, clock), self.fanout, self.changes)
@@ -547,6 +549,7 @@ class CoordinatorServer:
         self.job_requests.stopping.set()
         await self.drills.close()
         await self.outlook.close()
+        await self.status_reporter.teams.close()
         await self._health.enter_graceful_shutdown()
         if self._logins is not None:
             await self._logins.stop(0)

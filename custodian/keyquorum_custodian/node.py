@@ -355,7 +355,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         quota=Quota(config.releases_per_owner_per_hour, store.releases_since(now - 3600)),
         witness=witness,
         reader=reader,
-        job_starts=JobStarts(store, epochs, witness),
+        job_starts=JobStarts(store, epochs, witness, reader.changes),
         keystore=store,
         restore_state=restore_state,
         clock=clock,

@@ -29,6 +29,7 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.ledger.team_ends import TeamEnds
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
 from keyquorum_coordinator.storage.database import Database, QuarantineRow
 from keyquorum_core.changes.agreement import Statements
@@ -91,6 +92,7 @@ class StatusReporter:
         database: Database,
         policy: CoordinatorPolicy,
         certificates: CertificateWatch,
+        teams: TeamEnds,
         independent: IndependentWitnesses | None = None,
         drills: DrillKinds | None = None,
         unconfirmed_jobs: Callable[[], Awaitable[int]] | None = None,
@@ -99,6 +101,7 @@ class StatusReporter:
         self._database = database
         self._policy = policy
         self._certificates = certificates
+        self.teams = teams
         self._fanout = fanout
         self._ceremonies = ceremonies
         self._certified = certified
@@ -129,9 +132,10 @@ class StatusReporter:
 
     async def _compute(self) -> tuple[pb.ClusterStatusResponse, _Keys]:
         keys = await self._present_keys()
-        refusal, ends = await self._database.call(self._policy.outlook)
+        refusal, refusals, ends = await self._database.call(self._policy.outlook)
         short = pb.ClusterStatusResponse(
             refuses_jobs=refusal,
+            refuses_classifications=refusals,
             ends=messages(ends),
             quarantined=await self._database.read(_quarantined),
             roster=self._roster_envelope,
@@ -155,7 +159,7 @@ class StatusReporter:
         """The prospects and the calendar that an operator's status would show. There are no prospects with a roster
         that names no oldest release."""
         links, roster = self._fanout.links, self._fanout.roster
-        refusal, own = await self._database.call(self._policy.outlook)
+        refusal, refusals, own = await self._database.call(self._policy.outlook)
         epochs, dates = {}, []
         for each in (await self._present_keys()).stored:
             where = each.key_id, each.epoch
@@ -166,11 +170,12 @@ class StatusReporter:
         described = {name: link.described.ends[:256] for name, link in links.items() if link.described is not None}
         reported = joined({name: map(CalendarEntry.read, ends) for name, ends in described.items()})
         calendar = [*of_roster(roster), *self.of_certificates(), *own, *reported, *of_epochs(dates)]
+        calendar += await self.teams.ends()
         if not roster.cluster_id:
             return (), calendar
         absent = {name: "it does not serve" for name, link in links.items() if not self._serves(link)}
         witnesses = [each.name for each in self._ledger().witnesses if each.cosigned_at and not each.problem]
-        given = Circumstances(epochs, absent, witnesses, Verdict.of_coordinator(refusal, own))
+        given = Circumstances(epochs, absent, witnesses, Verdict.of_coordinator(refusal, own), refusals)
         question = Question(secrets.token_hex(16), outlook=True)
         answer = await asker.ask(question, None)
 

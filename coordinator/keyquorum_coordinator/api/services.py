@@ -142,8 +142,12 @@ class ClusterService(rpc.ClusterServicer):
             ledger=self._confirmation.report(),
         )
         answer.MergeFrom(await self._status_reporter.status(request.keys_digest))
-        if peer_of(context).role != "owner":
+        peer = peer_of(context)
+        if peer.role != "owner":
             answer.ends.extend(messages(self._status_reporter.of_certificates()))
+        if peer.role in ("owner", "operator"):
+            ends = await self._status_reporter.teams.ends(peer.name if peer.role == "owner" else None)
+            answer.delegation_ends.extend(messages(ends))
         return answer
 
     async def ListWorkers(self, request: pb.ListWorkersRequest, context: Context) -> pb.ListWorkersResponse:

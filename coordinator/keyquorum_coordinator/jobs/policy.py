@@ -35,9 +35,11 @@ from keyquorum_core.operators.bulletin import (
     verify_bulletin,
 )
 from keyquorum_core.operators.roster import parse_operators, peek_roster
+from keyquorum_core.policy.advice import named_classifications
 from keyquorum_core.policy.bundle import EXPORT, POLICY_KIND, SANCTIONS, policy_kind
 from keyquorum_core.policy.engine import Decision, PolicyEngine
 from keyquorum_core.policy.facts import JobFacts, QuorumFacts, Seat
+from keyquorum_core.policy.foresight import Foresight, Known
 from keyquorum_core.policy.lists import LIST_KINDS, ControlledList
 from keyquorum_core.policy.seat import PolicySeat, SteadyTime
 from keyquorum_core.quorum import Quorum
@@ -46,6 +48,7 @@ from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.outlook.calendar import CalendarEntry
+from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["KINDS", "SEAT", "CoordinatorPolicy", "install_document", "policy_signers"]
@@ -201,20 +204,40 @@ class CoordinatorPolicy:
         self._seat = PolicySeat(SEAT, QuorumFacts.of(quorum), documents, self._time, how_to_install=_HOW_TO_INSTALL)
         self._documents = documents
         self._lock = threading.Lock()
+        self._foresight: tuple[PolicyEngine, Foresight] | None = None
 
-    def outlook(self) -> tuple[str, list[CalendarEntry]]:
-        """Why it admits nothing, or an empty text; and the ends of the documents that its decisions need."""
+    def outlook(self) -> tuple[str, dict[str, str], list[CalendarEntry]]:
+        """Why it admits nothing, or an empty text; the same for each classification; and the ends of the documents
+        that its decisions need."""
+        refusals: dict[str, str] = {}
         refusal, then = "", "no job or service is admitted, and no owner gets a key"
         remedy = "Operators renew it with `keyquorum cluster apply`, or with `keyquorum bulletin renew`."
         with self._lock:
             try:
-                self._seat.in_force()
+                refusals = self._refusals()
+                if all(refusals.values()):
+                    refusal = next(iter(refusals.values()), f"{Reason.POLICY}: its policy permits no classification")
             except KeyquorumError as error:
                 refusal = f"{error.reason}: {error.message}"
-            return refusal, [
+            ends = [
                 CalendarEntry(each.expires_at, "document", f"the coordinator's {each.name}", then, remedy)
                 for each in self._documents.needed()
             ]
+            return refusal, refusals, ends
+
+    def _refusals(self) -> dict[str, str]:
+        """For each classification that the policy may permit: why no job with it is admitted, or an empty text."""
+        engine, situation = self._seat.in_force()
+        if self._foresight is None or self._foresight[0] is not engine:
+            self._foresight = engine, Foresight(engine.policies)
+        found = dict.fromkeys(named_classifications(engine.policies, ANY)[:MAX_CLASSIFICATIONS], "")
+        for name in found:
+            known = Known(frozenset[str]() if name == ANY else frozenset({"classification"}), time=True)
+            try:
+                self._foresight[1].require(situation, situation.submit(JobFacts("", "", name)), known)
+            except KeyquorumError as error:
+                found[name] = f"{error.reason}: {error.message}"
+        return found
 
     def check_submission(self, job: JobFacts) -> Decision:
         """Decide whether a job may be submitted. Raises as :meth:`PolicySeat.decide`, and ``STORAGE``."""

@@ -18,4 +18,5 @@
 docs/adr/0012-order-of-writes-in-the-ledger.md explains the order of writes.
 - ``heirs``: who acts for an owner, after a transfer
 - ``teams``: delegations and issuers, as the custodians state them
+- ``team_ends``: when delegations end, for the calendar
 """

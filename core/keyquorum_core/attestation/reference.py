@@ -56,6 +56,8 @@ class ReferenceValues:
     """Everything that is accepted only ``until`` a second, in words, with that second."""
     image_members: Mapping[tuple[str, str], tuple[str, int]] = field(default_factory=dict)
     """By type and name: an image's measurement, and the first second at which it is refused."""
+    only_simulated: frozenset[str] = frozenset()
+    """The types whose sections name no root of their vendor, so that only simulated hardware can pass."""
 
     @property
     def types(self) -> tuple[str, ...]:
@@ -127,7 +129,16 @@ class ReferenceValues:
             )
         periods = tuple(each for kind in sections for each in _grace_periods(kind, bulletin.body[kind]))
         images = {(kind, name): members for kind in sections for name, members in _images(bulletin.body[kind])}
-        return cls(bulletin.version, bulletin.digest, max_evidence_age, MappingProxyType(sections), periods, images)
+        simulated = frozenset(kind for kind in sections if _lacks_roots(bulletin.body[kind]))
+        accepted = MappingProxyType(sections)
+        return cls(bulletin.version, bulletin.digest, max_evidence_age, accepted, periods, images, simulated)
+
+
+def _lacks_roots(section: object) -> bool:
+    """Every type of evidence calls its vendor's roots ``roots``. A cloud's section has another type's inside."""
+    if not isinstance(section, Mapping):
+        return False
+    return ("development_roots" in section and not section.get("roots")) or any(map(_lacks_roots, section.values()))
 
 
 def _images(section: Any) -> Iterator[tuple[str, tuple[str, int]]]:

@@ -13,7 +13,7 @@ from keyquorum_core.policy.facts import Path, Request
 from keyquorum_core.policy.policies import Policy, PolicySet
 from keyquorum_core.policy.syntax import paths_of, walk
 
-__all__ = ["CLASSIFICATION", "GENERAL", "known_classifications", "next_step"]
+__all__ = ["CLASSIFICATION", "GENERAL", "known_classifications", "named_classifications", "next_step"]
 
 CLASSIFICATION: Final[Path] = ("resource", "classification")
 GENERAL: Final = (
@@ -54,6 +54,14 @@ def known_classifications(policies: PolicySet) -> frozenset[str] | None:
             return None
         names |= policy.equalities[CLASSIFICATION]
     return frozenset(names)
+
+
+def named_classifications(policies: PolicySet, others: str) -> list[str]:
+    """The classifications that are worth trying, sorted. ``others`` is among them if a permit can apply to any."""
+    names = known_classifications(policies)
+    if names is None:
+        names = frozenset({others}).union(*(each.equalities.get(CLASSIFICATION, ()) for each in policies.policies))
+    return sorted(names)
 
 
 def next_step(policies: PolicySet, request: Request, forbids: Iterable[str]) -> str:

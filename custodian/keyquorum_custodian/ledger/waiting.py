@@ -101,15 +101,25 @@ class WaitingPeriods:
     def warnings(self) -> list[str]:
         """A sentence about each change that waits, for this custodian's admin and for everyone who asks for the
         cluster's status."""
-        found, ends = [], self.ends(self._open)
-        # Anyone can make changes that wait. They must not hide those for whose names this custodian has vouched.
-        for digest in sorted(ends, key=lambda each: (not ends[each], self._open[each].kind not in self.to_begin)):
-            change, end = self._open[digest], ends[digest]
-            what = self.words[change.kind](change) if change.kind in self.words else f"a change of kind {change.kind}"
-            why = self._objections.get(digest)
+        found = []
+        for digest, end in self._by_importance():
+            what, why = self._in_words(self._open[digest]), self._objections.get(digest)
             when = f"this custodian does not agree: {why}" if why or not end else f"it can take effect on {moment(end)}"
             found.append(f"WAITING: {what}; {when}")
         return found if len(found) <= _WARNED else [*found[:_WARNED], f"WAITING: {len(found) - _WARNED} more changes"]
+
+    def due(self, most: int) -> list[tuple[int, str, str]]:
+        """Periods that it counts, each with its end, and the kind and the words of its change."""
+        counted = [(end, digest) for digest, end in self._by_importance() if end][:most]
+        return [(end, self._open[digest].kind, self._in_words(self._open[digest])) for end, digest in counted]
+
+    def _by_importance(self) -> list[tuple[str, int]]:
+        # Anyone can make changes that wait. They must not hide those for whose names this custodian has vouched.
+        ends = self.ends(self._open).items()
+        return sorted(ends, key=lambda each: (not each[1], self._open[each[0]].kind not in self.to_begin))
+
+    def _in_words(self, change: Bulletin) -> str:
+        return self.words[change.kind](change) if change.kind in self.words else f"a change of kind {change.kind}"
 
     def _passes(self, checks: dict[str, Callable[[Bulletin], None]], change: Bulletin) -> bool:
         try:

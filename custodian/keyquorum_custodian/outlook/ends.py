@@ -7,6 +7,8 @@ from typing import Final
 
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.changes import transfers
+from keyquorum_core.changes.owners import Notice
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_custodian.node import Node
@@ -29,6 +31,18 @@ _CONSEQUENCES: Final = {
 }
 _RENEW: Final = "Operators renew it with `keyquorum cluster apply`, or with `keyquorum bulletin renew`."
 _UPGRADE: Final = "Upgrade these machines, or sign reference values with a later `until`: `keyquorum cluster apply`."
+_MAX_WAITING: Final = 64
+"""Any owner can begin waiting periods. They must not push the documents out of the list."""
+_AFTER_WAITING: Final = {
+    transfers.KIND: (
+        "the heir acts for the name, and the old keys and the grants to them stop working",
+        "To stop it, the owner or the operators run `keyquorum identity cancel`.",
+    ),
+    Notice.KIND: (
+        "the released epochs can be erased, and small secrets under them are then lost",
+        "To stop it, the owner runs `keyquorum secret oldest` with that epoch.",
+    ),
+}
 
 
 def obstacle(node: Node) -> str:
@@ -56,7 +70,7 @@ def obstacle_for_workers(node: Node) -> str:
 
 
 def ends(node: Node) -> list[pb.End]:
-    """The ends of its documents, of what they accept for a time, and of its collateral. The earliest come first."""
+    """The ends of its documents, of what they accept for a time, of waiting periods and of collateral, in order."""
     return sorted(_ends(node), key=lambda each: each.at)[:MAX_ENDS]
 
 
@@ -75,6 +89,9 @@ def _ends(node: Node) -> Iterator[pb.End]:
     for what, until in () if reference is None else reference.value.grace_periods:
         then = "workers that still need it lose their leases, and get no keys"
         yield pb.End(kind="grace", what=f"grace period of {what}", at=until + 1, then=then, remedy=_UPGRADE)
+    for at, kind, words in node.waiting.due(_MAX_WAITING):
+        then, remedy = _AFTER_WAITING.get(kind, ("the change takes effect", "Its signer can cancel it."))
+        yield pb.End(kind="waiting", what=f"the waiting period [{words}]", at=at, then=then, remedy=remedy)
     first_of_kind = {each.kind: each for each in reversed(node.collateral.spans())}
     for span in first_of_kind.values():
         then, remedy = "workers that need it get no keys", "Check `keyquorum collateral refresh`."

@@ -17,7 +17,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import DATA_PURPOSE, check_window
 from keyquorum_core.joining.documents import ADMITTED
-from keyquorum_core.policy.advice import CLASSIFICATION, known_classifications
+from keyquorum_core.policy.advice import named_classifications
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_core.policy.foresight import OF_THE_DATA, Foresight, Known
 from keyquorum_core.policy.lists import LIST_KINDS
@@ -26,14 +26,13 @@ from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.outlook.stored import Stored, StoredService
 from keyquorum_custodian.outlook.workers import Candidate, Wanted, Workers
-from keyquorum_runtime.outlook.subjects import ANY
+from keyquorum_runtime.outlook.subjects import ANY, MAX_CLASSIFICATIONS
 from keyquorum_runtime.timestamps import LAST_SECOND
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
 __all__ = ["Judge", "Verdict", "refused"]
 
 _MAX_CANDIDATES: Final = 256
-_MAX_CLASSIFICATIONS: Final = 256
 _KEY_REQUEST_SECONDS: Final = 720
 """The lifetime of the key requests that clients sign."""
 _OF_A_GRANT: Final = OF_THE_DATA | {"owner", "key"}
@@ -98,19 +97,15 @@ class Judge:
 
     def classifications(self) -> list[str]:
         """Those that the policy names, and ``*`` if it permits others too."""
-        policies = self._engines[0][0].policies
-        names = known_classifications(policies)
-        if names is None:
-            names = frozenset({ANY}).union(*(each.equalities.get(CLASSIFICATION, ()) for each in policies.policies))
-        return sorted(names)[:_MAX_CLASSIFICATIONS]
+        return named_classifications(self._engines[0][0].policies, ANY)[:MAX_CLASSIFICATIONS]
 
     def any_key(self) -> Verdict:
-        """Whether some worker could get the key of a new job. The list of epochs says which keys it holds."""
+        """Whether there is a worker for a new job. The classifications say whether the policy permits one."""
         return self._verdict(lambda: self._for_worker(Wanted(self._workers.role_of_jobs), None, (), None))
 
     def classification(self, name: str) -> Verdict:
         """Whether some owner and some worker could get the key of a job with this classification."""
-        job, known = JobFacts("", "", name), frozenset({"classification"})
+        job, known = JobFacts("", "", name), frozenset[str]() if name == ANY else frozenset({"classification"})
 
         def check() -> _End:
             end = self._until(partial(self._to_owner, job, known))
@@ -224,9 +219,9 @@ class Judge:
         self, wanted: Wanted, job: JobFacts | None, data: Sequence[DataFacts], known: frozenset[str] | None
     ) -> _End:
         """The time until which some worker could get it. Without a ``job``, no policy is asked."""
-        facts = Known(known, self._workers.known, time=True)
 
         def permit(candidate: Candidate, now: int) -> None:
+            facts = Known(known, candidate.known, time=True)
             for foresight, situation in self._situations(now):
                 if job is not None:
                     foresight.require_for_worker(situation, job, data, candidate.facts(now), facts)

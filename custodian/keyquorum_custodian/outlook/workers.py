@@ -42,9 +42,13 @@ class Candidate:
 
     machine: Machine
     image: AcceptedImage
+    simulated: bool
+    """True if only simulated hardware can run the image. Otherwise only evidence would show."""
+    known: frozenset[str]
+    """The attributes of a worker that follow from this candidate."""
 
     def facts(self, now: int) -> WorkerFacts:
-        """Only the attributes in :attr:`Workers.known` have their true values."""
+        """Only the attributes in :attr:`known` have their true values."""
         machine, inspection = self.machine, self.machine.inspection
         return WorkerFacts(
             hardware="",
@@ -52,6 +56,7 @@ class Candidate:
             provider=machine.provider,
             evidence=(),
             model=machine.model,
+            development=self.simulated,
             images=(self.image.name,) if self.image.name else (),
             inspected_by="" if inspection is None else inspection.by,
             inspection_age_days=NEVER_INSPECTED if inspection is None else inspection.age_days(now),
@@ -80,8 +85,8 @@ class Workers:
             if hardware.kind not in _GPU and (where not in self._machines or self._machines[where] is not None):
                 self._machines[where] = self._refusal(node, hardware)
         one_type = len({each.type for each in self._images}) == 1
-        self.known = _OF_THE_MACHINE | {"images"} if one_type else _OF_THE_MACHINE
-        """The attributes of a worker that follow from a candidate. With several types, it could have several images."""
+        # With several types of evidence, a worker could have several images.
+        self._known = _OF_THE_MACHINE | {"images"} if one_type else _OF_THE_MACHINE
         self.role_of_jobs = WORKER if any(each.has_role(WORKER) for each in self._images) else None
         """None in a cluster that runs only services."""
 
@@ -112,9 +117,11 @@ class Workers:
             message = f"every machine for it is revoked or in quarantine: {first.message}"
             raise RefusedError(first.reason, message, next_step=first.next_step, details={"target": "hardware"})
         for image in images:
+            simulated = any(image.type in each.only_simulated for each in self._references)
+            known = self._known | {"development"} if simulated else self._known
             for (machine, kind), refusal in near.items():
                 if refusal is None and _runs_on(image, kind):
-                    yield Candidate(machine, image)
+                    yield Candidate(machine, image, simulated, known)
 
     def _usable(self, wanted: Wanted) -> list[AcceptedImage]:
         fitting = [

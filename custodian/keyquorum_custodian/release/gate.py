@@ -317,7 +317,7 @@ class Gate:
         self._control.require_signature(signed.owner, signed.owner_identity, self._withdrawn.current())
         self.require_asker(signed.owner, "", signed.key_id, signed.epoch)
         self._withdrawn.current().require_standing("job", job_id)
-        self._job_starts.require_possible(self._epochs.active(signed.key_id, signed.epoch), job_id, signed.issued_at)
+        self._job_starts.require_possible(self._epochs.active(signed.key_id, signed.epoch), job_id, signed, subject)
         self._rights.require_service(signed, subject)
 
     def flush(self) -> None:
@@ -452,7 +452,7 @@ class Gate:
         if not isinstance(verified.manifest, KeyRequest):
             # A new job could choose a retired epoch whose seeds were stolen.
             self._job_starts.require_in_time(
-                case.epoch, verified.job_id, verified.subject_hex, case.request.first, case.now
+                case.epoch, verified.job_id, verified.manifest, verified.subject, case.request.first, case.now
             )
         elif verified.manifest.new_data:
             # The coordinator could call an epoch the newest whose seeds were stolen.

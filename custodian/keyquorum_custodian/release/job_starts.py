@@ -4,6 +4,9 @@ A job begins when its ``job.submitted`` leaf enters the ledger. This custodian k
 released the job's key in time, or if the request contains that leaf. The coordinator writes the time into the leaf and
 could write a false one. Therefore the leaf's index must also be below the ledger's size at the end of the epoch's grace
 period. A quorum's cosignatures prove that size, and this custodian stores it when it learns it.
+
+A service can outlast its log. It also began in time if its owner listed it before the next epoch's certificate entered
+the ledger. A continuation keeps that order, and a new or restored custodian reads it.
 """
 
 from __future__ import annotations
@@ -11,12 +14,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.changes.owners import ServiceValue
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.service import revocation_id
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.times import moment
 from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.witness import NOWHERE, Inclusion, Witness
 
 __all__ = ["NO_FIRST_LEAF", "START_GRACE", "FirstLeaf", "JobStarts"]
@@ -41,7 +50,9 @@ NO_FIRST_LEAF: Final = FirstLeaf(b"", NOWHERE)
 class JobStarts:
     """Checks when jobs began, with the data of one custodian. Use it from the keystore's thread only."""
 
-    def __init__(self, keystore: Keystore, epochs: Epochs, witness: Witness) -> None:
+    def __init__(self, keystore: Keystore, epochs: Epochs, witness: Witness, changes: Changes) -> None:
+        self._changes = changes
+        self._retirements: dict[tuple[str, int], int] = {}
         self._keystore = keystore
         self._epochs = epochs
         self._witness = witness
@@ -54,8 +65,11 @@ class JobStarts:
         """The retired epochs that are not in ``_closed``, with the ends of their grace periods."""
         witness.on_vouched.append(self._close)
 
-    def require_in_time(self, epoch: HeldEpoch, job_id: str, manifest_sha256: str, first: FirstLeaf, now: int) -> None:
-        """Raise ``KEY_STATE`` unless the epoch is active, or the job began in time.
+    def require_in_time(
+        self, epoch: HeldEpoch, job_id: str, signed: Manifest, subject: bytes, first: FirstLeaf, now: int
+    ) -> None:
+        """Raise ``KEY_STATE`` unless the epoch is active, or the job began in time. ``subject`` is the digest of
+        ``signed``.
 
         Raises for a first leaf that is wrong: ``LEAF``, ``MALFORMED``, ``WRONG_JOB``, ``LEDGER_CONFLICT`` (this
         custodian has not accepted that tree), ``LEDGER_PROOF``.
@@ -63,11 +77,11 @@ class JobStarts:
         if epoch.retired_at is None:
             return
         deadline = epoch.retired_at + START_GRACE
-        if now <= deadline or self._answered(job_id, deadline):
+        if now <= deadline or self._answered(job_id, deadline) or self._was_listed(epoch, signed, subject, deadline):
             return
         if not first.leaf:
             raise _too_late(epoch, deadline, "the request does not show when the job began")
-        leaf = JobSubmitted.parse(first.leaf)
+        leaf, manifest_sha256 = JobSubmitted.parse(first.leaf), subject.hex()
         # A coordinator could show the first leaf of an older job.
         if (leaf.job_id, leaf.manifest_sha256) != (job_id, manifest_sha256):
             raise RefusedError(
@@ -91,13 +105,45 @@ class JobStarts:
                 epoch, deadline, f"a first ledger entry with index {first.inclusion.index}, not below {size}"
             )
 
-    def require_possible(self, epoch: HeldEpoch, job_id: str, issued_at: int) -> None:
-        """For a status: raise what :meth:`require_in_time` would, if the first leaf is from the time ``issued_at``."""
+    def require_possible(self, epoch: HeldEpoch, job_id: str, signed: Manifest, subject: bytes) -> None:
+        """For a status: raise what :meth:`require_in_time` would, if a service's first leaf is from its signing."""
         if epoch.retired_at is None or self._answered(job_id, deadline := epoch.retired_at + START_GRACE):
             return
+        if self._was_listed(epoch, signed, subject, deadline):
+            return
         log, _ = self._closed.get((epoch.key_id, epoch.epoch), (self._witness.log, 0))
-        if issued_at > deadline or log != self._witness.log:
-            raise _too_late(epoch, deadline, "a later job, or one from another ledger")
+        if log != self._witness.log or not self._changes.log_began_at() <= signed.issued_at <= deadline:
+            raise StateError(
+                Reason.KEY_STATE,
+                f"epoch {epoch.epoch} of key {epoch.key_id} is retired, and this ledger does not show that the service"
+                " began in time",
+                next_step="Its owner runs `keyquorum service update DIR`.",
+            )
+
+    def _was_listed(self, epoch: HeldEpoch, signed: Manifest, subject: bytes, deadline: int) -> bool:
+        """Whether this is a service that was in its owner's list when the ledger retired the epoch."""
+        if signed.options.service is None or (retirement := self._retirement(epoch)) is None:
+            return False
+        topic = Topic(ServiceValue.KIND, signed.service.name, signed.owner_identity)
+        listing = self._changes.at(topic.tag, retirement)
+        # An owner could list a new service under a retired epoch whose seeds were stolen.
+        if listing is None or revocation_id(subject) not in ServiceValue.of(listing.content).ids:
+            return False
+        # After a continuation that lost the certificate, a late list could enter before it.
+        return self._changes.before(listing.index + 1)[1] <= deadline
+
+    def _retirement(self, epoch: HeldEpoch) -> int | None:
+        """The index of the decided certificate that retired the epoch. None if the ledger has none."""
+        where, tag, size = (epoch.key_id, epoch.epoch), key_topic(epoch.key_id).tag, self._changes.decided_size
+        if where not in self._retirements:
+            while (found := self._changes.at(tag, size)) is not None and Span.parse(found.means).last > epoch.epoch:
+                # The epoch was retired before the ledger had any certificate of its key.
+                if Span.parse(found.means).first > epoch.epoch + 1:
+                    return None
+                size = found.index
+            if size < self._changes.decided_size:
+                self._retirements[where] = size
+        return self._retirements.get(where)
 
     def _answered(self, job_id: str, deadline: int) -> bool:
         """Whether this custodian released the job's key to the owner or to a worker by ``deadline``."""

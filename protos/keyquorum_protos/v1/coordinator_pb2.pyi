@@ -139,6 +139,26 @@ class ClusterStatusResponse(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class RefusesClassificationsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ROSTER_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     NOW_FIELD_NUMBER: _builtins.int
@@ -156,6 +176,8 @@ class ClusterStatusResponse(_message.Message):
     ENDS_FIELD_NUMBER: _builtins.int
     REFUSES_JOBS_FIELD_NUMBER: _builtins.int
     QUARANTINED_FIELD_NUMBER: _builtins.int
+    REFUSES_CLASSIFICATIONS_FIELD_NUMBER: _builtins.int
+    DELEGATION_ENDS_FIELD_NUMBER: _builtins.int
     roster: _builtins.bytes
     """DSSE envelope of the roster. Callers compare it with the one that they have pinned."""
     version: _builtins.str
@@ -207,6 +229,16 @@ class ClusterStatusResponse(_message.Message):
     def quarantined(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """The first 100 workers that it has in quarantine."""
 
+    @_builtins.property
+    def refuses_classifications(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """For each classification that its policy names: why it admits no job with it, or an empty text. `*` stands for all
+        others. Without `*`, it admits no others. Empty in earlier releases.
+        """
+
+    @_builtins.property
+    def delegation_ends(self) -> _containers.RepeatedCompositeFieldContainer[_custodian_pb2.End]:
+        """The ends of the delegations that the caller may know of, the earliest first."""
+
     def __init__(
         self,
         *,
@@ -227,10 +259,12 @@ class ClusterStatusResponse(_message.Message):
         ends: _abc.Iterable[_custodian_pb2.End] | None = ...,
         refuses_jobs: _builtins.str = ...,
         quarantined: _abc.Iterable[_builtins.str] | None = ...,
+        refuses_classifications: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        delegation_ends: _abc.Iterable[_custodian_pb2.End] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["ledger", b"ledger"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremonies", b"ceremonies", "collateral_warnings", b"collateral_warnings", "custodians", b"custodians", "delegation_ends", b"delegation_ends", "drills", b"drills", "ends", b"ends", "epochs", b"epochs", "keys_digest", b"keys_digest", "ledger", b"ledger", "now", b"now", "quarantined", b"quarantined", "refuses_classifications", b"refuses_classifications", "refuses_jobs", b"refuses_jobs", "roster", b"roster", "storage_problems", b"storage_problems", "unconfirmed_jobs", b"unconfirmed_jobs", "version", b"version", "worker_counts", b"worker_counts", "workers", b"workers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -17,6 +17,7 @@ from keyquorum_runtime.tls.expiry import WARNING_DAYS, Expiry
 from keyquorum_runtime.tls.roster_expiry import roster_expiries
 
 __all__ = [
+    "MAX_DELEGATION_ENDS",
     "NOTICE_DAYS",
     "CalendarEntry",
     "CalendarGauges",
@@ -35,6 +36,8 @@ NOTICE_DAYS: Final = {
     "grace": 14,
     "grant": 14,
     "service": 14,
+    "delegation": 14,
+    "waiting": 7,
     "roster": WARNING_DAYS,
     "certificate": WARNING_DAYS,
     "caller": 7,  # it renews itself in the last third of its lifetime
@@ -44,6 +47,9 @@ NOTICE_DAYS: Final = {
     "ledger": 30,  # the highest `max_decision_age`
 }
 """For each kind of end: how many days before it the warnings begin."""
+MAX_DELEGATION_ENDS: Final = 10_000
+_UNNAMED: Final = {"grant": "grant", "service": "service", "delegation": "delegation", "waiting": "waiting period"}
+"""The kinds whose entries name owners, each with a noun."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +57,8 @@ class CalendarEntry:
     """Something that ends ``at`` a unix time. ``then`` is the consequence, and ``remedy`` says how to renew it.
 
     ``kind`` is ``roster``, ``certificate``, ``caller``, ``document``, ``grace``, ``collateral``, ``ledger``,
-    ``rotation``, ``erasure``, ``grant`` or ``service``. ``custodians`` have reported it, if any.
+    ``rotation``, ``erasure``, ``waiting``, ``grant``, ``service`` or ``delegation``. ``custodians`` have reported it,
+    if any.
     """
 
     at: int
@@ -162,10 +169,10 @@ class CalendarGauges:
         self._shown: dict[tuple[str, str], CalendarEntry] = {}
 
     def show(self, entries: Iterable[CalendarEntry], now: int) -> None:
-        """Whoever reads metrics must not learn names of grants and services, so only the first of each kind appears."""
+        """Whoever reads metrics must not learn owners' names, so of some kinds only the first entry appears."""
         found: dict[tuple[str, str], CalendarEntry] = {}
         for each in in_order(entries):
-            what = f"the next {each.kind}" if each.kind in ("grant", "service") else each.what
+            what = f"the next {_UNNAMED[each.kind]}" if each.kind in _UNNAMED else each.what
             found.setdefault((each.kind, what), each)
         for labels in self._shown.keys() - found.keys():
             self._end.remove(*labels)

@@ -8,9 +8,10 @@ from __future__ import annotations
 import hashlib
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from functools import cache
-from itertools import combinations
+from itertools import combinations, islice
 from typing import Final, NamedTuple
 
 from google.protobuf.message import DecodeError
@@ -23,7 +24,7 @@ from keyquorum_core.release.answers import by_custodian
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_runtime.outlook.calendar import CalendarEntry
-from keyquorum_runtime.outlook.subjects import ANY, ANY_KEY, KINDS, MAX_SUBJECTS, classification
+from keyquorum_runtime.outlook.subjects import ANY, ANY_KEY, KINDS, MAX_CLASSIFICATIONS, MAX_SUBJECTS, classification
 from keyquorum_runtime.timestamps import LAST_SECOND
 
 __all__ = ["STATES", "Circumstances", "Outlook", "Outlooks", "Prospect", "ServedEpoch", "Verdict", "own_ends"]
@@ -31,6 +32,8 @@ __all__ = ["STATES", "Circumstances", "Outlook", "Outlooks", "Prospect", "Served
 STATES: Final = ("works", "fails", "ended", "unknown")
 _NOUNS: Final = {"data": "data set"}
 _ANY_CLASSIFICATION: Final = classification(ANY)
+_OF_A_CLASSIFICATION: Final = pb.Subject(kind="classification").SerializeToString()
+"""Every encoded subject of this kind begins with these bytes."""
 _UNDECIDED: Final = "too few custodians or witnesses vouch for the ledger"
 _BRING_BACK: Final = "Bring the missing custodians or witnesses back."
 
@@ -130,6 +133,9 @@ class Verdict(NamedTuple):
 _PENDING: Final = Verdict("it has not judged it yet", "Run `keyquorum cluster status` again in a minute.")
 _UNREAD: Final = Verdict("it was shown no valid documents for it", "Tell the coordinator's admin.")
 _UNNAMED: Final = Verdict("POLICY: its policy does not name it", "Give all custodians the same classifications.")
+_CHANGE_POLICY: Final = "Operators change the classifications with `keyquorum cluster apply`."
+_NO_CLASSIFICATION: Final = Verdict("POLICY: its policy permits no classification", _CHANGE_POLICY)
+_NO_OBSTACLE: Final = Verdict("")
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,13 +179,23 @@ class Circumstances:
     """What the verdicts do not say.
 
     ``absent`` has the custodians that do not serve, each with the reason. ``witnesses`` are the independent ones that
-    cosign. ``admission`` is the coordinator's own verdict on every new job and key request.
+    cosign. ``admission`` is the coordinator's own verdict on every new job and key request. ``refusals`` says for each
+    classification why it admits no job with it, as in ``ClusterStatusResponse.refuses_classifications``.
     """
 
     epochs: Mapping[tuple[str, int], ServedEpoch]
     absent: Mapping[str, str]
     witnesses: Collection[str] = ()
     admission: Verdict = field(default=Verdict(""))
+    refusals: Mapping[str, str] = field(default_factory=dict)
+
+    def admits(self, name: str, named: Collection[str]) -> Verdict:
+        """The coordinator's verdict on this classification. ``*`` stands for those that are not ``named``."""
+        others = (why for each, why in self.refusals.items() if each not in named)
+        if self.admission.refusal or not self.refusals or (name == ANY and not all(others)):
+            return _NO_OBSTACLE
+        why = self.refusals.get(name, self.refusals.get(ANY, "POLICY: its policy does not name it"))
+        return Verdict(f"the coordinator admits no such job: {why[:300]}", _CHANGE_POLICY) if why else _NO_OBSTACLE
 
 
 class _Result(NamedTuple):
@@ -250,6 +266,14 @@ class Outlooks:
             for each, otherwise in zip(outlooks, silent, strict=True)
         ]
         agreed, found = cache(self._agreed), []
+        named = _classifications(saying)
+        admits = cache(lambda name: given.admits(name, named.keys() - {ANY}))
+        # A key is of use only with a classification that one quorum and the coordinator permit.
+        ways = dict.fromkeys(
+            (admits(name), tuple(each.get(encoded, no)[1] for each, no in zip(saying, unnamed, strict=True)))
+            for name, encoded in named.items()
+        ) or {(_NO_OBSTACLE, (_NO_CLASSIFICATION,) * len(ids)): None}
+        some_job = any(combine("classification", "", (), None, False, *way).state == "works" for way in ways)
         for encoded, subject in self._subjects(given, active):
             kind, key_id = subject.kind, subject.key_id
             defaults = unnamed if kind == "classification" else silent
@@ -258,7 +282,14 @@ class Outlooks:
             # A job under a grant uses the newest epoch, and must also open the data's.
             newest = active.get(key_id, 0) if kind in ("key", "grant") and not needs.decrypts else None
             epochs = tuple(sorted({*epochs, newest})) if newest else epochs
-            result = combine(kind, key_id, epochs, newest, needs.counts_runs, verdicts)
+            about = kind, key_id, epochs, newest, needs.counts_runs
+            if kind == "key":
+                result = _best([combine(*about, admitted, _both(verdicts, way)) for admitted, way in ways])
+            elif kind == "classification":
+                result = combine(*about, admits(subject.id), verdicts)
+            else:  # a service is admitted already, and a job of another classification can open data
+                admitted = _NO_OBSTACLE if kind == "service" or some_job else admits(needs.classification)
+                result = combine(*about, admitted, verdicts)
             if (not_after := min(subject.not_after, LAST_SECOND)) and not_after <= result.stops_at:
                 result = result._replace(stops_at=not_after, stops_because=f"the {kind} ends")
             labels = needs.classification, needs.export_control, needs.regions, needs.images, needs.data
@@ -314,6 +345,33 @@ class Outlooks:
         return losses
 
 
+def _classifications(saying: Iterable[Iterable[bytes]]) -> dict[str, bytes]:
+    """The subjects of the classifications that any custodian names, by their names."""
+    found: dict[str, bytes] = {}
+    for subjects in saying:
+        for encoded in islice((x for x in subjects if x.startswith(_OF_A_CLASSIFICATION)), MAX_CLASSIFICATIONS):
+            with suppress(DecodeError):
+                name = pb.Subject.FromString(encoded).id
+                # A liar's own bytes must not take the place of what the others have judged.
+                found[name] = classification(name)
+    return found
+
+
+def _both(first: Sequence[Verdict], second: Sequence[Verdict]) -> tuple[Verdict, ...]:
+    """For each custodian: its first refusal, or else the verdict that ends first."""
+    return tuple(
+        one if one.refusal else two if two.refusal else min(one, two, key=lambda each: each.until or LAST_SECOND)
+        for one, two in zip(first, second, strict=True)
+    )
+
+
+def _best(results: Sequence[_Result]) -> _Result:
+    """The result for something that needs only one of several ways."""
+    best = max(results, key=lambda each: (each.losses, each.jurisdiction_losses, len(each.serving)))
+    last = max(results, key=lambda each: each.stops_at)
+    return best._replace(stops_at=last.stops_at, stops_because=last.stops_because)
+
+
 class _Needs(NamedTuple):
     classification: str = ""
     export_control: str = ""
@@ -360,9 +418,11 @@ class _Combination:
         epochs: tuple[int, ...],
         newest: int | None,
         counts_runs: bool,
+        admitted: Verdict,
         verdicts: tuple[Verdict, ...],
     ) -> _Result:
-        """``newest`` is the active epoch, or 0, if the subject needs new jobs. ``verdicts`` are in the rule's order."""
+        """``newest`` is the active epoch, or 0, if the subject needs new jobs. ``admitted`` is the coordinator's
+        verdict on its classification. ``verdicts`` are in the rule's order."""
         said = dict(zip(self._quorum.ids, verdicts, strict=True))
         held = [found for each in epochs if (found := self._given.epochs.get((key_id, each))) is not None]
         for epoch, served in zip(epochs, held, strict=False):
@@ -378,6 +438,7 @@ class _Combination:
         cause, next_step = by_custodian(refusals), max(steps, key=steps.__getitem__, default="")
         state = self._state(said, rules)
         obstacle = self._obstacle(kind, key_id, newest, counts_runs=counts_runs, unheld=len(held) < len(epochs))
+        obstacle = obstacle if obstacle.refusal else admitted
         if obstacle.refusal and state in ("works", "unknown"):
             state, cause, next_step = "fails", obstacle.refusal, obstacle.next_step
         if state != "works":

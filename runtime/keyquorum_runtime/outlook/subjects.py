@@ -7,11 +7,21 @@ from typing import Final
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.v1 import outlook_pb2 as pb
 
-__all__ = ["ANY", "ANY_KEY", "HANDLE", "KINDS", "MAX_SUBJECTS", "classification", "split_handles"]
+__all__ = [
+    "ANY",
+    "ANY_KEY",
+    "HANDLE",
+    "KINDS",
+    "MAX_CLASSIFICATIONS",
+    "MAX_SUBJECTS",
+    "classification",
+    "split_handles",
+]
 
 KINDS: Final = ("key", "classification", "data", "grant", "service")
 MAX_SUBJECTS: Final = 100_000
 """The most stored subjects in one question."""
+MAX_CLASSIFICATIONS: Final = 256
 HANDLE: Final = 16
 ANY: Final = "*"
 """The id that stands for every key, or for every classification that a policy permits without naming it."""

@@ -16,13 +16,16 @@ import pytest
 
 from keyquorum.admin.status.prospects import prospect_findings
 from keyquorum_core.attestation.inventory import HardwareId
+from keyquorum_core.attestation.roots import AMD_ROOTS
 from keyquorum_core.changes.statement import Statement
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_custodian.outlook.ends import ends
 from keyquorum_custodian.outlook.stored import read_stored
 from keyquorum_custodian.outlook.verdicts import Verdicts
 from keyquorum_protos.v1 import outlook_pb2 as pb
 from keyquorum_runtime.outlook.prospects import Outlook
 from keyquorum_runtime.outlook.subjects import split_handles
+from tests.support.fakes.fake_issuer import Issuer
 from tests.support.scenes.outlook import CLASSIFICATIONS, DAY, KEY, World
 from tests.support.scenes.releases_made import release_count
 from tests.support.vendor import MEASUREMENT, development_chip, inventory_json, reference_json
@@ -74,7 +77,9 @@ class Chance:
             world.wait(first - 1)
             assert {name for name, each in world.status().items() if each.works} >= dates.keys()
             world.wait(first)
-            assert {name for name, each in world.status().items() if not each.works and name in dates} == {
+            # When no quorum serves any more, no one states the key and the classifications.
+            status = world.status()
+            assert dates.keys() - {name for name, each in status.items() if each.works} == {
                 name for name, at in dates.items() if at == first
             }
 
@@ -92,6 +97,7 @@ class Chance:
                 "",
                 FORBID.format("", 'resource.classification == "personal"'),
                 FORBID.format(" is Worker", 'principal.provider == "example-cloud"'),
+                FORBID.format(" is Worker", "principal.development"),
                 FORBID.format(" is Worker", '!principal.images.contains("worker")'),
                 FORBID.format("", f"context.now >= {now + self.seconds()}"),
             ]
@@ -110,12 +116,18 @@ class Chance:
         target = self.random.choice(
             [
                 ("owner", world.hospital.identity.public.fingerprint),
+                ("owner", (world.heir or world.hospital).identity.public.fingerprint),
                 ("hardware", str(CHIP)),
                 ("measurement", f"sev-snp:{MEASUREMENT.hex()}"),
                 ("job", self.thing("service").subject.id),
             ]
         )
         world.revoke(self.some(), *target, lift=world.revoked.get(target, False))
+
+    def event_transfer(self):
+        world = self.world
+        if len(world.nodes) == 3 and not (world.committee.folder / "bob.pub.json").exists():
+            world.transfer()
 
     def event_owner(self):
         name, owner = self.some()[0], self.random.choice(["alice", "hospital"])
@@ -165,8 +177,7 @@ def require_agreement(world, story):
             assert all(map(quorum.is_qualified, rests)), (story, said)
             counts_runs = any(x.subject.id == name and x.grant and x.grant.runs for x in world.things)
             assert said.losses == (0 if counts_runs else len(served) - 2), (story, said)
-    if any(quorum.is_qualified(real[name]) for name in CLASSIFICATIONS):
-        assert status[KEY].works, story
+    assert (KEY in status and status[KEY].works) == any(quorum.is_qualified(real[x]) for x in CLASSIFICATIONS), story
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -236,6 +247,100 @@ def test_an_owner_over_its_quota_is_refused_until_the_hour_has_passed(world):
     assert "QUOTA" in world.status()[data.subject.id].cause
     world.wait(world.clock.now + 3600)
     assert world.status()[data.subject.id].works
+
+
+def is_red(world, status):
+    return any(each.critical for each in prospect_findings(list(status.values()), world.clock.now))
+
+
+def only(classification):
+    return f'@id("one") permit (principal, action, resource) when {{ resource.classification == "{classification}" }};'
+
+
+def test_a_key_fails_if_the_policies_leave_it_no_job(world):
+    def require_red(cause):
+        status = world.status()
+        assert (status[KEY].state, is_red(world, status)) == ("fails", True)
+        assert cause in status[KEY].cause
+        require_agreement(world, cause)
+
+    everyone, release = world.committee.ids, 'action == Action::"release"'
+    world.give_policy(everyone, policy='@id("none") forbid (principal, action, resource);')
+    require_red("permits no classification")
+    world.give_policy(everyone, FORBID.format("", "true"))
+    require_red("own")
+    for name, classification in zip(everyone, ("internal", "personal", "other"), strict=True):
+        world.give_policy([name], policy=only(classification).replace("action", release))
+    require_red("does not name it")
+    world.give_policy(everyone, FORBID.format(" is Worker", "principal.development"))
+    require_red("own")
+    with_real_hardware = reference()
+    with_real_hardware["sev-snp"]["roots"] = [root for root, product in AMD_ROOTS.items() if product == "Milan"]
+    world.give(everyone, "reference-values", with_real_hardware)
+    assert world.status()[KEY].works, "only evidence shows whether a machine is real"
+
+
+def test_the_coordinators_rules_count_for_all_that_it_must_admit(world):
+    data, service = world.add_data("personal"), world.add_service()
+
+    def failing(refusals):
+        status = world.status(refuses_classifications=refusals)
+        assert status[service.subject.id].works
+        return {name for name, each in status.items() if not each.works}, is_red(world, status)
+
+    assert failing({"*": ""}) == (set(), False)
+    assert failing({"*": "", "personal": "POLICY: no"}) == ({"personal"}, False)
+    assert failing({"internal": ""}) == ({"personal"}, False)
+    assert failing({"other": ""}) == ({KEY, data.subject.id, *CLASSIFICATIONS}, True)
+
+
+def test_the_calendar_has_the_issuers_and_a_transfer_that_waits(world):
+    node, now = world.nodes["ch-1"], world.clock.now
+    world.give(["ch-1"], "issuers", {"github": Issuer().entry()}, 5 * DAY)
+    world.announce_transfer()
+    issuers, transfer = ends(node)[:2]
+    assert (issuers.at, issuers.then) == (now + 5 * DAY, "workloads get no keys")
+    assert (transfer.kind, transfer.at, "transfer of hospital" in transfer.what) == ("waiting", now + 7 * DAY, True)
+    world.wait(transfer.at - 1)
+    assert not node.waiting.offers()
+    world.wait(transfer.at)
+    assert node.waiting.offers()
+
+
+@pytest.mark.parametrize("revoked", ["hospital", "heir", "alice"])
+def test_the_status_agrees_after_a_transfer_and_a_revocation(world, revoked):
+    data = world.add_data()
+    world.add_service(world.add_grant(data))
+    world.transfer()
+    world.add_grant(data)
+    assert world.heir is not None
+    assert all(each.works for each in world.status().values())
+    world.revoke(world.nodes, "owner", getattr(world, revoked).identity.public.fingerprint)
+    require_agreement(world, revoked)
+
+
+def test_a_service_under_a_retired_epoch_outlasts_its_ledger(world):
+    """No custodian has answered these services, and the new ledger lacks their first leaves."""
+    early, retired = world.add_service(), world.to
+    world.rotate()
+    world.epoch, newest, world.to = 1, world.to, retired
+    in_grace = world.add_service()
+    world.wait(world.clock.now + DAY // 4)
+    late = world.add_service()
+    world.epoch, world.to = 2, newest
+    world.rotate()
+    assert [world.status()[each.subject.id].works for each in (early, in_grace, late)] == [True, True, False]
+    world.continue_ledger()
+    for forgotten in (False, True):
+        if forgotten:  # as at a custodian that came after the continuation
+            for name in world.committee.ids:
+                with (keystore := world.nodes[name].keystore).transaction():
+                    keystore.change("DELETE FROM closed_epochs")
+                world.stop(name)
+                world.start(name)
+        assert [len(world.attempt(each)) for each in (early, in_grace, late)] == [3, 0, 0]
+        require_agreement(world, forgotten)
+        assert "service update" in world.status()[in_grace.subject.id].next_step
 
 
 def lie(world, answers, name, change):

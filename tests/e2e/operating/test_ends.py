@@ -66,7 +66,8 @@ def test_the_end_of_an_image_is_announced_stops_its_job_and_quarantines_nothing(
         client.result(client.submit(write_job(tmp_path / "short"), key=KEY, regions=["eu"]).id, timeout=90)
         status = client.status()
         assert not [each for each in status.findings if each.about == "quarantine"]
-        assert [each.label for each in status.prospects if not each.works] == ["service alice/model"]
+        stopped = [each.label for each in status.prospects if not each.works]
+        assert stopped == ["classification internal", "service alice/model"]  # the first forbids simulated hardware
         assert not status.healthy
 
 

@@ -71,6 +71,7 @@ def test_the_status_says_what_works_and_when_it_stops(site, capsys):
         assert words in text
     assert re.search(r"service alice/model: stops in [89] d, on .*: the service ends", text)
     assert "simulated hardware: it is trusted by ch-1, de-1, is-1" in text
+    assert "classifications 2 of 3" in text, "one of them forbids simulated hardware"
     assert "data set alice/weights works any 1" in command(site, capsys, "cluster", "status", "--all")[1]
     as_json = json.loads(command(site, capsys, "cluster", "status", "--json")[1])
     assert {each["kind"] for each in as_json["prospects"]} == {"key", "classification", *STORED}
@@ -108,6 +109,21 @@ def test_one_calendar_is_in_the_command_and_in_the_metrics(site, capsys):
     assert 'keyquorum_custodian_calendar_due{kind="roster",what="the roster"} 0.0' in metrics(
         site.cluster.custodians["ch-1"]
     )
+
+
+def test_the_calendar_has_delegations_until_they_are_removed(site):
+    def listed(client):
+        return [each.what for each in client.status().calendar if each.kind == "delegation"]
+
+    site.alice.team_add("hospital", until="5d")
+    site.alice.team_add("ci", until="9d", issuer="github", claims={"sub": "repo:acme/app:*"})
+    both = [f"the delegation of alice to {name}" for name in ("hospital", "ci")]
+    eventually(lambda: listed(site.alice) == both, "an operator sees all")
+    assert listed(site.hospital) == both[:1]
+    assert both[0] in {each.about for each in site.alice.status().findings}
+    for name in ("hospital", "ci"):
+        site.alice.team_remove(name)
+    eventually(lambda: not listed(site.alice), "they are gone")
 
 
 @pytest.mark.parametrize("who", ["custodians", "coordinator"])

@@ -98,6 +98,20 @@ def test_without_a_policy_nothing_is_taken_in(desk: Desk) -> None:
     assert "keyquorum-coordinator install" in error.next_step
 
 
+def test_the_outlook_tries_the_rules_for_each_classification(desk: Desk) -> None:
+    assert desk.policy.outlook()[:2] == ("", {"*": ""})
+    forbid = f'@id("never") forbid({SUBMIT}) when {{{{ {{}} }}}};\n'
+    desk.write(policies.ALLOW_ALL + forbid.format('resource.classification == "secret"'), 2)
+    refusal, each, _ = desk.policy.outlook()
+    assert (refusal, each["*"], "never" in each["secret"]) == ("", "", True)
+    desk.write(RESEARCH + forbid.format('resource.owner == "mallory"'), 3)
+    assert desk.policy.outlook()[:2] == ("", {"research": ""})
+    for version, text in enumerate((RESEARCH + forbid.format("context.now > 1"), forbid.format("true")), 4):
+        desk.write(text, version)
+        desk.denies()
+        assert desk.policy.outlook()[0].startswith("POLICY: ")
+
+
 def test_a_bundle_decides_from_the_next_submission_on(desk: Desk) -> None:
     assert desk.policy.check_submission(policies.job()).policies == ("test.everything",)
     desk.write(RESEARCH, 2)

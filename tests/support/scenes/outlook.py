@@ -15,6 +15,7 @@ from keyquorum_coordinator.jobs.stored.leaves import submission_leaf
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant, ListedService, ServiceValue, Withdrawal
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.transfers import Transfer, retired
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
@@ -44,6 +45,7 @@ from tests.support.custodian import build_committee, save_keys
 from tests.support.data_sets import SECRET, key_request, sealing_key_of
 from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.gate import Clock
+from tests.support.scenes.transitions import continue_log, vouch
 
 DAY = 86400
 KEY = "key-1"
@@ -91,6 +93,8 @@ class World:
         let_ledger_decide(committee)
         self.epoch, self.to, self.version = 1, sealing_key_of(committee), 1
         self.things, self.listed, self.revoked, self._services = [], {}, {}, {}
+        self.heir = None
+        """The keys that act for the hospital after its transfer, under the hospital's name."""
         self._cosigners = dict(committee.ledger.witnesses)
         self.give_policy(committee.ids)
 
@@ -134,8 +138,8 @@ class World:
         for name in names:
             self.nodes[name].bulletins.accept(sign_bulletin(document, [committee.operator.identity]))
 
-    def give_policy(self, names, more="", seconds=300 * DAY):
-        body = PolicyBundle.make("custodian", self.committee.ids, {"test.cedar": POLICY + more}).body()
+    def give_policy(self, names, more="", seconds=300 * DAY, policy=POLICY):
+        body = PolicyBundle.make("custodian", self.committee.ids, {"test.cedar": policy + more}).body()
         self.give(names, policies.POLICY_KIND, body, seconds)
 
     def revoke(self, names, target, subject, *, lift=False):
@@ -155,6 +159,33 @@ class World:
         self.epoch += 1
         self.to = sealing_key_of(self.committee, KEY, self.epoch)
 
+    def announce_transfer(self):
+        """The hospital names bob as its heir."""
+        committee, bob = self.committee, save_keys(self.committee.folder, "bob", "owner")
+        for name in committee.ids:
+            self.admit(name, "bob")
+        value = Transfer("hospital", self.hospital.identity.public, "bob", bob.identity.public.fingerprint)
+        enter(committee, sign_bulletin(value.change(committee.roster, int(self.clock())), [self.hospital.identity]))
+        return bob
+
+    def transfer(self):
+        """It takes no effect if too few custodians know the hospital, or if they have revoked it."""
+        bob = self.announce_transfer()
+        self.wait(self.clock.now + 7 * DAY)
+        enter(self.committee, *(each for node in self.nodes.values() for each in node.waiting.offers()))
+        if self.nodes["ch-1"].changes.decided(retired(self.hospital.identity.public.fingerprint)):
+            self.heir = replace(bob, name="hospital")
+
+    def continue_ledger(self):
+        """A new log has the changes of the old one, and none of its other leaves."""
+        old = self.committee.ledger
+        while self._services:
+            self._services.popitem()[1][1].close()
+        continue_log(self.committee, old.checkpoint().checkpoint, old.contents)
+        vouch(self.committee)
+        for thing in self.things:
+            thing.first = 0
+
     def add_data(self, classification="internal"):
         about = describe(self.to, self.hospital, f"data-{len(self.things)}", classification)
         header = make_header(about, SECRET, self.to, self.hospital.identity)
@@ -165,6 +196,7 @@ class World:
     def add_grant(self, data, seconds=30 * DAY, **limits):
         now, header = int(self.clock()), data.header
         limits |= {"to_identity": self.alice.identity.public.fingerprint, "listed": True}
+        limits |= {"signer": self.heir.identity.public} if self.heir else {}
         grant = Grant(header.digest, "alice", now, now + seconds, secrets.token_hex(16), **limits)
         listed = self.listed[header.digest] = (*self.listed.get(header.digest, ()), ListedGrant.of(grant))
         self._change(self.hospital, DataSetValue, name=header.description.name, digest=header.digest, grants=listed)
@@ -172,7 +204,9 @@ class World:
         subject.CopyFrom(data.subject)
         subject.MergeFrom(outlook_pb2.Subject(kind="grant", id=grant.id, grantee="alice", not_after=grant.not_after))
         return self._add(
-            Thing(subject, (DataInput(header.encoded, grant.sign(self.hospital.identity)),), header, grant)
+            Thing(
+                subject, (DataInput(header.encoded, grant.sign((self.heir or self.hospital).identity)),), header, grant
+            )
         )
 
     def add_service(self, granted=None, seconds=30 * DAY, classification="internal"):
@@ -203,8 +237,10 @@ class World:
             self._change(self.alice, Withdrawal, service=thing.subject.name)
 
     def _change(self, owner, kind, **members):
+        signer = self.heir if self.heir and owner is self.hospital else owner
+        members |= {} if signer is owner else {"signer": signer.identity.public}
         value = kind(owner=owner.name, identity=owner.identity.public, **members)
-        enter(self.committee, owners_change(self.committee, owner.identity, value))
+        enter(self.committee, owners_change(self.committee, signer.identity, value))
 
     def _add(self, thing):
         self.things.append(thing)
@@ -236,10 +272,10 @@ class World:
             asyncio.run(ask(name, node))
         return question, envelopes, attached
 
-    def status(self, answers=None, claimed=None):
+    def status(self, answers=None, claimed=None, **coordinator):
         """The prospects by their ids, as a client finds them."""
         question, envelopes, attached = answers or self.answers()
-        committee, said = self.committee, coordinator_pb2.ClusterStatusResponse(now=int(self.clock()))
+        committee, said = self.committee, coordinator_pb2.ClusterStatusResponse(now=int(self.clock()), **coordinator)
         statements = Statements(committee.roster, question, envelopes, {})
         stated = Stated(committee.quorum, statements, attached, {})
         profile = SimpleNamespace(roster=committee.roster, quorum=committee.quorum)
@@ -255,15 +291,17 @@ class World:
         if thing.subject.kind == "data":
             header, now = thing.header, int(self.clock())
             about = {"name": header.digest, "classification": header.description.classification, "export_control": ""}
-            owner = self.hospital, self.hospital.recipient
-            asked = make_request(*owner, key_id=KEY, epoch=header.epoch, now=now, purpose="data", **about)
-            return self._release(replace(key_request(self.committee, asked, self.hospital), data=thing.inputs))
+            owner = self.heir or self.hospital
+            asked = make_request(
+                owner, owner.recipient, key_id=KEY, epoch=header.epoch, now=now, purpose="data", **about
+            )
+            return self._release(replace(key_request(self.committee, asked, owner), data=thing.inputs))
         envelope = thing.envelope or self._job(
             thing.header.description.classification, options=JobOptions(data={"/data": thing.header.digest})
         )
         options = manifest.peek_manifest(envelope).options
         request = replace(self._to_worker(envelope, data=options.data_sets, egress=options.egress), data=thing.inputs)
-        if thing.envelope:
+        if thing.first:
             ledger = self.committee.ledger
             request = replace(request, first=FirstLeaf(ledger._leaves[thing.first], ledger.inclusion(thing.first)))
         refusals = {}
@@ -284,7 +322,7 @@ class World:
     def attempt_job(self, classification):
         """The custodians that give a new job's key to both its owner and a worker. They may know either owner."""
         served = set()
-        for owner in (self.alice, self.hospital):
+        for owner in (self.alice, self.heir or self.hospital):
             self.committee.owner = owner
             try:
                 envelope = self._job(classification)

@@ -26,7 +26,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.known_keys import KnownKeys, Unconfirmed
 from keyquorum.cluster.profile import Profile
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.outlook.calendar import CalendarEntry, of_expiry, of_roster
+from keyquorum_runtime.outlook.calendar import MAX_DELEGATION_ENDS, CalendarEntry, of_expiry, of_roster
 from keyquorum_runtime.outlook.prospects import Prospect
 from keyquorum_runtime.rpc.claimed import as_claimed, shown
 from keyquorum_runtime.tls.expiry import Expiry, own_expiry
@@ -210,7 +210,8 @@ async def cluster_status(
     pinned = hmac.compare_digest(message.roster, profile.roster_envelope)
     judged = Judged() if outlooks is None else await asyncio.to_thread(judge, outlooks, custodians, keys, message)
     callers = [of_expiry(own_expiry(each.tls), "caller") for each in (profile.owner, profile.operator) if each]
-    more = [*judged.ends, *map(CalendarEntry.read, message.ends[:256]), *callers]
+    reported = [*message.ends[:256], *message.delegation_ends[:MAX_DELEGATION_ENDS]]
+    more = [*judged.ends, *map(CalendarEntry.read, reported), *callers]
     calendar = calendar_of(profile.roster, custodians, keys, more)
     in_roster = set(of_roster(profile.roster))  # `ending` has their findings
     others = [each for each in calendar if each.kind not in ("roster", "certificate") or each not in in_roster]

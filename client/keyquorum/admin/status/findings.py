@@ -25,7 +25,8 @@ __all__ = ["Finding", "find", "idle_findings", "key_findings", "outlook_findings
 
 _LEDGER_WARNING = 300  # by default, custodians stop releasing keys when a quorum's cosignatures are 600 s old
 _ROTATION_WARNING = 3600
-_REPORTED_ELSEWHERE = ("collateral", "rotation", "erasure", "grant", "service")
+_NAMED_DELEGATIONS = 8
+_REPORTED_ELSEWHERE = ("collateral", "rotation", "erasure", "waiting", "grant", "service")
 """The kinds of ends whose findings say more than the calendar: what is missing, or what depends on them."""
 
 
@@ -152,9 +153,11 @@ def outlook_findings(
     if quarantined:
         names, step = ", ".join(each[:128] for each in quarantined), "Its admin runs: keyquorum-coordinator worker list"
         yield Finding(False, "quarantine", f"the coordinator gives no jobs to {names}. {step}")
-    for entry in calendar:
-        if entry.kind not in _REPORTED_ELSEWHERE and entry.is_near(now):
-            yield Finding(False, entry.what, entry.says(now))
+    near = [each for each in calendar if each.kind not in _REPORTED_ELSEWHERE and each.is_near(now)]
+    unnamed = set([each for each in near if each.kind == "delegation"][_NAMED_DELEGATIONS:])
+    yield from (Finding(False, each.what, each.says(now)) for each in near if each not in unnamed)
+    if unnamed:
+        yield Finding(False, "delegations", f"{len(unnamed)} more end soon. See `keyquorum cluster calendar`")
     if trusting := [each.custodian for each in custodians if each.trusts_development_hardware]:
         text = f"it is trusted by {', '.join(trusting)}, and protects nothing. Never use it with real data"
         yield Finding(False, "simulated hardware", text)

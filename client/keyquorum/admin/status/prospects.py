@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final, TypeVar
 
 from keyquorum.admin.status.findings import Finding
@@ -15,6 +16,7 @@ from keyquorum.cluster.profile import Profile
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.outlook.calendar import CalendarEntry, of_undecided
 from keyquorum_runtime.outlook.prospects import Circumstances, Outlooks, Prospect, ServedEpoch, Verdict, own_ends
+from keyquorum_runtime.outlook.subjects import MAX_CLASSIFICATIONS
 from keyquorum_runtime.timestamps import moment, span
 
 __all__ = ["Judged", "ask", "judge", "prospect_findings"]
@@ -70,7 +72,8 @@ def judge(
     witnesses = [each.name for each in message.ledger.witnesses[:64] if each.cosigned_at and not each.problem]
     witnesses = [name for name in witnesses if all(name != each.custodian for each in custodians)]
     admission = Verdict.of_coordinator(message.refuses_jobs, map(CalendarEntry.read, message.ends[:256]))
-    prospects = outlooks.prospects(Circumstances(epochs, absent, witnesses, admission))
+    refusals = dict(islice(message.refuses_classifications.items(), MAX_CLASSIFICATIONS))
+    prospects = outlooks.prospects(Circumstances(epochs, absent, witnesses, admission, refusals))
     return Judged(prospects, (*own_ends(prospects), *of_undecided(outlooks.undecided_ends(witnesses))))
 
 

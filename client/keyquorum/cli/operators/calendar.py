@@ -28,7 +28,7 @@ def calendar(
     """List everything that ends, the earliest first.
 
     The list has the roster, certificates, documents, grace periods, collateral, each key's next rotation and erasure,
-    grants and services. An owner sees its own grants and services, and an operator sees all.
+    waiting periods, grants, services and delegations. Of the last three, an owner sees its own, and an operator all.
     """
     if ics and as_json:
         raise typer.BadParameter("choose either --ics or --json")
