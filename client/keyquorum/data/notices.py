@@ -75,8 +75,11 @@ async def _enter(changes: Changes, notice: DataNotice, owner: LoadedKeys, cluste
     # An undecided notice can be in a fork, at one honest custodian that is later restored from a backup.
     if found.outcome in (Outcome.IN_FORCE, Outcome.DECIDED):
         return
-    if (await changes.read([value.topic])).statements.newest(value.topic).means == ERASED:
+    statements = (await changes.read([value.topic])).statements
+    if statements.newest(value.topic).means == ERASED:
         raise too_late(notice)
+    if notice.slot_files and (custodians_time := statements.reached(lambda each: each.time)):
+        notice.check_time(custodians_time)  # then it is void, and trying again does not help
     raise UnavailableError(
         Reason.NO_QUORUM,
         f"the notice about key {notice.key_id} epoch {notice.epoch} {in_words(found)}",

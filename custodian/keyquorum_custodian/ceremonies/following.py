@@ -84,7 +84,8 @@ class Following:
         change = peek_bulletin(envelope)
         if change.kind == ERASURE:
             Destroying(self._seat).carry_out(Erasure.read(change))
-        elif (value := Notice.read(change)).notice.change != REGISTER and not value.notice.waits:
+        elif not (value := Notice.read(change)).notice.waits:
+            # Registrations too: if many leaves are read at once, an earlier release has been applied after them.
             self._keep(value)
 
     def _end_waiting(self, waited: InForce) -> None:

@@ -36,6 +36,11 @@ _SET: Final = (
     " ON CONFLICT DO UPDATE SET number = excluded.number, value = excluded.value"
     " WHERE (excluded.number, excluded.value) > (data_notices.number, data_notices.value)"
 )
+_KEEP: Final = (
+    "INSERT INTO data_notices SELECT ?, ?, ?, value, ?, 1 FROM json_each(?) WHERE true"
+    " ON CONFLICT DO UPDATE SET number = excluded.number, value = 1"
+    " WHERE data_notices.value = 0 OR excluded.number > data_notices.number"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,6 +171,9 @@ class DataNotices:
         where = notice.key_id, notice.owner, notice.epoch
         if notice.change == POSTPONE:
             self._set(notice, ["until"], notice.until)
+        elif notice.change == REGISTER and self._ledger_decides:
+            # Its signer was told that the epoch is kept. An earlier release with a later date must not undo that.
+            self._keystore.change(_KEEP, *where, notice.number, json.dumps(notice.files))
         elif not notice.files:
             self._set(notice, ["all"], 0)
             self._keystore.change(

@@ -1,0 +1,105 @@
+"""Promise: a confirmed registration keeps its epoch, also at custodians that read the ledger again later."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from keyquorum.cluster.changes import Reading
+from keyquorum.data import notices
+from keyquorum_core.ceremony.plan import OrderedBy
+from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
+from keyquorum_custodian.trust.data_notices import dependents
+from tests.support.ceremonies import Destroy, Make, refused
+from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.promises import open_committee
+from tests.support.scenes.restoring import wreck_and_restore
+from tests.support.scenes.transitions import DAY, continue_log, vouch
+
+FILE, SLOTS = ("ab" * 32,), (slots_file("alice", "secrets"),)
+
+
+@pytest.fixture
+def committee(tmp_path):
+    with open_committee(tmp_path) as (made, _):
+        let_ledger_decide(made)
+        yield made
+
+
+def tell(committee, change, files, ahead=0):
+    """The coordinator writes the notice's own date into the leaf."""
+    committee.clock.now += 1
+    at, owner = committee.clock.now + ahead, committee.owner.identity
+    said = DataNotice("demo", "key-1", 1, "alice", at * 1000, change, files)
+    value = Notice(owner="alice", identity=owner.public, notice=said)
+    committee.ledger.enter(owners_change(committee, owner, value, replaces=""), at=at if files == SLOTS else None)
+    show(committee)
+    if said.waits:
+        committee.clock.now += 8 * DAY
+        show(committee)
+        enter(committee, *(each for node in committee.nodes.values() for each in node.waiting.offers()))
+
+
+def keeping(committee):
+    return {name for name, node in committee.nodes.items() if dependents(node.keystore, "key-1", 1)}
+
+
+def continue_ledger(committee):
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
+    assert not vouch(committee)
+
+
+@pytest.mark.parametrize(("files", "released"), [(FILE, FILE), (FILE, ()), (SLOTS, SLOTS)])
+def test_a_release_from_the_future_does_not_undo_a_later_registration_in_a_continued_ledger(committee, files, released):
+    tell(committee, DEREGISTER, released, ahead=999 * DAY)
+    committee.clock.now += 600
+    tell(committee, REGISTER, files)
+    assert keeping(committee) == set(committee.ids)
+    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+    committee.clock.now += 31 * DAY
+    continue_ledger(committee)
+    for name in committee.ids:
+        refused(Reason.STATE, Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY).propose_one, name)
+
+
+def test_a_restored_custodian_knows_that_an_epoch_is_kept(committee):
+    tell(committee, DEREGISTER, (), ahead=999 * DAY)
+    committee.clock.now += 600
+    tell(committee, REGISTER, FILE)
+    tell(committee, REGISTER, SLOTS)
+    committee.clock.now += 600
+    wreck_and_restore(committee, "ch-1")
+    committee.ledger.enter(committee.roster_envelope)
+    committee.open_all()
+    show(committee)
+    assert [each.files for each in dependents(committee.nodes["ch-1"].keystore, "key-1", 1)] == [2]
+
+
+@pytest.mark.parametrize("released", [FILE, ()])
+def test_a_registration_counts_after_a_release_from_a_faster_clock_and_can_be_released(committee, released):
+    tell(committee, DEREGISTER, released, ahead=120)
+    tell(committee, REGISTER, FILE)
+    assert keeping(committee) == set(committee.ids)
+    tell(committee, DEREGISTER, released, ahead=-60)  # the coordinator has kept an older release
+    assert keeping(committee) == set(committee.ids)
+    committee.clock.now += 600
+    tell(committee, DEREGISTER, released)
+    assert not keeping(committee)
+    continue_ledger(committee)
+    assert not keeping(committee)
+
+
+async def test_a_cipher_whose_clock_is_ahead_is_told_so(committee):
+    async def entered(content):
+        enter(committee, content)
+        digest = name_of(content).digest
+        return ask(committee, changes=[digest]).confirmation(digest)
+
+    async def read(topics):
+        return Reading(ask(committee, topics), {})
+
+    said = DataNotice("demo", "key-1", 1, "alice", (committee.clock.now + 600) * 1000, REGISTER, SLOTS)
+    with pytest.raises(RefusedError, match="date in the future"):
+        await notices._enter(Mock(enter=entered, read=read), said, committee.owner, committee.roster.cluster_id)
