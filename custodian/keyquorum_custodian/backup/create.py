@@ -31,6 +31,7 @@ from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.records import DESTROYED, EpochRow, plain
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.store import LedgerStore
+from keyquorum_custodian.trust.holders import REQUESTS
 from keyquorum_runtime.disk.files import read_bytes
 
 __all__ = [
@@ -39,6 +40,7 @@ __all__ = [
     "OPERATORS",
     "OWNER",
     "POLICY_SIGNERS",
+    "REQUEST",
     "Snapshot",
     "epoch_records",
     "write_backup",
@@ -49,7 +51,8 @@ CONFIGURATION: Final = "configuration"
 OPERATORS: Final = "operators"
 POLICY_SIGNERS: Final = "policy-signers"
 OWNER: Final = "owner/"
-"""Names of files in a backup. For an owner's file, the file's own name follows the prefix."""
+REQUEST: Final = "request/"
+"""Names of files in a backup. After a prefix comes the file's own name."""
 
 NOT_BACKED_UP: Final = frozenset({
     "secrets", "ceremony_keys", "parts", "ceremony_steps", "approvals", "appraisals", "signed_epochs", "backups",
@@ -311,6 +314,8 @@ def _files(config: CustodianConfig) -> Iterator[Record]:
     }
     with contextlib.suppress(OSError):
         files |= {f"{OWNER}{path.stem}": path for path in sorted(config.path(config.owners).glob("*.json"))}
+    with contextlib.suppress(OSError):
+        files |= {f"{REQUEST}{path.name}": path for path in sorted((config.directory / REQUESTS).glob("[!.]*"))}
     for name, path in files.items():
         yield Record("file", {"name": name}, read_bytes(path, f"the custodian's {name}", _MAX_FILE))
 

@@ -31,7 +31,7 @@ from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.roster import EnrolmentCard
 from keyquorum_custodian import enrolment
-from keyquorum_custodian.backup.create import CONFIGURATION, OPERATORS, OWNER, POLICY_SIGNERS
+from keyquorum_custodian.backup.create import CONFIGURATION, OPERATORS, OWNER, POLICY_SIGNERS, REQUEST
 from keyquorum_custodian.backup.records import keep_sequence
 from keyquorum_custodian.config import CustodianConfig, parse_config
 from keyquorum_custodian.keystore.database import blob
@@ -40,6 +40,7 @@ from keyquorum_custodian.keystore.restore_state import RESTORE, Mark, write_mark
 from keyquorum_custodian.keystore.sealing.schemes import Wrapping
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.approvals import Approvals
+from keyquorum_custodian.trust.holders import REQUESTS
 from keyquorum_custodian.trust.owners import Operators
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.timestamps import moment
@@ -181,6 +182,9 @@ def _write_files(
             if not _inside(name.removeprefix(OWNER)):
                 raise MalformedError(Reason.MALFORMED, "invalid file name in the backup", actual=ascii(name[:80]))
             atomic.write_staged(folder / config.owners / f"{name.removeprefix(OWNER)}.json", data)
+        elif name.startswith(REQUEST) and _inside(name.removeprefix(REQUEST)):
+            (folder / REQUESTS).mkdir(mode=0o700, exist_ok=True)
+            atomic.write_staged(folder / REQUESTS / Path(name).name, data)
         elif name not in (CONFIGURATION, OPERATORS, POLICY_SIGNERS):
             raise MalformedError(Reason.MALFORMED, "unknown file in the backup", actual=ascii(name[:80]))
     (folder / config.rosters).mkdir(mode=0o700)

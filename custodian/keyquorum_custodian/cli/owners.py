@@ -26,14 +26,22 @@ def owner_add(
     as_json: Json = False,
 ) -> None:
     """Accept an owner's manifests. A running custodian reads the new list without a restart."""
+    from keyquorum_core.joining.documents import MEMBERS, listed_owners
     from keyquorum_custodian.config import load_config
-    from keyquorum_custodian.trust.owners import add_owner
+    from keyquorum_custodian.trust.holders import RequestIdentities
+    from keyquorum_custodian.trust.owners import Owners, add_owner
+    from keyquorum_custodian.trust.review import DocumentReview
     from keyquorum_runtime.disk.files import read_bytes
 
     with refusals(as_json):
         config = load_config(directory)
         public = read_bytes(file, "the owner's public identity")
         name, identity = add_owner(config.path(config.owners), public, canary=canary)
+        # An owner from the board still needs the list of members, but earlier lists no longer limit its keys.
+        if request := Owners(config.path(config.owners)).requests().get(name):
+            members = DocumentReview(config).installed(MEMBERS)
+            if members is not None and (name, request) in listed_owners(members.body):
+                RequestIdentities(config.directory).note_by_hand(name, members.digest)
         if as_json:
             typer.echo(json.dumps({"owner": name, "fingerprint": identity.fingerprint, "canary": canary}))
         else:

@@ -18,17 +18,20 @@ from keyquorum_custodian.ledger.changes import Changes, Place
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["Holder", "RequestIdentities", "holders_of"]
+__all__ = ["REQUESTS", "Holder", "RequestIdentities", "holders_of"]
 
-_FOLDER: Final = "requests"
+REQUESTS: Final = "requests"
+"""A folder in the custodian's folder. It is in backups, because a board forgets the requests of former members."""
 
 
 class RequestIdentities:
     """The fingerprint in each owner's request, in a file with the request's digest as its name. The digest covers the
-    identity, so it does not matter who has shown the request."""
+    identity, so it does not matter who has shown the request.
+
+    ``NAME.by-hand`` has the digest of a list of members whose owner of this name the admin has also added by hand."""
 
     def __init__(self, directory: Path) -> None:
-        self._folder = directory / _FOLDER
+        self._folder = directory / REQUESTS
 
     def note(self, request: JoinRequest) -> None:
         """Raises ``STORAGE``."""
@@ -37,12 +40,23 @@ class RequestIdentities:
 
     def of(self, digest: str) -> str:
         """The fingerprint. For an unknown request it is a text that no other request has."""
+        return self._read(digest) or f"request {digest}"
+
+    def note_by_hand(self, name: str, members: str) -> None:
+        """Raises ``STORAGE``."""
+        replace_file(self._folder / f"{name}.by-hand", members.encode())
+
+    def by_hand(self, name: str) -> str:
+        """The digest of that list, or an empty text."""
+        return self._read(f"{name}.by-hand")
+
+    def _read(self, file: str) -> str:
         with suppress(KeyquorumError):
-            found = read_bytes(self._folder / digest, "a request's fingerprint", 64).decode("ascii", "replace")
+            found = read_bytes(self._folder / file, "a note about an owner", 64).decode("ascii", "replace")
             # Two damaged files must not make two owners one.
             if SHA256_HEX.fullmatch(found):
                 return found
-        return f"request {digest}"
+        return ""
 
 
 class Holder(NamedTuple):
@@ -62,6 +76,9 @@ def holders_of(name: str, changes: Changes, identities: RequestIdentities) -> li
     if len(marks) < 2:  # the usual case needs no file
         return [Holder(since, frozenset({request})) for since, request in marks.values()]
     found = [(since, request, identities.of(request)) for since, request in marks.values()]
+    # While an owner that was added by hand had the name here, operators could have listed a first holder of their own.
+    if (listed := changes.place_of(identities.by_hand(name))) is not None:
+        found = found[max((index for index, each in enumerate(found) if each[0] <= listed), default=0) :]
     return [
         Holder(since, frozenset(request for _, request, other in found if other == who))
         for index, (since, _, who) in enumerate(found)

@@ -35,9 +35,11 @@ from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.key_request import peek_request
+from keyquorum_custodian.cli.owners import owner_add
 from keyquorum_custodian.outlook.judge import Judge
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.delivery import Delivery
+from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_local.layout import SERVICES
@@ -49,6 +51,7 @@ from tests.support.data_sets import SECRET, key_request, sealing_key_of
 from tests.support.data_sets import Scene as DataScene
 from tests.support.scenes import gate
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transitions import approve, asked, continue_log, vouch
 from tests.support.vendor import MEASUREMENT
@@ -569,6 +572,43 @@ def test_a_new_custodian_learns_earlier_requests_from_the_board(scene):
     assert scene.asks(dora) == "ok"
     scene.joins(other, first, second, third)
     assert scene.asks(other) is Reason.POLICY
+
+
+def test_a_restored_custodian_knows_that_an_owner_has_joined_again(scene):
+    dora = replace(scene.hospital, name="dora", identity=Identity.generate())
+    first, second = scene.joins(dora), scene.joins(dora)
+    wreck_and_restore(scene.committee, "ch-1")
+    noted = RequestIdentities(scene.committee.directory("ch-1"))
+    assert {noted.of(first.digest), noted.of(second.digest)} == {dora.identity.public.fingerprint}
+
+
+def test_an_admin_gives_an_owner_the_keys_of_requests_that_the_board_has_lost(scene, tmp_path):
+    dora, other = (replace(scene.hospital, name="dora", identity=Identity.generate()) for _ in range(2))
+    folder, file = scene.committee.directory("ch-1"), tmp_path / "dora.pub.json"
+    scene.joins(dora)
+    shutil.rmtree(folder / "requests")
+    file.write_bytes(scene.joins(dora).parts["public"])
+    assert scene.asks(dora) is Reason.POLICY
+    owner_add(file, folder)
+    assert scene.asks(dora) == "ok"
+    scene.joins(dora)
+    assert scene.asks(dora) == "ok"
+    scene.joins(other)
+    assert (scene.asks(other), scene.asks(dora)) == (Reason.POLICY, Reason.SIGNATURE)
+
+
+@pytest.mark.parametrize("last", ["owner", "stranger"])
+def test_a_list_of_members_takes_no_keys_from_an_owner_that_was_added_by_hand(scene, last):
+    dora = scene.admit("dora")
+    stranger = replace(dora, identity=Identity.generate())
+    scene.joins(stranger)  # custodians keep their file, but the ledger has a first holder now
+    scene.generate("key-3")
+    assert (scene.asks(dora), scene.asks(dora, key_id="key-3")) == ("ok", "ok")
+    scene.joins(dora)  # no one signs a request, so operators can make this one too
+    if last == "stranger":
+        scene.joins(stranger)
+    keys, expected = (dora, "ok") if last == "owner" else (stranger, Reason.POLICY)
+    assert (scene.asks(keys), scene.asks(keys, key_id="key-3")) == (expected, expected)
 
 
 def test_an_honest_continuation_changes_no_ones_keys(scene):
