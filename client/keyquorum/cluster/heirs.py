@@ -44,12 +44,17 @@ async def is_own(session: Session, identity: PublicIdentity) -> bool:
     return True
 
 
-async def require_own(session: Session, header: DataSetHeader) -> None:
-    """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) unless the caller has sealed or inherited this data set."""
+async def require_own(session: Session, header: DataSetHeader, *, of_job: bool = False) -> None:
+    """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) unless the caller has sealed or inherited this data set.
+
+    A header ``of_job`` is from a verified manifest, whose signer answers for it."""
     about, own = header.description, (await session.unlocked("owner")).owner_identity
     if not await is_own(session, about.owner_identity):
         about.require_owner(own)
+    if of_job:
+        return
     # The coordinator could sign a header with another key in it, and have that rewrapped in place of the real one.
+    # Custodians open any signer's header with the layout "job", so that layout must not be an exception here.
     if not await is_own(session, header.signer) and not await _is_of_member(session, header):
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
@@ -60,10 +65,8 @@ async def require_own(session: Session, header: DataSetHeader) -> None:
 
 
 async def _is_of_member(session: Session, header: DataSetHeader) -> bool:
-    """Whether a member of the owner's team has signed the header. The signed manifest has that of a packed job."""
+    """Whether a member of the owner's team has signed the header."""
     changes, mark = session.changes("owner"), sealer(header.description.owner_identity, header.signer.fingerprint)
-    if header.description.layout == "job":
-        return True
     return changes is not None and bool((await changes.read([mark])).statements.newest(mark).digest)
 
 

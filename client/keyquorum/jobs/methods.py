@@ -500,7 +500,7 @@ class JobMethods:
             return kept, True
         binding = outcome.binding
         if header := outcome.manifest.options.sealed_key:
-            key = binding.key_from(await open_header(self._session, DataSetHeader.open(header), report))
+            key = binding.key_from(await open_header(self._session, DataSetHeader.open(header), report, of_job=True))
             await asyncio.to_thread(self._cache.store, binding, key, owner.recipient)
             return key, False
         made_for = await self._session.made_for(connection, binding.key_id, binding.epoch)

@@ -46,19 +46,20 @@ from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
-from keyquorum_core.changes.delegations import only_the_teams_key
+from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
 from keyquorum_core.datasets import deletion
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.attachments import SHARED_KIND
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.job_name import SEALED_SIZE
-from keyquorum_core.job.manifest import peek_manifest
+from keyquorum_core.job.manifest import Manifest, peek_manifest
 from keyquorum_core.job.statements import ResultStatement
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.answers import next_step
+from keyquorum_core.release.key_request import KeyRequest, peek_request
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import Peer
 
@@ -172,6 +173,8 @@ class JobRequests:
     async def _admit(self, peer: Peer, envelope: bytes, how: _Admission[Admitted]) -> Admitted:
         now = int(self._clock())
         decide = self.policy.check_submission
+        if peer.delegation is not None:
+            _require_no_posing(peer.delegation, peer, (await asyncio.to_thread(peek_request, envelope)).document, now)
         try:
             return await self.jobs.database.call(how, envelope, peer.name, now, self._epochs, decide)
         except RefusedError as error:
@@ -203,10 +206,13 @@ class JobRequests:
     async def delete(self, peer: Peer, job_id: str, order: bytes) -> bool:
         """As :meth:`Retention.delete`. Also raises the errors of :meth:`Withdrawals.check_deletion`."""
         try:
-            owner = facts_of(await self.owned(peer, job_id)).manifest.owner_identity
+            manifest = facts_of(await self.owned(peer, job_id)).manifest
         except StateError:  # the job may be deleted already
             return False
-        await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer, owner)
+        if peer.delegation is not None:  # a member could delete results that it may not even read
+            peer.delegation.require_key(manifest.key_id)
+            peer.delegation.require_classification(manifest.classification)
+        await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer, manifest.owner_identity)
         return await self.retention.delete(peer.name, job_id)
 
     def waits_for(self, jobs: Sequence[StoredJob]) -> dict[str, str]:
@@ -498,3 +504,16 @@ class JobRequests:
                 "the coordinator is stopping",
                 next_step="Ask again when it has restarted. Stored data is kept",
             )
+
+
+def _require_no_posing(delegation: Delegation, peer: Peer, claimed: Manifest | KeyRequest, now: int) -> None:
+    """A delegate sends only what it or its team has signed. Admission verifies the signature afterwards."""
+    # With an identity of its own, it could put jobs and leaves under its team's name.
+    if claimed.owner_identity != peer.team:
+        raise only_the_teams_key(peer.name)
+    if claimed.delegate is None:
+        return
+    # The team's list would show the job as that of a workload, whose token only custodians check.
+    if claimed.delegate.name != delegation.name:
+        raise only_the_teams_key(peer.name)
+    delegation.require_delegate(claimed.delegate, now)

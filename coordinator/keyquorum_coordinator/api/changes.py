@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs import ended
 from keyquorum_coordinator.ledger.approval_requests import approval_requests
 from keyquorum_coordinator.ledger.changes import Changes
@@ -17,12 +18,13 @@ from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import cancellations, transfers
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
-from keyquorum_core.changes.delegations import STORE, Delegations, only_the_teams_key
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owners import DataSetValue, Notice, Withdrawal, open_owners
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import changes_pb2 as pb
@@ -96,6 +98,7 @@ class ChangesService(rpc.ChangesServicer):
         if peer.delegation is not None and isinstance(value, DataSetValue):  # the change would be void
             peer.delegation.require_action(STORE)
             peer.delegation.require_name(value.name)
+            await self._require_covered(peer.delegation, value)
         await self._check_signer(value.identity, value.signer)
         if isinstance(value, Withdrawal):  # it needs no predecessor, so it is valid
             await self._database.write(partial(ended.withdraw, value, change.issued_at))
@@ -114,6 +117,17 @@ class ChangesService(rpc.ChangesServicer):
                 before = None if row is None else DataSetValue.of(row.content)
                 await self._database.write(partial(ended.replace_grants, before, value, int(self._clock())))
         return answer
+
+    async def _require_covered(self, delegation: Delegation, value: DataSetValue) -> None:
+        """The ledger knows neither key nor classification of the data set that has this name."""
+        try:
+            stored = await self._database.read(partial(catalogue.find, value.owner, value.name))
+        except StateError:
+            return
+        header = await asyncio.to_thread(DataSetHeader.open, stored.header)
+        # A member could take the name from data beyond its limits, and so end all its grants for good.
+        delegation.require_key(header.key_id)
+        delegation.require_classification(header.description.classification)
 
     async def _enter_transfer(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
         change, found = await asyncio.to_thread(transfers.open_transfer, request.content, self._fanout.roster)
@@ -177,6 +191,9 @@ def _open_operators(content: bytes, roster: Roster) -> Bulletin:
 
 def _may_read(peer: Peer, row: ChangeRow) -> bool:
     """A grantee can name another owner's topic, but must not learn who else has a grant."""
+    # A delegate could read the manifest in the newest request of its team or of a colleague.
+    if peer.delegation is not None and row.kind == ApprovalRequest.KIND:
+        return (row.owner, ApprovalRequest.of(row.content).delegate) == (peer.name, peer.actor)
     if row.owner and row.kind not in _PUBLIC:
         return (peer.role, peer.name) == ("owner", row.owner)
     return peer.role == "operator" or row.kind in _PUBLIC

@@ -269,7 +269,11 @@ class Notice(OwnerValue):
             in_ledger(state, self.owner, self.identity, self.delegate.name).require_key(self.notice.key_id)
         elif self.delegate is not None:
             # Any other notice can let an epoch go, and the team's data with it.
-            _storing(self, self.delegate, state).require_key(self.notice.key_id)
+            found = _storing(self, self.delegate, state)
+            found.require_key(self.notice.key_id)
+            # A member who was given some data could release the epoch for all files, or withdraw the team's date.
+            if not self.notice.files and (found.names or found.classifications):
+                raise RefusedError(Reason.DELEGATION, "a member with only some of the data must name the files")
         before = state.newest(self.topic)
         # The owner would rely on an epoch that custodians are about to erase.
         if before is not None and before.means == ERASED:

@@ -22,7 +22,7 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
+from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.offline.policy.controls import read_controls
@@ -373,6 +373,17 @@ def test_only_a_member_who_may_store_changes_names_and_releases_epochs(team):
     assert not team.takes(team.alice.identity, Delegations(**team.who))
     assert notice(DEREGISTER)
     assert team.takes(team.alice.identity, named)
+
+
+@pytest.mark.parametrize("change", [DEREGISTER, POSTPONE])
+@pytest.mark.parametrize("limit", [{}, {"names": ("open",)}, {"classifications": ("public",)}])
+def test_a_member_with_only_some_data_cannot_release_the_epoch_of_all(team, change, limit):
+    team.delegate(team.person("store", **limit))
+    told = DataNotice("demo", "key-1", 1, "hospital", NOW * 1000 + len(str(limit)), change)
+    value = Notice(**team.who, notice=told, delegate=team.alice.delegate)
+    content = value.signed(team.alice.identity, team.committee.roster, NOW)
+    enter(team.committee, content)
+    assert (team.node.changes.index_of(name_of(content).digest) is None) == bool(limit)
 
 
 # -- workloads ---------------------------------------------------------------------------------------------------------

@@ -1,10 +1,12 @@
 """Members and workloads act for an owner on a real cluster. alice is the team, and the hospital its member."""
 
+import io
 import json
 import os
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 import grpc
@@ -12,8 +14,17 @@ import pytest
 
 import keyquorum
 from keyquorum import Reason
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.sealed.opening import fetch_sealing_key
+from keyquorum.data.sealed.sealing import Sealer
 from keyquorum_core.changes.approvals import ApprovalRequest
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.job.manifest import sign_manifest
+from keyquorum_core.job.options import JobOptions
 from keyquorum_core.workloads import COORDINATOR, audience, custodian_audience
+from keyquorum_protos.v1.coordinator_pb2 import SubmitRequest
 from keyquorum_protos.v1.workloads_pb2 import SvidRequest, SvidResponse
 from tests.support import forked
 from tests.support.ceremonies import refused
@@ -120,6 +131,64 @@ def test_a_member_moves_and_removes_only_the_data_that_it_was_given(team, tmp_pa
         assert member.data_rewrap("open").epoch == alice.data_set("open").epoch == 2
         member.data_remove("open")
     assert {"open", "closed"} & {each.name for each in alice.data_sets()} == {"closed"}
+
+
+@pytest.mark.parametrize("limit", ["classifications", "keys"])
+def test_a_member_ends_no_name_and_no_grant_of_data_beyond_its_limits(team, tmp_path, limit):
+    alice, name = team.client, f"beyond-{limit}"
+    alice.encrypt(KEY, plain(tmp_path, "a"), tmp_path / "a.kqs", name=name, **RESEARCH)
+    digest = alice.data_push(tmp_path / "a.kqs").digest
+    alice.team_add("hospital", until="1h", actions="store", **{limit: "public"})
+    with team.member() as member:
+        refused(Reason.DELEGATION, lambda: member.data_remove(name, force=True))
+    assert alice.data_set(name).digest == digest
+
+
+def test_a_member_deletes_no_job_beyond_its_limits(team, job):
+    alice = team.client
+    submitted = alice.submit(job, key=KEY, regions=[team.running.region])
+    assert "4711" in echo(alice, submitted)
+    for limit in ("classifications", "keys"):
+        alice.team_add("hospital", until="1h", **{limit: "other"})
+        with team.member() as member:
+            refused(Reason.DELEGATION, member.delete, submitted.id)
+    alice.team_add("hospital", until="1h", keys=KEY)
+    with team.member() as member:
+        member.delete(submitted.id)
+    refused(Reason.NOT_FOUND, alice.job, submitted.id)
+
+
+@pytest.mark.parametrize("posing", ["as the team", "as a workload", "as itself with other keys"])
+def test_a_member_submits_no_job_in_the_name_of_another(team, job, posing):
+    alice, made_up = team.client, Identity.generate()
+    alice.team_add("ci", **REPOSITORY)
+    alice.team_add("hospital", until="1h", actions="submit")
+    real = alice.job(alice.submit(job, key=KEY, regions=[team.running.region]).id).manifest
+    changes = {
+        "as the team": {"owner_identity": made_up.public},
+        "as a workload": {"options": JobOptions(delegate=Delegate("ci", made_up.public, "github"))},
+        "as itself with other keys": {"options": JobOptions(delegate=Delegate("hospital", made_up.public))},
+    }[posing]
+    request = SubmitRequest(manifest=sign_manifest(replace(real, **changes), made_up))
+    with team.member() as member:
+
+        async def submit():
+            connection = member._async._session.connection("owner")
+            await connection.unary(connection.jobs.Submit, request)
+
+        refused(Reason.DELEGATION, member._run, submit())
+
+
+@pytest.mark.parametrize("layout", ["file", "job"])
+def test_a_file_that_a_stranger_has_sealed_does_not_pass_as_the_owners(team, tmp_path, layout):
+    alice, forged = team.client, tmp_path / "forged.kqs"
+    alice.encrypt(KEY, plain(tmp_path, "a"), tmp_path / "a.kqs", name="real", **RESEARCH)
+    real = read_sealed(tmp_path / "a.kqs")
+    to = alice._run(fetch_sealing_key(alice._async._session, KEY, real.epoch))
+    about = replace(real.description, layout=layout)
+    Sealer(about, to, Identity.generate(), lambda _: None).seal(io.BytesIO(b"false"), forged)
+    assert "a stranger" in refused(Reason.UNKNOWN_OWNER, alice.decrypt, forged, tmp_path / "b").message
+    assert "a stranger" in refused(Reason.UNKNOWN_OWNER, alice.data_push, forged).message
 
 
 def test_a_removed_delegate_keeps_its_keys_only_until_its_reuse_ends(team):
@@ -387,7 +456,7 @@ def test_a_member_asks_for_a_period_and_sees_and_makes_only_its_own_requests(tea
     with team.member() as member:
         refused(Reason.APPROVAL, secrets_of(member).encrypt, b"password")
         own = member.approval_ask("bob", "audit", key=KEY, **RESEARCH).digest
-        bob.approve(own)
+        shown = bob.approve(own).changes
         secret = secrets_of(member).encrypt(b"password")
         refused(Reason.APPROVAL, secrets_of(team.client).decrypt, secret)
         seen = {each.digest for each in member.approvals()}
@@ -396,6 +465,14 @@ def test_a_member_asks_for_a_period_and_sees_and_makes_only_its_own_requests(tea
         assert {own, *others} <= {each.digest for each in team.client.approvals()}
         session = member._async._session
         signer = member._run(session.unlocked("owner")).identity
+        assert any(signer.public.fingerprint[:16] in line for line in shown)
+        identities = team.client._run(team.client._async._session.unlocked("owner")).identity, signer
+
+        async def read():
+            topics = [Topic(ApprovalRequest.KIND, "", each.public) for each in identities]
+            return set((await session.changes("owner").read(topics, contents=True)).attachments)
+
+        assert member._run(read()) == {own}
         posing = ApprovalRequest(
             owner="alice", identity=signer.public, to=("bob",), reason="x", not_after=2**32, key_id=KEY, **RESEARCH
         ).signed(signer, team.roster, int(time.time()))

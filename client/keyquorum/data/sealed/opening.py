@@ -62,15 +62,16 @@ async def open_header(
     *,
     new_data: bool = False,
     granted: bool = False,
+    of_job: bool = False,
 ) -> bytes:
     """The key of the body, from a quorum. SECRET. Raises ``UNKNOWN_OWNER`` for another owner's data, unless it may
-    be ``granted``. With ``new_data``, custodians refuse a retired epoch."""
+    be ``granted``. With ``new_data``, custodians refuse a retired epoch. ``of_job``: see :func:`require_own`."""
     owner, about = await session.unlocked("owner"), header.description
     grant = b""
     if granted and about.owner != owner.name:
         grant = await grant_to_decrypt(session, header)
     else:
-        await require_own(session, header)
+        await require_own(session, header, of_job=of_job)
     connection = session.connection("owner")
     record = await session.certified(connection, header.key_id, header.epoch)
     recipient = await asyncio.to_thread(RecipientKey.generate, record.suite)

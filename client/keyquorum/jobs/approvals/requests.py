@@ -87,7 +87,7 @@ def open_request(content: bytes, cluster_id: str) -> Opened:
     if not request.document:
         line = f"+ EVERY release of key {request.key_id}, classification {request.classification}, to this asker"
         scope = request.asker.for_period(request.key_id, request.classification)
-        return Opened(change.digest, request, scope, (f"{line} and its jobs", _DERIVED))
+        return Opened(change.digest, request, scope, (f"{line} and its jobs", _DERIVED, *_delegate_lines(request)))
     document = parse_request(request.document)
     where = f"key {document.key_id}, classification {document.classification}"
     lines = _key_lines(document, where) if isinstance(document, KeyRequest) else _job_lines(document, where)
@@ -124,6 +124,14 @@ def _job_lines(job: manifests.Manifest, where: str) -> tuple[str, ...]:
     readers = "the asker" if job.delegate is None else f"the asker, {job.owner}, and its delegates who may read results"
     lines.append(f"  Its result can contain all its data, and is for {readers}.")
     return tuple(lines)
+
+
+def _delegate_lines(request: ApprovalRequest) -> tuple[str, ...]:
+    """A request for a period does not show whether a person asks, or a workload that has a person's name."""
+    if not request.delegate:
+        return ()
+    fingerprint = request.identity.fingerprint[:16]
+    return (f"  A team can give a workload any name. Check that the asker has the identity {fingerprint}.",)
 
 
 def _workload_lines(delegate: Delegate | None) -> tuple[str, ...]:
