@@ -121,7 +121,7 @@ def test_only_what_a_quorum_names_is_fetched(scene, monkeypatch):
     named = {liar: "ef" * 32} | dict.fromkeys(honest, digest)
     valid = {name: SimpleNamespace(topics=[TopicState(tag, each)]) for name, each in named.items()}
     monkeypatch.setattr(scene.changes, "verified", lambda *_: SimpleNamespace(valid=valid))
-    monkeypatch.setattr(api, "peer_of", lambda _: SimpleNamespace(role="owner", name="hospital"))
+    monkeypatch.setattr(api, "peer_of", lambda _: SimpleNamespace(role="owner", name="hospital", delegation=None))
     service = api.ChangesService(scene.changes, scene.fanout, scene.database, scene.clock, AsyncMock())
     request = pb.StateRequest(question=question_message(Question("ab" * 16, (tag,))), contents=True)
     assert (dict(asyncio.run(service.State(request, None)).contents), scene.fetched) == ({digest: real}, [])

@@ -44,10 +44,11 @@ def allow(config, caller, *keys, actions=ACTIONS, until=None, **settings):
 class Gateway:
     """The process of ``keyquorum gateway serve``. By default it listens at a free port of loopback."""
 
-    def __init__(self, running, config, *options, name="gateway", spawn=forked.Popen):
+    def __init__(self, running, config, *options, name="gateway", spawn=forked.Popen, profile=None):
         layout = running.layout
         command = [*program("keyquorum"), "gateway", "serve", f"--config={config}", "--listen=127.0.0.1:0"]
-        command += [f"--profile={layout.profile}", f"--passphrase-file={layout.owner_passphrase}"]
+        own = [f"--profile={layout.profile}", f"--passphrase-file={layout.owner_passphrase}"]
+        command += [f"--profile={profile}"] if profile else own
         command += ["--metrics-listen=127.0.0.1:0", *options]
         self.process = Process(name, command, config.parent / f"{name}.log", dict(os.environ), spawn=spawn)
 
