@@ -15,8 +15,9 @@ from keyquorum_coordinator.board.store import Board
 from keyquorum_coordinator.config import load_config, load_trust
 from keyquorum_coordinator.jobs.policy import install_document
 from keyquorum_coordinator.server import CoordinatorServer, serve
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import CEREMONY, COORDINATORS_POLICY, Document
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_runtime.joining.install import content_of, install_roster, replaces
 from keyquorum_runtime.joining.memory import JoiningStore
@@ -109,6 +110,13 @@ class _Delivery:
             await server.changes.enter(document.envelope)
         if document.slot in _POLICIES:
             if replaces(document, self._config.path(self._config.bulletins)):
+                # One operator could complete an old proposal, and so undo the changes that came after it.
+                if self._is_out_of_line(document) and not await server.changes.settle(document.envelope):
+                    raise RefusedError(
+                        Reason.ROLLBACK,
+                        f"{document.title} is void in the ledger, so the installed version stays in force",
+                        next_step="The operators make it again from the version in force.",
+                    )
                 await asyncio.to_thread(install_document, self._config, document.envelope)
             return
         if document.kind in ("revocations", CEREMONY) and server.confirmation.problem is not None:
@@ -119,6 +127,14 @@ class _Delivery:
             async with aclosing(server.ceremonies.run(document.envelope)) as steps:
                 await anext(steps)  # it is stored now, and continues without a follower
             self._board.memory.note(**{f"ordered {document.digest}": b"yes"})
+
+    def _is_out_of_line(self, document: Document) -> bool:
+        """Whether a change is installed, and this is another one that does not name it as its predecessor."""
+        there = content_of(self._config.path(self._config.bulletins) / f"{document.kind}.json")
+        if not there or not document.cluster_id:
+            return False
+        installed = peek_bulletin(there)
+        return bool(installed.cluster_id) and installed.digest not in (document.digest, document.replaces)
 
     def _on_disk(self) -> int:
         """The version of the installed roster, or 0 if it cannot be read."""

@@ -1,0 +1,92 @@
+"""Changes that have enough signatures, but are void in the ledger, or have another place in a continued log."""
+
+import asyncio
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from keyquorum_coordinator.board.hosting import _Delivery
+from keyquorum_coordinator.jobs.policy import install_document
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.joining.documents import COORDINATORS_POLICY, MEMBERS, Document
+from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
+from tests.adversarial.ledger import test_hidden_changes as hidden
+from tests.adversarial.ledger.test_hidden_changes import agree, key_of, owners_at
+from tests.adversarial.promises import test_status_agrees as status
+from tests.support.scenes.outlook import DAY
+from tests.support.scenes.transitions import approve, continue_log, vouch
+
+founded, scene, world = hidden.founded, hidden.scene, status.world
+
+
+def successor(scene, last, version):
+    """quinn signed this while ``last`` was in force. per can complete it at any time."""
+    made = replace(last.content, version=version, replaces=last.digest, expires_at=last.expires_at + 1)
+    return Document.peek(sign_bulletin(made, [key_of(scene, "per"), key_of(scene, "quinn")]))
+
+
+def deliver(scene, document, *, decided=True):
+    """Gives a policy to an honest coordinator. Returns the version that it uses afterwards."""
+
+    async def enter(envelope):
+        scene.enter(envelope)
+
+    async def settle(envelope):
+        if not decided:
+            raise UnavailableError(Reason.LEDGER_UNWITNESSED, "not yet")
+        with scene.custodian("ch-1") as node:
+            return node.changes.index_of(peek_bulletin(envelope).digest) is not None
+
+    server, config = SimpleNamespace(changes=SimpleNamespace(enter=enter, settle=settle)), scene.board.config
+    with suppress(KeyquorumError):
+        asyncio.run(_Delivery(scene.board)._deliver(document, server))
+    return peek_bulletin((config.path(config.bulletins) / "policy.json").read_bytes()).version
+
+
+def test_a_void_policy_does_not_replace_the_coordinators(scene):
+    first = scene.board.register.accepted[COORDINATORS_POLICY]
+    _Delivery(scene.board)._install_roster()
+    install_document(scene.board.config, first.envelope)
+    second, void = successor(scene, first, 2), successor(scene, first, 3)
+    assert deliver(scene, second) == 2
+    assert [deliver(scene, void, decided=each) for each in (False, True)] == [2, 2]
+    missed = successor(scene, second, 4)
+    scene.enter(missed.envelope)
+    assert [deliver(scene, successor(scene, missed, 5), decided=each) for each in (False, True)] == [2, 5]
+
+
+def test_a_void_list_of_members_acts_at_the_board_but_gives_no_keys(scene):
+    """A limit in docs/threat-model.md."""
+    void = successor(scene, scene.board.register.accepted[MEMBERS], 3)
+    agree(scene, owners=["alice", "bob"], classifications=["research", "medical"])
+    scene.deliver("ch-1")
+    scene.board.post(void.envelope)
+    scene.deliver("ch-1")
+    assert {"owner bob", "owner mallory"} & scene.board.register.members().keys() == {"owner mallory"}
+    assert owners_at(scene) == ["alice", "bob"]
+
+
+@pytest.mark.parametrize("same_name", [False, True])
+def test_a_new_log_cannot_move_a_late_service_before_the_rotation(world, monkeypatch, same_name):
+    old, retired, then = world.committee.ledger, world.to, int(world.clock())
+    early = world.add_service()
+    world.rotate()
+    certificate, world.epoch, world.to = max(old.contents), 1, retired
+    world.wait(world.clock.now + DAY // 4)
+    monkeypatch.setattr(old, "enter", partial(old.enter, at=then))  # the coordinator holds the ledger's time still
+    if same_name:
+        world.things.clear()
+    late = world.add_service()
+    assert not world.attempt(late)
+    order = [*(each for each in old.contents if each != certificate), certificate]
+    continue_log(world.committee, old.checkpoint().checkpoint, order)
+    vouch(world.committee)
+    for node in world.nodes.values():
+        approve(node, "continuation")
+    assert not vouch(world.committee)
+    world.wait(world.clock.now)
+    early.first = late.first = 0
+    assert [len(world.attempt(each)) for each in (early, late)] == [0 if same_name else 3, 0]
