@@ -8,11 +8,11 @@ from keyquorum_core.changes.delegations import sealer
 from keyquorum_core.changes.transfers import Step, Transfer, retired, transfer_topic, transferred
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.deletion import Deletion
-from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 
-__all__ = ["earlier_identities", "is_own", "order_deletion", "require_own", "steps_from", "steps_of"]
+__all__ = ["earlier_identities", "is_own", "order_deletion", "require_own", "require_sealer", "steps_from", "steps_of"]
 
 
 async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
@@ -55,7 +55,7 @@ async def require_own(session: Session, header: DataSetHeader, *, of_job: bool =
         return
     # The coordinator could sign a header with another key in it, and have that rewrapped in place of the real one.
     # Custodians open any signer's header with the layout "job", so that layout must not be an exception here.
-    if not await is_own(session, header.signer) and not await _is_of_member(session, header):
+    if not await _may_seal(session, about, header.signer):
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
             f"a stranger has signed this header of data set {about.name}",
@@ -64,9 +64,22 @@ async def require_own(session: Session, header: DataSetHeader, *, of_job: bool =
         )
 
 
-async def _is_of_member(session: Session, header: DataSetHeader) -> bool:
-    """Whether a member of the owner's team has signed the header."""
-    changes, mark = session.changes("owner"), sealer(header.description.owner_identity, header.signer.fingerprint)
+async def require_sealer(session: Session, about: Description) -> None:
+    """Raises :class:`RefusedError` (``DELEGATION``) if no one would open the caller's header for this data set."""
+    if not await _may_seal(session, about, (await session.unlocked("owner")).identity.public):
+        raise RefusedError(
+            Reason.DELEGATION,
+            f"you may not sign a header for data set {about.name}",
+            expected="the action store, from the identity that has sealed it",
+            next_step=f"Ask {about.owner} to rewrap it with its own key.",
+        )
+
+
+async def _may_seal(session: Session, about: Description, signer: PublicIdentity) -> bool:
+    """Whether the signer is the owner, or is or was a member who may store its data."""
+    if await is_own(session, signer):
+        return True
+    changes, mark = session.changes("owner"), sealer(about.owner_identity, signer.fingerprint)
     return changes is not None and bool((await changes.read([mark])).statements.newest(mark).digest)
 
 

@@ -41,6 +41,11 @@ _KEEP: Final = (
     " ON CONFLICT DO UPDATE SET number = excluded.number, value = 1"
     " WHERE data_notices.value = 0 OR excluded.number > data_notices.number"
 )
+_KEEP_UNTIL: Final = (
+    "INSERT INTO data_notices VALUES (?, ?, ?, 'until', ?, ?)"
+    " ON CONFLICT DO UPDATE SET number = max(excluded.number, data_notices.number), value = excluded.value"
+    " WHERE excluded.value > data_notices.value OR excluded.number > data_notices.number"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +174,10 @@ class DataNotices:
 
     def _store(self, notice: DataNotice) -> None:
         where = notice.key_id, notice.owner, notice.epoch
-        if notice.change == POSTPONE:
+        if notice.change == POSTPONE and self._ledger_decides:
+            # As for a registration: an earlier withdrawal with a later date must not undo a confirmed postponement.
+            self._keystore.change(_KEEP_UNTIL, *where, notice.number, notice.until)
+        elif notice.change == POSTPONE:
             self._set(notice, ["until"], notice.until)
         elif notice.change == REGISTER and self._ledger_decides:
             # Its signer was told that the epoch is kept. An earlier release with a later date must not undo that.

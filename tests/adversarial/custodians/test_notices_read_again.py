@@ -10,7 +10,7 @@ from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
+from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice, slots_file
 from keyquorum_custodian.trust.data_notices import dependents
 from tests.support.ceremonies import Destroy, Make, refused
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
@@ -28,11 +28,11 @@ def committee(tmp_path):
         yield made
 
 
-def tell(committee, change, files, ahead=0):
+def tell(committee, change, files, ahead=0, until=0):
     """The coordinator writes the notice's own date into the leaf."""
     committee.clock.now += 1
     at, owner = committee.clock.now + ahead, committee.owner.identity
-    said = DataNotice("demo", "key-1", 1, "alice", at * 1000, change, files)
+    said = DataNotice("demo", "key-1", 1, "alice", at * 1000, change, files, until)
     value = Notice(owner="alice", identity=owner.public, notice=said)
     committee.ledger.enter(owners_change(committee, owner, value, replaces=""), at=at if files == SLOTS else None)
     show(committee)
@@ -89,6 +89,35 @@ def test_a_registration_counts_after_a_release_from_a_faster_clock_and_can_be_re
     assert not keeping(committee)
     continue_ledger(committee)
     assert not keeping(committee)
+
+
+def kept_until(committee):
+    found = (dependents(node.keystore, "key-1", 1) for node in committee.nodes.values())
+    return {each[0].keep_until if each else 0 for each in found}
+
+
+def test_a_withdrawal_from_the_future_does_not_undo_a_later_postponement_in_a_continued_ledger(committee):
+    until = committee.clock.now + 100 * DAY
+    tell(committee, POSTPONE, (), ahead=999 * DAY)
+    committee.clock.now += 600
+    tell(committee, POSTPONE, (), until=until)
+    assert kept_until(committee) == {until}
+    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+    committee.clock.now += 31 * DAY
+    continue_ledger(committee)
+    for name in committee.ids:
+        refused(Reason.STATE, Destroy(committee, "key-1", 1, ordered_by=OrderedBy.POLICY).propose_one, name)
+    committee.clock.now += 600
+    tell(committee, POSTPONE, ())
+    assert kept_until(committee) == {0}
+
+
+def test_notices_that_the_coordinator_has_kept_do_not_end_a_later_postponement(committee):
+    until = committee.clock.now + 100 * DAY
+    tell(committee, POSTPONE, (), until=until)
+    tell(committee, POSTPONE, (), ahead=-120, until=until + DAY)
+    tell(committee, POSTPONE, (), ahead=-60)
+    assert min(kept_until(committee)) >= until
 
 
 async def test_a_cipher_whose_clock_is_ahead_is_told_so(committee):

@@ -133,6 +133,23 @@ def test_a_member_moves_and_removes_only_the_data_that_it_was_given(team, tmp_pa
     assert {"open", "closed"} & {each.name for each in alice.data_sets()} == {"closed"}
 
 
+def test_a_delegate_that_may_only_read_does_not_spoil_a_file_by_rewrapping_it(team, ci, tmp_path):
+    alice, file = team.client, tmp_path / "a.kqs"
+    alice.key_create("read-only")
+    alice.encrypt("read-only", plain(tmp_path, "a"), file, name="shared", **RESEARCH)
+    alice.key_rotate("read-only")
+    before = file.read_bytes()
+    alice.team_add("ci", actions="decrypt", **REPOSITORY)
+    with keyquorum.connect(ci) as workload:
+        refused(Reason.DELEGATION, workload.rewrap, file)
+    assert file.read_bytes() == before
+    alice.team_add("hospital", until="1h", actions=["store", "decrypt"])
+    with team.member() as member:
+        assert member.rewrap(file).epoch == 2
+    alice.decrypt(file, tmp_path / "b")
+    assert (tmp_path / "b").read_text() == "Ada,30"
+
+
 @pytest.mark.parametrize("limit", ["classifications", "keys"])
 def test_a_member_ends_no_name_and_no_grant_of_data_beyond_its_limits(team, tmp_path, limit):
     alice, name = team.client, f"beyond-{limit}"

@@ -9,7 +9,7 @@ import asyncio
 import logging
 
 from keyquorum.cluster.asking import gather
-from keyquorum.cluster.heirs import require_own
+from keyquorum.cluster.heirs import require_own, require_sealer
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request, warn_if_recoverable
@@ -115,6 +115,8 @@ async def rewrap_header(
             expected=f"an epoch after {header.epoch}",
             actual=epoch,
         )
+    # The new header replaces the only one. With a signer who may only read, no one would open the data again.
+    await require_sealer(session, header.description)
     await warn_if_recoverable(session, header.key_id, header.epoch, epoch)
     to = await fetch_sealing_key(session, header.key_id, epoch)
     if not to.confirmed:

@@ -77,11 +77,20 @@ class PackedJob:
         """Read and verify a packed job that ``owner`` signed. None accepts the owner that the manifest names;
         custodians then check it.
 
-        Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``WRONG_JOB``, ``DIGEST``.
+        Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``WRONG_JOB``, ``DIGEST``,
+        ``DELEGATION``.
         """
         bundle, *documents = read_sections(file, JOB_MAGIC, 4, "job pack")
         envelope, opened, own_key = (each.read() for each in documents)
         claimed = peek_request(envelope)
+        # Anyone can call itself the owner's delegate, and only custodians could tell that it is none.
+        if claimed.document.delegate is not None:
+            raise RefusedError(
+                Reason.DELEGATION,
+                f"{claimed.document.owner} has not signed this packed job: its signer calls itself a delegate",
+                actual=claimed.document.signer.fingerprint[:16],
+                next_step="Ask the owner to pack the job with its own key.",
+            )
         signer = owner or claimed.document.owner_identity
         manifest, binding, opening = open_job(envelope, opened, signer, claimed.binding().job_id)
         bundle.sha256 = bytes.fromhex(opening.bundle_sha256)
