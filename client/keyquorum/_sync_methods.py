@@ -743,7 +743,7 @@ class SyncMethods(ABC):
         return self._run(self._async.transfer_send(order))
 
     def transfer_cancel(self) -> TransferRecord:
-        """Cancel the transfer of your name that waits, whoever has signed it.
+        """Cancel the transfer of your name that waits, also if someone else has signed it.
 
         Raises ``NO_QUORUM`` unless the cancellation is decided, and ``UNKNOWN_OWNER`` if it is too late.
         """

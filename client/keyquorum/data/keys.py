@@ -160,7 +160,7 @@ class DataKey:
             if front.startswith(MAGIC):
                 with rewound(opened, front) as (file, sealed):
                     key = self._asking(sealed).run(lambda client: open_header(client, sealed, progress))
-                    decrypt_sealed(key, file, sink, progress)
+                    decrypt_sealed(key, file, sink, progress, digest=sealed.digest)
                 return DataFile.of(sealed, self.rewrap_before)
             total, preamble = max(0, remaining(opened)), Preamble.parse(front)
             file_key, _ = self._unwrap(preamble)

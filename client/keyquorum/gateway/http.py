@@ -26,7 +26,7 @@ __all__ = ["MAX_BODY", "Application", "Connection", "Head", "HttpServer", "Respo
 
 MAX_BODY: Final = 1 << 20
 MAX_HEAD: Final = 16 << 10
-MAX_CONNECTIONS: Final = 512
+MAX_CONNECTIONS: Final = 256
 BUDGET: Final = 6 << 20
 """Bytes of all requests and answers that are held at one time."""
 _SMALL: Final = 4 << 10

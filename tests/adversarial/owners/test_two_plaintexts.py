@@ -14,7 +14,7 @@ from keyquorum_core.datasets.body import BLOCK_BYTES, BODY_BINDING, MAGIC, body_
 from keyquorum_core.datasets.header import Description, make_header
 from keyquorum_core.datasets.listing import Entry, encode_listing
 from keyquorum_core.datasets.sealing_key import SealingKey
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import HEADER_BYTES, Segments, decrypt_stream, encrypt_stream
 from keyquorum_runtime.disk.data_sets import decrypt_body
 from tests.support.ceremonies import refused
@@ -87,5 +87,7 @@ def test_a_reviewer_does_not_get_another_body_under_the_same_key_and_header(tmp_
     used, shown = honest(USED, b"minimum=01;"), honest(USED, b"minimum=10;")
     refused(Reason.ARTIFACT, decrypt_sealed, USED, sealed(USED, used, shown), out := io.BytesIO(), silent)
     assert not out.getvalue()
+    with pytest.raises(RefusedError, match="has changed since its header was checked"):
+        decrypt_sealed(USED, sealed(USED, used, used), tmp_path / "out", silent, digest="00" * 32)
     decrypt_sealed(USED, sealed(USED, used, used), tmp_path / "out", silent)
     assert (tmp_path / "out").read_bytes() == b"minimum=01;"

@@ -276,7 +276,7 @@ class Inbox:
                     )
         elif isinstance(document.content, Bulletin):
             last = view.base(document.slot)
-            # The ledger would take it, but custodians would hold it back for ever.
+            # The ledger would take it, but custodians would never use it.
             if last and document.replaces == last.digest and document.version <= last.version:
                 raise RefusedError(
                     Reason.ROLLBACK,

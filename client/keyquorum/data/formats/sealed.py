@@ -59,7 +59,7 @@ async def decrypt(
     header = _header_of(found)
     epoch = await kept_epoch(session, found.key_id, found.epoch)
     body_key = await open_header(session, header, progress, granted=True)
-    await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report), progress)
+    await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report, digest=header.digest), progress)
     return DataFile.of(header, rewrap_before(epoch))
 
 

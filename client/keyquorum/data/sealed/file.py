@@ -127,10 +127,17 @@ class _Body(RawIOBase):
         return count
 
 
-def decrypt_sealed(key: bytes, source: DataSource, sink: DataSink, progress: ProgressCallback) -> None:
-    """Decrypt a sealed file. A new file or folder appears only when it is complete."""
+def decrypt_sealed(
+    key: bytes, source: DataSource, sink: DataSink, progress: ProgressCallback, *, digest: str | None = None
+) -> None:
+    """Decrypt a sealed file. A new file or folder appears only when it is complete.
+
+    ``digest`` names the data set whose header the caller has checked."""
     with reading(source) as opened:
         about = read_sealed(opened).description
+        # Someone who knows the key could exchange the file while the custodians answer.
+        if digest is not None and about.digest != digest:
+            raise RefusedError(Reason.DIGEST, "the file has changed since its header was checked", expected=digest)
         body, total = _Body(opened, about), plaintext_size(about.body_size)
 
         def report(done: int) -> None:
