@@ -8,6 +8,7 @@ import pytest
 from keyquorum.jobs.approvals.requests import open_request
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, Asker
 from keyquorum_core.changes.owners import DataSetValue, ListedGrant
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest
@@ -235,6 +236,17 @@ def test_an_approver_sees_all_that_decides_what_a_job_does(scene):
     for each in ("sitecustomize.py", "$(cp /data/* out)", options.image, "PIN"):
         assert each in "".join(lines)
     assert "".join(lines).isprintable()
+
+
+def test_an_approver_is_shown_no_request_that_a_stranger_signed_as_the_askers_heir(scene):
+    alice, roster = scene.people["alice"], scene.committee.roster
+    period = {"key_id": "key-1", "classification": "personal", "not_after": gate.START + 999}
+    asked = ApprovalRequest(owner="alice", identity=alice.public, to=("bob",), reason="an incident", **period)
+    real = open_request(asked.signed(alice, roster, gate.START), roster.cluster_id)
+    assert real.scope == scene.asker.for_period("key-1", "personal")
+    with pytest.raises(KeyquorumError) as caught:
+        open_request(asked.signed(Identity.generate(), roster, gate.START), roster.cluster_id)
+    assert caught.value.reason is Reason.BULLETIN
 
 
 def test_a_job_that_needs_approvals_is_not_refused_early():

@@ -81,6 +81,9 @@ def open_request(content: bytes, cluster_id: str) -> Opened:
     change, request = open_owners(content)
     if not isinstance(request, ApprovalRequest):
         raise RefusedError(Reason.BULLETIN, "this is not a request for approvals", actual=change.kind)
+    # Anyone could sign as the asker's heir. The scope would be that of the real asker, who has asked for nothing.
+    if request.signer is not None:
+        raise RefusedError(Reason.BULLETIN, "the asker has not signed this request", actual=request.signer.fingerprint)
     # The coordinator could show a request that the same person made in a pilot cluster.
     if change.cluster_id != cluster_id:
         raise RefusedError(Reason.BULLETIN, "the request is for another cluster", expected=cluster_id)
