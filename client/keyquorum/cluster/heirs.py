@@ -77,10 +77,20 @@ async def require_sealer(session: Session, about: Description) -> None:
 
 async def _may_seal(session: Session, about: Description, signer: PublicIdentity) -> bool:
     """Whether the signer is the owner, or is or was a member who may store its data."""
-    if await is_own(session, signer):
+    if await is_own(session, signer) and await _answers_for(session, about, signer):
         return True
     changes, mark = session.changes("owner"), sealer(about.owner_identity, signer.fingerprint)
     return changes is not None and bool((await changes.read([mark])).statements.newest(mark).digest)
+
+
+async def _answers_for(session: Session, about: Description, signer: PublicIdentity) -> bool:
+    """Whether this identity, which is the caller's or was left to it, has had the data set."""
+    if signer in (about.owner_identity, (await session.unlocked("owner")).owner_identity):
+        return True
+    # A transfer needs no consent. So any owner could name the caller as its heir, and then sign the caller's headers.
+    changes = session.changes("owner")
+    steps = [] if changes is None else await steps_from(changes, about.owner_identity.fingerprint)
+    return any(each.heir_fingerprint == signer.fingerprint for each in steps)
 
 
 async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity]:
