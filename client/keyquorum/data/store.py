@@ -70,8 +70,8 @@ class Store:
         self._stub = DataStoreStub(self.connection.channel)
 
     async def get(self, name: str, *, earlier: bool = False) -> Entry:
-        """The data set with this name or digest. With ``earlier``, it can be of an earlier identity with the owner's
-        name. Raises ``NOT_FOUND``."""
+        """The data set with this name or digest. With ``earlier``, a digest can be of an earlier identity with the
+        owner's name. Raises ``NOT_FOUND``."""
         name = name.removeprefix("sha256:")
         return await self._open(
             await self.connection.unary(self._stub.Get, pb.DataSetName(name=name)), name, earlier=earlier
@@ -188,6 +188,8 @@ class Store:
         message = to_verify(claimed)
         header = await asyncio.to_thread(DataSetHeader.open, message.header)
         about, own_name = header.description, (await self._session.unlocked("owner")).name
+        # The coordinator can invent an earlier identity. A removal by name would then leave the real grants in force.
+        earlier = earlier and wanted in (None, header.digest)
         is_earlier = earlier and about.owner == own_name and not await is_own(self._session, about.owner_identity)
         if not is_earlier:
             await self._check_own(header)
