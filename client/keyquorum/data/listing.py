@@ -95,7 +95,14 @@ class Listing:
                 return None
             return replace(value, digest="", grants=())
 
-        await self._update(self._data_set(header), change, f"the removal of {header.description.name}", restricts=True)
+        sent, what = self._data_set(header), f"the removal of {header.description.name}"
+        await self._update(sent, change, what, restricts=True)
+        # After a transfer, the coordinator could send what had this name under another of the owner's identities.
+        identities = (self._owner.owner_identity, *await self._inherited()) if by_name else ()
+        for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
+            value = self._value(other, await self._changes.read([other.topic], contents=True))
+            if value.digest and value.owner == other.owner:
+                await self._update(other, change, what, restricts=True)
 
     async def grant(self, header: DataSetHeader, grant: Grant) -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids
