@@ -31,14 +31,21 @@ async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
     return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
 
 
-async def is_own(session: Session, identity: PublicIdentity) -> bool:
-    """Whether this is the caller's identity, or one whose heir the caller is."""
-    own, changes = (await session.unlocked("owner")).owner_identity, session.changes("owner")
+async def is_own(session: Session, identity: PublicIdentity, *, any_name: bool = False) -> bool:
+    """Whether this is the caller's identity, or one whose heir the caller is. Without ``any_name``, it must have had
+    the name that the caller acts for."""
+    me, changes = await session.unlocked("owner"), session.changes("owner")
+    own = me.owner_identity
     if identity == own or identity in session.inherited:
         return True
     if changes is None:
         return False
-    if all(each.heir_fingerprint != own.fingerprint for each in await steps_from(changes, identity.fingerprint)):
+    steps = await steps_from(changes, identity.fingerprint)
+    if all(each.heir_fingerprint != own.fingerprint for each in steps):
+        return False
+    # Any owner could name the caller as its heir, and then seal data or sign services under the caller's name.
+    is_named = any_name or steps[0].owner == me.name
+    if not is_named and identity.fingerprint not in dict(await steps_of(changes, me.name)):
         return False
     session.inherited.add(identity)
     return True
@@ -77,14 +84,14 @@ async def require_sealer(session: Session, about: Description) -> None:
 
 async def _may_seal(session: Session, about: Description, signer: PublicIdentity) -> bool:
     """Whether the signer is the owner, or is or was a member who may store its data."""
-    if await is_own(session, signer) and await _answers_for(session, about, signer):
+    if await _answers_for(session, about, signer) and await is_own(session, signer, any_name=True):
         return True
     changes, mark = session.changes("owner"), sealer(about.owner_identity, signer.fingerprint)
     return changes is not None and bool((await changes.read([mark])).statements.newest(mark).digest)
 
 
 async def _answers_for(session: Session, about: Description, signer: PublicIdentity) -> bool:
-    """Whether this identity, which is the caller's or was left to it, has had the data set."""
+    """Whether this identity is the caller's, or has had the data set."""
     if signer in (about.owner_identity, (await session.unlocked("owner")).owner_identity):
         return True
     # A transfer needs no consent. So any owner could name the caller as its heir, and then sign the caller's headers.
