@@ -1,5 +1,6 @@
 """A transfer needs no consent. Eve gives her name to the hospital, keeps her key, and controls the coordinator."""
 
+import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -7,13 +8,17 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.cluster.heirs import require_own
+from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
+from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
 from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.adversarial.owners.test_transfers import Scene
-from tests.support.scenes.changes import ask
+from tests.support.scenes.changes import ask, enter
 
 
 @pytest.fixture(scope="module")
@@ -28,15 +33,25 @@ def scene(tmp_path_factory):
 def session_of(scene, keys, stored):
     """The custodians are real, and the coordinator answers each call with the header ``stored``."""
 
-    async def read(topics):
-        return SimpleNamespace(statements=ask(scene.committee, topics))
+    def content(stated):
+        return {name_of(each).digest: each for each in scene.committee.ledger.contents.values()}[stated.digest]
+
+    async def read(topics, contents=False):
+        return SimpleNamespace(statements=ask(scene.committee, topics), content=content)
+
+    async def entered(change, restricts):
+        enter(scene.committee, change)
+        return Confirmation(Outcome.IN_FORCE, {}, applied=True)
 
     answer = as_claimed(StoredDataSet(header=stored.encoded))
+    connection = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer), changing=asyncio.Lock())
     return SimpleNamespace(
-        connection=lambda role: SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer)),
+        connection=lambda role: connection,
+        profile=SimpleNamespace(roster=scene.committee.roster),
+        clock=scene.committee.clock,
         unlocked=AsyncMock(return_value=keys),
         inherited=set(),
-        changes=lambda role: SimpleNamespace(read=read),
+        changes=lambda role: SimpleNamespace(read=read, enter=entered),
     )
 
 
@@ -62,3 +77,36 @@ async def test_the_heir_gets_inherited_data_under_the_inherited_name(scene):
     for header in (sealed, sealed.signed_by(scene.hospital.identity)):
         session = session_of(scene, replace(scene.hospital, name="eve"), header)
         assert (await Store(session).get("cohort")).header == header
+
+
+async def test_a_retired_key_cannot_seal_data_under_the_name_of_its_heir(scene):
+    forged = scene.sealed(replace(scene.eve, name="hospital"))
+    with pytest.raises(RefusedError) as caught:
+        await Store(session_of(scene, scene.hospital, forged)).get("cohort")
+    assert caught.value.reason is Reason.UNKNOWN_OWNER
+
+
+@pytest.mark.parametrize("sealer", ["eve", "coordinator"])
+async def test_a_removal_by_name_does_not_succeed_with_an_invented_earlier_identity(scene, monkeypatch, sealer):
+    monkeypatch.setattr(Store, "remove", AsyncMock())
+    identity = scene.eve.identity if sealer == "eve" else Identity.generate()
+    forged = scene.sealed(replace(scene.hospital, identity=identity))
+    methods = StorageMethods(session_of(scene, scene.hospital, forged))
+    with pytest.raises(RefusedError) as caught:
+        await methods.data_remove("cohort", force=True)
+    assert caught.value.reason is Reason.UNKNOWN_OWNER
+    assert (await methods.data_remove(forged.digest, force=True)).earlier_identity == identity.public.fingerprint
+
+
+def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_path, monkeypatch):
+    monkeypatch.setattr(Store, "remove", AsyncMock())
+    scene = Scene(tmp_path / "cluster")
+    try:
+        grant = scene.listed()
+        scene.transfer()
+        assert scene.uses(grant) == "ok"
+        methods = StorageMethods(session_of(scene, scene.heir, scene.sealed(scene.heir)))
+        asyncio.run(methods.data_remove("cohort", force=True))
+        assert scene.uses(grant) is Reason.REVOKED
+    finally:
+        scene.committee.close()
