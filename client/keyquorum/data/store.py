@@ -195,8 +195,8 @@ class Store:
             await self._check_own(header)
         # Any owner could name the caller as its heir, and the coordinator could send its data in place of the caller's.
         if about.owner != own_name:
-            message = "the coordinator sent a data set of another owner"
-            raise RefusedError(Reason.UNKNOWN_OWNER, message, expected=own_name, actual=about.owner)
+            what = "the coordinator sent a data set of another owner"
+            raise RefusedError(Reason.UNKNOWN_OWNER, what, expected=own_name, actual=about.owner)
         if wanted not in (None, header.digest, about.name):
             raise RefusedError(
                 Reason.DIGEST, "the coordinator sent another data set", expected=wanted, actual=about.name
