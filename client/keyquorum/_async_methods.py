@@ -709,8 +709,9 @@ class AsyncMethods:
     async def transfer(self, to: str, *, identity: str | os.PathLike[str] | None = None) -> TransferRecord:
         """Hand your name, with its data, grants and services, to the owner ``to``. Your own keys then stop working.
 
-        This takes effect after a public waiting period. Until then, :meth:`transfer_cancel` undoes it. ``identity`` is
-        the heir's public key file. It is needed only if the heir is a new identity with your own name.
+        This takes effect after a public waiting period, and only if the heir calls :meth:`transfer_accept`. Until then,
+        :meth:`transfer_cancel` undoes it. ``identity`` is the heir's public key file. It is needed only if the heir is
+        a new identity with your own name.
         """
         return await self._transfers.transfer(to, identity=identity)
 
@@ -736,6 +737,17 @@ class AsyncMethods:
     async def transfer_send(self, order: bytes) -> TransferRecord:
         """Enter a transfer or a cancellation that the operators' threshold has signed. For operators."""
         return await self._transfers.transfer_send(order)
+
+    async def transfer_accept(
+        self, owner: str, *, old_identity: str | os.PathLike[str] | None = None
+    ) -> TransferRecord:
+        """Agree to be the heir of ``owner``. No transfer takes effect without this, and you cannot take it back.
+
+        Its grants and services then go on as yours, with those that it has inherited. ``old_identity`` is the whole
+        fingerprint or the public key file of the identity that retires. It is needed if the custodians no longer name
+        it. Raises ``NOT_FOUND`` if no such transfer to you waits, and ``NO_QUORUM`` unless the acceptance is decided.
+        """
+        return await self._transfers.transfer_accept(owner, old_identity=old_identity)
 
     async def transfer_cancel(self) -> TransferRecord:
         """Cancel the transfer of your name that waits, also if someone else has signed it.

@@ -455,10 +455,15 @@ def _vouch_for_transfers(waiting: WaitingPeriods, control: Control, withdrawn: W
             revocations.require_standing("owner", found.identity.fingerprint)
         # The name can have got an owner since the count began.
         control.require_no_third(found)
+        # Each content enters only once, so this custodian's word must not come too early and be void.
+        control.require_accepted(change)
+
+    def words(change: Bulletin) -> str:
+        return Transfer.read(change).words() + ("" if control.is_accepted(change) else ", not accepted by the heir yet")
 
     waiting.to_begin[transfers.KIND] = lambda change: control.require_credible(Transfer.read(change))
     waiting.to_end[transfers.KIND] = require_standing
-    waiting.words[transfers.KIND] = lambda change: Transfer.read(change).words()
+    waiting.words[transfers.KIND] = words
 
 
 def _say(alarm: Alarm) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 from keyquorum_core.changes.owners import KINDS
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import STATEMENT_TYPE, Statement
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import Acceptance, Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
@@ -43,7 +43,7 @@ def _of_transfers(payload_type):
 
 def _transfer(data):
     change = Bulletin.parse(data)
-    return (Waited if change.kind == "waited" else Transfer).read(change)
+    return {"waited": Waited, "acceptance": Acceptance}.get(change.kind, Transfer).read(change)
 
 
 CHANGES = (

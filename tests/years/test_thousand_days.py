@@ -209,6 +209,7 @@ def lose_an_owner(site, hospital):
     (site.layout.root / f"{hospital.person}.key.json").unlink()
     hospital.admit(HEIR)
     site.client("identity", "transfer", "--owner", hospital.person, "--to", HEIR, "--yes")
+    hospital.run("identity", "accept", hospital.person, "--yes", person=HEIR, acts_for="")
     eventually(lambda: shown()["transfers"][0]["earliest"], "the waiting period begins", 120)
     site.go_to(site.day + 8)
     site.settle()

@@ -17,12 +17,21 @@ from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_of
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.agreement import Outcome, Statements
 from keyquorum_core.changes.owner_value import PATIENCE
-from keyquorum_core.changes.transfers import Step, Transfer, open_transfer, retired, retired_error, transfer_topic
+from keyquorum_core.changes.transfers import (
+    Acceptance,
+    Step,
+    Transfer,
+    acceptance_topic,
+    open_transfer,
+    retired,
+    retired_error,
+    transfer_topic,
+)
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grantee import identity_of
-from keyquorum_core.encoding.names import MAX_INTEGER, PRINCIPAL, check
+from keyquorum_core.encoding.names import MAX_INTEGER, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
@@ -48,6 +57,10 @@ class TransferRecord:
     """``waiting``, ``cancelled`` or ``done``."""
     earliest: int = 0
     """If it waits: when a quorum will have counted its period, in unix seconds. 0 while too few custodians count."""
+    accepted: bool = False
+    """Whether the heir has accepted it. Until then it waits, also after ``earliest``."""
+    digest: str = ""
+    """Of the change, if it waits."""
 
     def as_dict(self) -> dict[str, object]:
         """The same data as a dictionary for JSON."""
@@ -101,8 +114,9 @@ class TransferMethods:
     async def transfer(self, to: str, *, identity: str | os.PathLike[str] | None = None) -> TransferRecord:
         """Hand your name, with its data, grants and services, to the owner ``to``. Your own keys then stop working.
 
-        This takes effect after a public waiting period. Until then, :meth:`transfer_cancel` undoes it. ``identity`` is
-        the heir's public key file. It is needed only if the heir is a new identity with your own name.
+        This takes effect after a public waiting period, and only if the heir calls :meth:`transfer_accept`. Until then,
+        :meth:`transfer_cancel` undoes it. ``identity`` is the heir's public key file. It is needed only if the heir is
+        a new identity with your own name.
         """
         value = replace(await self._own(), heir=to, heir_fingerprint=await self._heir(to, identity))
         signer = (await self._session.unlocked("owner")).identity
@@ -134,6 +148,45 @@ class TransferMethods:
         """Enter a transfer or a cancellation that the operators' threshold has signed. For operators."""
         return await self._enter("operator", order)
 
+    async def transfer_accept(
+        self, owner: str, *, old_identity: str | os.PathLike[str] | None = None
+    ) -> TransferRecord:
+        """Agree to be the heir of ``owner``. No transfer takes effect without this, and you cannot take it back.
+
+        Its grants and services then go on as yours, with those that it has inherited. ``old_identity`` is the whole
+        fingerprint or the public key file of the identity that retires. It is needed if the custodians no longer name
+        it. Raises ``NOT_FOUND`` if no such transfer to you waits, and ``NO_QUORUM`` unless the acceptance is decided.
+        """
+        check(PRINCIPAL, owner, "owner name")
+        me, changes = await self._own("accept only under your own name"), self._changes("owner")
+        if old_identity is None:
+            giver = await self._fingerprint_of(owner)
+        elif os.fspath(old_identity).endswith(".json"):
+            giver = (await _read(owner, old_identity)).fingerprint
+        else:
+            check(SHA256_HEX, giver := os.fspath(old_identity).lower(), "whole fingerprint of the old identity")
+        found = await self._newest(changes, giver) if giver else None
+        wanted = "waiting", owner, me.owner, me.identity.fingerprint
+        if found is None or (found.state, found.owner, found.heir, found.heir_fingerprint) != wanted:
+            raise StateError(
+                Reason.NOT_FOUND,
+                f"no transfer of {owner} to you waits",
+                next_step=f"See `keyquorum identity show {owner}`. If that owner is revoked, removed or replaced, give"
+                " its public key file or its fingerprint with --old-identity.",
+            )
+        value, now = Acceptance(me.owner, me.identity, found.digest), int(self._session.clock())
+        last = _last_moment((await changes.read([value.topic])).statements, now, PATIENCE)
+        signer = (await self._session.unlocked("owner")).identity
+        confirmed = await changes.enter(sign_bulletin(value.change(self._session.profile.roster, now, last), [signer]))
+        if confirmed.outcome not in (Outcome.IN_FORCE, Outcome.DECIDED):
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"your acceptance of the transfer of {owner} {in_words(confirmed)}",
+                next_step=f"See `keyquorum identity show {owner}`.",
+                details=dict(confirmed.missing),
+            )
+        return replace(found, accepted=True)
+
     async def transfer_cancel(self) -> TransferRecord:
         """Cancel the transfer of your name that waits, also if someone else has signed it.
 
@@ -154,12 +207,12 @@ class TransferMethods:
             )
         return changes
 
-    async def _own(self) -> Transfer:
+    async def _own(self, rule: str = "transfer only your own name") -> Transfer:
         principal = self._session.profile.principal("owner")
         if principal.actor:
             raise RefusedError(
                 Reason.UNKNOWN_OWNER,
-                f"you can transfer only your own name, {principal.actor}. The names that you have inherited go with it",
+                f"you can {rule}, {principal.actor}. The names that you have inherited go with it",
                 next_step="Leave out KEYQUORUM_FOR and acts_for.",
             )
         return Transfer(principal.name, (await self._session.unlocked("owner")).identity.public)
@@ -211,9 +264,7 @@ class TransferMethods:
         statements = (await self._changes().read([value.topic, mark])).statements
         if means := statements.newest(mark).means:
             raise retired_error(Step.parse(means))
-        # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
-        last = min(max(now, statements.reached(lambda each: each.ledger_time)) + seconds, MAX_INTEGER)
-        return value.change(roster, now, statements.newest(value.topic).digest, last)
+        return value.change(roster, now, statements.newest(value.topic).digest, _last_moment(statements, now, seconds))
 
     async def _enter(self, role: str, content: bytes) -> TransferRecord:
         changes = self._changes(role)
@@ -245,7 +296,7 @@ class TransferMethods:
             Transfer.read(peek_bulletin(reading.content(reading.statements.newest(topic)))),
             waiting.topic(digest),
         )
-        statements = (await changes.ask([mark], [digest])).statements
+        statements = (await changes.ask([mark, acceptance_topic(digest)], [digest])).statements
         state, earliest = "cancelled", 0
         if statements.newest(mark).means == waiting.OVER:
             state = "done"
@@ -253,11 +304,19 @@ class TransferMethods:
             state = "waiting"
             earliest = -statements.reached(lambda each: -(each.waiting.get(digest) or LAST_SECOND))
         facts = value.owner, fingerprint, value.heir, value.heir_fingerprint, value.by_operators
-        return TransferRecord(*facts, state, earliest if earliest < LAST_SECOND else 0)
+        accepted = bool(statements.newest(acceptance_topic(digest)).digest)
+        earliest = earliest if earliest < LAST_SECOND else 0
+        return TransferRecord(*facts, state, earliest, accepted, digest if state == "waiting" else "")
+
+
+def _last_moment(statements: Statements, now: int, seconds: int) -> int:
+    # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
+    return min(max(now, statements.reached(lambda each: each.ledger_time)) + seconds, MAX_INTEGER)
 
 
 def _done(fingerprint: str, step: Step) -> TransferRecord:
-    return TransferRecord(step.owner, fingerprint, step.heir, step.heir_fingerprint, step.by_operators, "done")
+    facts = step.owner, fingerprint, step.heir, step.heir_fingerprint, step.by_operators
+    return TransferRecord(*facts, "done", accepted=True)
 
 
 async def _read(name: str, file: str | os.PathLike[str]) -> PublicIdentity:

@@ -135,6 +135,7 @@ _IDENTITY = CommandGroup(
         "request": Command("keyquorum.cli.owners.identity:request"),
         "show": Command("keyquorum.cli.operators.transfer:show"),
         "transfer": Command("keyquorum.cli.operators.transfer:transfer"),
+        "accept": Command("keyquorum.cli.operators.transfer:accept"),
         "cancel": Command("keyquorum.cli.operators.transfer:cancel"),
         "send": Command("keyquorum.cli.operators.transfer:send"),
     },

@@ -43,7 +43,7 @@ async def is_own(session: Session, identity: PublicIdentity, *, any_name: bool =
     steps = await steps_from(changes, identity.fingerprint)
     if all(each.heir_fingerprint != own.fingerprint for each in steps):
         return False
-    # Any owner could name the caller as its heir, and then seal data or sign services under the caller's name.
+    # An owner whose name the caller has accepted keeps its key. It could seal data or sign services as the caller.
     is_named = any_name or steps[0].owner == me.name
     if not is_named and identity.fingerprint not in dict(await steps_of(changes, me.name)):
         return False
@@ -94,7 +94,7 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
     """Whether this identity is the caller's, or has had the data set."""
     if signer in (about.owner_identity, (await session.unlocked("owner")).owner_identity):
         return True
-    # A transfer needs no consent. So any owner could name the caller as its heir, and then sign the caller's headers.
+    # An owner whose name the caller has accepted keeps its key. It could sign the headers of the caller's own data.
     changes = session.changes("owner")
     steps = [] if changes is None else await steps_from(changes, about.owner_identity.fingerprint)
     return any(each.heir_fingerprint == signer.fingerprint for each in steps)

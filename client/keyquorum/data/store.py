@@ -193,7 +193,7 @@ class Store:
         is_earlier = earlier and about.owner == own_name and not await is_own(self._session, about.owner_identity)
         if not is_earlier:
             await self._check_own(header)
-        # Any owner could name the caller as its heir, and the coordinator could send its data in place of the caller's.
+        # The coordinator could send data that the caller has inherited in place of the caller's own.
         if about.owner != own_name:
             what = "the coordinator sent a data set of another owner"
             raise RefusedError(Reason.UNKNOWN_OWNER, what, expected=own_name, actual=about.owner)

@@ -74,8 +74,9 @@ class ChangesService(rpc.ChangesServicer):
     async def Enter(self, request: pb.EnterChangeRequest, context: _Context) -> pb.StateResponse:
         self._changes.require_deciding()
         peer, question = peer_of(context), _question_of(peer_of(context), request.question)
-        if (await asyncio.to_thread(peek_bulletin, request.content)).kind == transfers.KIND:
-            await self._enter_transfer(peer, request)
+        kind = (await asyncio.to_thread(peek_bulletin, request.content)).kind
+        if kind in (transfers.KIND, transfers.ACCEPTANCE):
+            await (self._enter_transfer if kind == transfers.KIND else self._enter_acceptance)(peer, request)
             return await self._changes.ask(question)
         if peer.role == "owner":
             return await self._enter_owners(peer, request, question)
@@ -136,6 +137,14 @@ class ChangesService(rpc.ChangesServicer):
             if (peer.role, peer.name, peer.actor) != ("owner", found.owner, ""):
                 raise RefusedError(Reason.UNKNOWN_OWNER, "the transfer is another owner's", expected=found.owner)
             await self._check_signer(found.identity, None)
+        await self._changes.enter(request.content, restricts=request.restricts)
+
+    async def _enter_acceptance(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
+        change, found = await asyncio.to_thread(transfers.open_acceptance, request.content, self._fanout.roster)
+        self._require_cluster(change)
+        if (peer.role, peer.name, peer.actor) != ("owner", found.owner, ""):
+            raise RefusedError(Reason.UNKNOWN_OWNER, "the acceptance is another owner's", expected=found.owner)
+        await self._check_signer(found.identity, None)
         await self._changes.enter(request.content, restricts=request.restricts)
 
     def _require_cluster(self, change: Bulletin) -> None:

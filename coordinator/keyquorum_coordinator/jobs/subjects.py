@@ -27,6 +27,8 @@ __all__ = ["find_subject"]
 
 def _of_change(content: bytes) -> PublicIdentity:
     change = peek_bulletin(content)
+    if change.kind == transfers.ACCEPTANCE:
+        return transfers.Acceptance.read(change).identity
     return owners.KINDS.get(change.kind, transfers.Transfer).read(change).identity
 
 

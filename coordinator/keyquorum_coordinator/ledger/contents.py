@@ -164,6 +164,8 @@ def _owner_of(kind: str, content: bytes) -> str:
     if kind == transfers.KIND:
         found = transfers.Transfer.read(peek_bulletin(content))
         return "" if found.by_operators else found.owner
+    if kind == transfers.ACCEPTANCE:
+        return transfers.Acceptance.read(peek_bulletin(content)).owner
     return owners.KINDS[kind].read(peek_bulletin(content)).owner if kind in owners.KINDS else ""
 
 

@@ -134,6 +134,8 @@ def _name_bulletin(content: bytes) -> Named:
         return Named(handover.topic_of(change), change.digest)
     if change.kind == transfers.KIND:
         return Named(transfers.Transfer.read(change).topic, change.digest)
+    if change.kind == transfers.ACCEPTANCE:
+        return Named(transfers.Acceptance.read(change).topic, change.digest)
     if change.kind == waiting.KIND:
         return Named(waiting.Waited.read(change).topic, change.digest)
     return Named(operators_topic(change), change.digest)
@@ -158,6 +160,8 @@ def _judge_bulletin(content: bytes, state: State) -> Effect:
         return handover.judge_handover(content)
     if change.kind == transfers.KIND:
         return transfers.judge_transfer(content, state)
+    if change.kind == transfers.ACCEPTANCE:
+        return transfers.judge_acceptance(content, state)
     if change.kind == waiting.KIND:
         return waiting.judge_waited(content, state, WHEN_OVER)
     return _judge_operators(content, change, state)

@@ -1,7 +1,7 @@
 """How an owner's name passes to an heir, with its data sets, grants and services (docs/spec/transfer.md).
 
 Keys and digests depend on the name and on the identity that sealed the data, so both stay as they are. A transfer only
-*retires* an identity, and names the owner that acts in its place from then on.
+*retires* an identity, and names the owner that acts in its place from then on. That owner must accept it.
 """
 
 from __future__ import annotations
@@ -15,20 +15,26 @@ from keyquorum_core.changes.standing import first_named, renamed, require_not_re
 from keyquorum_core.changes.state import Effect, InForce, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.encoding.members import Bool, check_members, read_members, text, write_members
+from keyquorum_core.encoding.members import Bool, Sha256, check_members, read_members, text, write_members
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 
 __all__ = [
+    "ACCEPTANCE",
     "KIND",
+    "Acceptance",
     "Step",
     "Transfer",
+    "acceptance_topic",
+    "judge_acceptance",
     "judge_transfer",
+    "open_acceptance",
     "open_transfer",
     "recovered",
+    "require_accepted",
     "require_in_control",
     "retired",
     "retired_error",
@@ -39,12 +45,20 @@ __all__ = [
 ]
 
 KIND: Final = "transfer"
+ACCEPTANCE: Final = "acceptance"
 _MAX_ENVELOPE: Final = 1 << 20
+_MAX_ACCEPTANCE: Final = 32 << 10
+"""It needs only one identity and one signature."""
 
 
 def transfer_topic(fingerprint: str) -> Topic:
     """The topic with the transfers of an identity. Only its newest change can wait."""
     return Topic(KIND, fingerprint)
+
+
+def acceptance_topic(digest: str) -> Topic:
+    """The topic in which the heir accepts the transfer with this digest."""
+    return Topic(ACCEPTANCE, digest)
 
 
 def retired(fingerprint: str) -> Topic:
@@ -194,8 +208,71 @@ def judge_transfer(content: bytes, state: State) -> Effect:
     return Effect(found.topic, change.digest, marks=marks | waiting.begin(change.digest, *signed_for))
 
 
+@dataclass(frozen=True, slots=True)
+class Acceptance:
+    """``identity``, which has the name ``owner``, agrees to be the heir in the transfer with the digest ``transfer``.
+    Raises :class:`MalformedError` for invalid values."""
+
+    owner: Annotated[str, text(PRINCIPAL)]
+    identity: Annotated[PublicIdentity, IDENTITY_MEMBER]
+    transfer: Sha256
+
+    def __post_init__(self) -> None:
+        check_members(self, ACCEPTANCE)
+
+    @property
+    def topic(self) -> Topic:
+        return acceptance_topic(self.transfer)
+
+    @staticmethod
+    def read(change: Bulletin) -> Acceptance:
+        """Does not verify signatures. Raises :class:`MalformedError`."""
+        return read_members(Acceptance, Fields(dict(change.body), ACCEPTANCE))
+
+    def change(self, roster: Roster, now: int, last_moment: int = 0) -> Bulletin:
+        """The change to sign. ``now`` and ``last_moment`` are unix seconds; 0 is no limit."""
+        end, body = max(now + 1, last_moment), write_members(self)
+        return Bulletin(
+            roster.cluster, ACCEPTANCE, 1, now, end, body, cluster_id=roster.cluster_id, last_moment=last_moment
+        )
+
+
+def open_acceptance(content: bytes, roster: Roster) -> tuple[Bulletin, Acceptance]:
+    """Raises :class:`MalformedError` and ``SIGNATURE…``."""
+    if len(content) > _MAX_ACCEPTANCE:
+        raise MalformedError(
+            Reason.TOO_LARGE, "the acceptance is too large", expected=f"at most {_MAX_ACCEPTANCE} bytes"
+        )
+    found = Acceptance.read(peek_bulletin(content))
+    # The giver could write the heir's identity into a change of its own.
+    return verify_bulletin(content, ACCEPTANCE, {found.owner: found.identity}, 1, cluster=roster.cluster), found
+
+
+def judge_acceptance(content: bytes, state: State) -> Effect:
+    """The rule for acceptances."""
+    change, found = open_acceptance(content, roster_in_force(state))
+    mark = waiting.waiting(found.transfer, state)
+    # A revoked heir has no say: its revocation has cancelled the transfer.
+    if mark is None or (waits := peek_bulletin(mark.content)).kind != KIND:
+        raise StateError(Reason.STATE, "no such transfer waits", actual=found.transfer)
+    offered = Transfer.read(waits)
+    # The giver could accept with keys of its own.
+    if (found.owner, found.identity.fingerprint) != (offered.heir, offered.heir_fingerprint):
+        raise RefusedError(Reason.UNKNOWN_OWNER, "only the heir can accept a transfer", expected=offered.heir)
+    require_in_time(change, state)
+    return Effect(found.topic, change.digest)
+
+
+def require_accepted(transfer: Bulletin, look_up: Callable[[Topic], InForce | None]) -> None:
+    """Raises :class:`StateError` (``STATE``) while the heir has not accepted this transfer."""
+    if look_up(acceptance_topic(transfer.digest)) is None:
+        raise StateError(Reason.STATE, "the heir must accept it first", actual=transfer.digest)
+
+
 def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
-    """The marks of a transfer whose waiting period is over."""
+    """The marks of a transfer whose waiting period is over. Raises as :func:`require_accepted`."""
+    # An owner could name any other one as its heir, so that its grants and services outlast its own revocation.
+    require_accepted(change, state.newest)
     found = Transfer.read(change)
     own = found.identity.fingerprint
     # Two owners could name each other at the same time.

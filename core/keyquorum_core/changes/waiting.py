@@ -43,7 +43,8 @@ _MAX_ENVELOPE: Final = 16 << 10
 """It needs only one signature."""
 
 Ending = Callable[[Bulletin, State], Mapping[Topic, str] | None]
-"""Returns the marks that a change sets when its period is over, or None if it can no longer take effect."""
+"""Returns the marks that a change sets when its period is over, or None if it can no longer take effect. Raises
+an error if the period cannot end yet."""
 
 
 def topic(digest: str) -> Topic:

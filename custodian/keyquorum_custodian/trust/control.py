@@ -14,7 +14,9 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.transfers import (
     Step,
     Transfer,
+    acceptance_topic,
     recovered,
+    require_accepted,
     retired_error,
     steps_from,
     transfer_topic,
@@ -22,7 +24,7 @@ from keyquorum_core.changes.transfers import (
 )
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.ledger.changes import Changes, Place
 from keyquorum_custodian.trust.holders import Holder, RequestIdentities, holders_of
@@ -170,6 +172,14 @@ class Control:
         # Anyone can sign a transfer with its own keys and a known owner's name.
         elif self.identity(name) != transfer.identity:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{name} has another identity")
+
+    def is_accepted(self, transfer: Bulletin) -> bool:
+        """Whether the heir's acceptance of this transfer is in the ledger."""
+        return self._changes.newest(acceptance_topic(transfer.digest)) is not None
+
+    def require_accepted(self, transfer: Bulletin) -> None:
+        """The heir's acceptance of this transfer is decided. Raises ``STATE``."""
+        require_accepted(transfer, self._changes.decided)
 
     def require_no_third(self, transfer: Transfer) -> None:
         """No one but the two identities in a transfer controls its name."""

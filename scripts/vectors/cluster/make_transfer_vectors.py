@@ -7,7 +7,7 @@ from dataclasses import replace
 from keyquorum_core.changes import owners, standing, transfers, waiting
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
-from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.transfers import Acceptance, Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.datasets.deletion import DATA_SET, JOB, Deletion
 from keyquorum_core.operators.bulletin import sign_bulletin
@@ -31,6 +31,11 @@ def transfer(value: Transfer, signer: str, after: bytes = b"", now: int = NOW) -
     )
 
 
+def acceptance(content: bytes, heir: str = "bob", *, name: str = "", signer: str = "", now: int = NOW) -> bytes:
+    said = Acceptance(name or heir, identity(heir).public, name_of(content).digest)
+    return sign_bulletin(said.change(FIRST, now, now + 600), [identity(signer or heir)])
+
+
 def waited(content: bytes, custodian: str, signer: str = "") -> bytes:
     said = Waited(name_of(content).digest, identity(custodian).public.fingerprint)
     return said.sign(identity(signer or custodian), FIRST, NOW)
@@ -46,6 +51,10 @@ def revocations(revoked: list[str], lifted: list[str], after: bytes = b"") -> by
 
 def _mark(content: bytes) -> Topic:
     return waiting.topic(name_of(content).digest)
+
+
+def _accepts(name: str, content: bytes) -> _Row:
+    return name, acceptance(content), "ok", {transfers.acceptance_topic(name_of(content).digest): ""}
 
 
 def _counts(name: str, content: bytes, custodian: str, marks: dict[Topic, str]) -> _Row:
@@ -77,8 +86,15 @@ def ledger() -> list[_Row]:
         ("a stranger has counted", waited(first, "bob"), "ROSTER", {}),
         ("one custodian for another", waited(first, b, a), "SIGNATURE", {}),
         _counts("one custodian has counted", first, a, {}),
+        ("a quorum has counted without the heir", waited(first, c), "STATE", {}),
+        ("the owner signs for the heir", acceptance(first, signer="alice"), "SIGNATURE", {}),
+        ("another identity accepts", acceptance(first, "carol", name="bob"), "UNKNOWN_OWNER", {}),
+        ("the heir accepts under another name", acceptance(first, name="carol"), "UNKNOWN_OWNER", {}),
+        ("an acceptance after its last moment", acceptance(first, now=NOW - 601), "EXPIRED", {}),
+        _accepts("an acceptance", first),
         ("a cancellation", cancel, "ok", {topic: "", _mark(first): "cancelled"}),
         ("counted after the cancellation", waited(first, b), "STATE", {}),
+        ("accepted after the cancellation", acceptance(first, now=NOW + 1), "STATE", {}),
         ("a transfer that ignores the cancellation", transfer(TO_BOB, "alice", first), "ROLLBACK", {}),
         ("a second transfer", second, "ok", {topic: "", _mark(second): f"waiting {bob} {alice}"}),
         ("a revocation", revoke, "ok", {Topic("revocations"): "1", standing.revoked(alice): "revoked"}),
@@ -87,6 +103,7 @@ def ledger() -> list[_Row]:
         ("the owner poses as the operators", transfer(replace(TO_BOB, by_operators=True), "alice"), "SIGNATURE", {}),
         ("the operators' transfer", ordered, "ok", {topic: "", _mark(ordered): f"waiting {bob}"}),
         ("a revoked owner cancels", transfer(Transfer("alice", ALICE), "alice", now=NOW + 1), "REVOKED", {}),
+        _accepts("the heir accepts the operators' transfer", ordered),
         _counts("the first of a quorum", ordered, a, {}),
         _counts("the second of a quorum", ordered, b, over),
         ("counted after the end", waited(ordered, c), "STATE", {}),

@@ -50,7 +50,7 @@ from tests.support.custodian import THREE
 from tests.support.data_sets import SECRET, key_request, sealing_key_of
 from tests.support.data_sets import Scene as DataScene
 from tests.support.scenes import gate
-from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import acceptance, ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.slots import logged, slot_request
 from tests.support.scenes.transitions import approve, asked, continue_log, vouch
@@ -113,7 +113,7 @@ class Scene(DataScene):
         change = value.change(self.committee.roster, int(self.committee.clock()), before.digest if before else "")
         content = sign_bulletin(change, [(self.committee.operator if by_operators else giver).identity])
         if entered:
-            enter(self.committee, content)
+            enter(self.committee, content, acceptance(self.committee, heir, content))
         return content
 
     def offers(self):
@@ -238,7 +238,7 @@ def scene(template, tmp_path):
 def test_each_custodian_counts_from_the_decision_and_across_restarts(scene):
     committee, content = scene.committee, scene.announce(entered=False)
     digest, two = name_of(content).digest, committee.ids[:2]
-    enter(committee, content, names=two, cosigners=two)
+    enter(committee, content, acceptance(committee, scene.bob, content), names=two, cosigners=two)
     committee.clock.now += 50  # it is in a fork, which the public need not see
     assert scene.node.waiting.ends([digest]) == {digest: 0}
     scene.passes(0)
@@ -257,6 +257,37 @@ def test_each_custodian_counts_from_the_decision_and_across_restarts(scene):
     scene.passes(0)
     assert (scene.asks(scene.heir, scene.header), scene.asks(scene.hospital)) == ("ok", Reason.SIGNATURE)
     assert (scene.offers(), scene.node.waiting.warnings()) == ([], [])
+
+
+@pytest.mark.parametrize("by_operators", [False, True])
+def test_a_transfer_waits_until_the_heirs_acceptance_is_decided(scene, by_operators):
+    committee, content = scene.committee, scene.announce(by_operators=by_operators, entered=False)
+    enter(committee, content)
+    assert "not accepted by the heir yet" in scene.node.waiting.warnings()[0]
+    scene.remove("hospital")
+    scene.passes(2 * PERIOD)
+    assert (scene.offers(), scene.asks(scene.heir, scene.recoverable)) == ([], Reason.UNKNOWN_OWNER)
+    assert "not accepted by the heir yet" in scene.node.waiting.warnings()[0]
+    enter(committee, acceptance(committee, scene.bob, content), names=committee.ids[:2], cosigners=committee.ids[:2])
+    assert scene.offers() == []
+    scene.passes(0)
+    offers = scene.offers()
+    assert "accept" not in scene.node.waiting.warnings()[0]
+    enter(committee, *offers)
+    assert scene.asks(scene.heir, scene.recoverable) == "ok"
+
+
+def test_an_owner_cannot_keep_its_grants_through_a_revocation_by_naming_an_unwitting_heir(scene):
+    committee, grant, content = scene.committee, scene.listed(), scene.announce(entered=False)
+    enter(committee, content, acceptance(committee, replace(scene.hospital, name="bob"), content))
+    scene.passes(PERIOD)
+    for node in committee.nodes.values():  # the ledger's rule holds without the custodians' own checks
+        node.waiting.to_end.clear()
+    offers = scene.offers()
+    enter(committee, *offers)
+    assert (len(offers), scene.uses(grant)) == (3, "ok")
+    enter(committee, scene.revocation(scene.hospital))
+    assert scene.uses(grant) is Reason.REVOKED
 
 
 def test_a_custodian_that_has_forgotten_counts_again_but_follows_the_others(scene, tmp_path):

@@ -1,4 +1,4 @@
-"""A transfer needs no consent. Eve gives her name to the hospital, keeps her key, and controls the coordinator."""
+"""The hospital has accepted Eve's name. She keeps her key, and controls the coordinator."""
 
 import asyncio
 from dataclasses import replace

@@ -133,7 +133,18 @@ def test_an_owner_hands_over_data_a_grant_and_a_service_and_is_removed(own, job,
         service = old.service_create(describe(tmp_path / "model", "model"), key=KEY, until="1h")
         with bob.connect("erin") as early:
             refused(Reason.UNKNOWN_OWNER, early.data_sets)
-        assert "WAITS until" in erin.run(capfd, "identity", "transfer", "--to", "bob", "--yes", as_json=False)
+        said = erin.run(capfd, "identity", "transfer", "--to", "bob", "--yes", as_json=False)
+        assert "bob has NOT ACCEPTED it yet. It WAITS until" in said
+        assert "bob runs: keyquorum identity accept erin" in said
+        assert "NOT ACCEPTED" in bob.run(capfd, "identity", "show", "erin", as_json=False)
+        refused(Reason.NOT_FOUND, grantee.transfer_accept, "erin")
+        eventually(
+            lambda: any("the heir must accept it first" in str(each) for each in grantee.status().findings),
+            "the custodians have counted",
+            60,
+        )
+        assert old.status().healthy
+        assert "bob has accepted it" in bob.run(capfd, "identity", "accept", "erin", "--yes", as_json=False)
         eventually(lambda: grantee.owner("erin").controller == "bob", "the waiting period ends", 60)
         refused(Reason.UNKNOWN_OWNER, old.transfer_cancel)
         eventually(
@@ -236,6 +247,8 @@ def test_an_earlier_identity_blocks_nothing_and_operators_pass_on_recoverable_ke
         sign = ["sign", str(tmp_path / "order.json"), "--operator-key", str(own.layout.root / "ops.key.json"), "--yes"]
         assert run([*sign, "--passphrase-file", str(own.layout.owner_passphrase)]) == 0
         assert hana.run(capfd, "identity", "send", tmp_path / "order.json")["state"] == "waiting"
+        assert "--old-identity" in hana.run(capfd, "identity", "accept", "hana", "--yes", status=1, as_json=False)
+        assert hana.run(capfd, "identity", "accept", "hana", "--old-identity", lost.fingerprint, "--yes")["accepted"]
         eventually(lambda: [each.state for each in client.owner().transfers] == ["done"], "the period ends", 60)
         assert read(client, tmp_path, "scans") == "recoverable"
         with pytest.raises(keyquorum.KeyquorumError, match="was not passed on"):

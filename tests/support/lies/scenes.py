@@ -23,7 +23,7 @@ from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic
 from keyquorum_core.changes.owners import DataSetValue, ListedService, ServiceValue, cipher_topic, ended, withdrawn
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import Transfer, transfer_topic
+from keyquorum_core.changes.transfers import Transfer, acceptance_topic, transfer_topic
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.operator.client import decide, fetch_approvals
@@ -698,6 +698,11 @@ def _keep(me: Person) -> None:
     me.facts.heir = me.other
 
 
+def _be_named(me: Person) -> None:
+    with Person(me.stage, me.other, me.name, me.folder).connected() as giver:
+        me.facts.giver, me.facts.transfer = me.other, giver.client.transfer(me.owner).digest
+
+
 def _heirs_of(transfers: Iterable[Mapping[str, object]]) -> object:
     return next((each["heir"] for each in transfers), "")
 
@@ -712,6 +717,14 @@ TRANSFERS = [
         prepare=_give,
         done=lambda me: not _heir(me),
         ways={"transfer_cancel": _keep, "identity cancel": _command("identity cancel")},
+    ),
+    Changing(
+        prepare=_be_named,
+        done=lambda me: bool(me.stage.newest(acceptance_topic(me.facts.transfer))),
+        ways={
+            "transfer_accept": lambda me: me.client.transfer_accept(me.other),
+            "identity accept": _command("identity accept {giver} --yes"),
+        },
     ),
     Resolving(
         prepare=_keep,

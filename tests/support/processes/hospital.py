@@ -38,13 +38,13 @@ class Hospital:
         for custodian in site.cluster.custodians:
             site.custodian(custodian, "owner", "add", site.layout.root / f"{name}.pub.json")
 
-    def run(self, *arguments: object, person: str = "", **options: Any) -> Any:
-        """A command for the hospital's name."""
+    def run(self, *arguments: object, person: str = "", acts_for: str = NAME, **options: Any) -> Any:
+        """A command, by default for the hospital's name."""
         person, layout = person or self.person, self._site.layout
         own = layout.profile.read_text().partition("[operator]")[0].replace("alice", person)
         profile = layout.root / f"{person}.toml"
         profile.write_text(own.replace('"state"', f'"state-{person}"'))
-        return self._site.client(*arguments, KEYQUORUM_PROFILE=str(profile), KEYQUORUM_FOR=NAME, **options)
+        return self._site.client(*arguments, KEYQUORUM_PROFILE=str(profile), KEYQUORUM_FOR=acts_for, **options)
 
     def move_to_the_newest_epoch(self, *options: object) -> None:
         """docs/services.md"""

@@ -3,7 +3,9 @@
 import secrets
 
 from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.changes.transfers import Acceptance
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import RELEASE
@@ -45,6 +47,12 @@ def owners_change(committee, signer, value, **members):
     members = {"issued_at": now, "cluster_id": committee.roster.cluster_id, "replaces": replaces} | members
     change = Bulletin(committee.cluster, value.KIND, 1, expires_at=2**40, body=value.body(), **members)
     return sign_bulletin(change, [signer])
+
+
+def acceptance(committee, heir, transfer):
+    """The signed change in which the owner with the keys ``heir`` accepts this transfer."""
+    value = Acceptance(heir.name, heir.identity.public, name_of(transfer).digest)
+    return sign_bulletin(value.change(committee.roster, int(committee.clock())), [heir.identity])
 
 
 def signed_statements(committee, question, names=None):

@@ -43,7 +43,7 @@ from tests.support import policies
 from tests.support.ceremonies import Make
 from tests.support.custodian import build_committee, save_keys
 from tests.support.data_sets import SECRET, key_request, sealing_key_of
-from tests.support.scenes.changes import enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import acceptance, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.gate import Clock
 from tests.support.scenes.transitions import continue_log, vouch
 
@@ -160,12 +160,13 @@ class World:
         self.to = sealing_key_of(self.committee, KEY, self.epoch)
 
     def announce_transfer(self):
-        """The hospital names bob as its heir."""
+        """The hospital names bob as its heir, and bob accepts."""
         committee, bob = self.committee, save_keys(self.committee.folder, "bob", "owner")
         for name in committee.ids:
             self.admit(name, "bob")
         value = Transfer("hospital", self.hospital.identity.public, "bob", bob.identity.public.fingerprint)
-        enter(committee, sign_bulletin(value.change(committee.roster, int(self.clock())), [self.hospital.identity]))
+        content = sign_bulletin(value.change(committee.roster, int(self.clock())), [self.hospital.identity])
+        enter(committee, content, acceptance(committee, bob, content))
         return bob
 
     def transfer(self):

@@ -97,7 +97,7 @@ NAMES = [
     "seal",
 ]
 METHODS = [
-    *("order_transfer", "owner", "subjects", "transfer", "transfer_cancel", "transfer_send"),
+    *("order_transfer", "owner", "subjects", "transfer", "transfer_accept", "transfer_cancel", "transfer_send"),
     *("team", "team_add", "team_remove"),
     *("approval_ask", "approvals", "approve"),
     "cancel", "ceremonies", "ceremony_cancel", "certificate_offers", "close", "confirm", "data_key", "decrypt",

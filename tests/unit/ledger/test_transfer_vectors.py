@@ -17,7 +17,7 @@ from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST
-from scripts.vectors.cluster.make_transfer_vectors import BOB, CAROL, TO_BOB, revocations, transfer, waited
+from scripts.vectors.cluster.make_transfer_vectors import BOB, CAROL, TO_BOB, acceptance, revocations, transfer, waited
 from scripts.vectors.vector_files import NOW, identity
 from tests.support.ceremonies import refused
 from tests.support.samples.signed_vectors import load
@@ -81,6 +81,7 @@ def test_the_signed_bytes_are_pinned():
         return list(peek_bulletin(NAMED[name]["envelope"]).body)
 
     assert members("a transfer") == ["by_operators", "heir", "heir_fingerprint", "identity", "owner"]
+    assert members("an acceptance") == ["identity", "owner", "transfer"]
     assert members("one custodian has counted") == ["change", "custodian"]
     assert members("a change of the heir") == ["digest", "grants", "identity", "name", "owner", "signer"]
     assert DELETION_TYPE == "application/vnd.keyquorum.deletion.v1+json"
@@ -91,7 +92,7 @@ def test_the_signed_bytes_are_pinned():
 
 def test_two_owners_that_name_each_other_form_no_circle(ledger):
     there, back = transfer(TO_BOB, "alice"), transfer(Transfer("bob", BOB, "alice", ALICE.fingerprint), "bob")
-    assert ledger.outcomes(there, back) == ["ok", "ok"]
+    assert ledger.outcomes(there, back, acceptance(there), acceptance(back, "alice")) == ["ok"] * 4
     assert (ledger.wait(there), ledger.wait(back)) == ("over", "cancelled")
     kept = InForce("", str(Step("bob", "alice", ALICE.fingerprint, False)), 0, bytes)
     ledger.topics[transfers.retired(BOB.fingerprint).tag] = kept
@@ -105,14 +106,29 @@ def test_a_revocation_cancels_a_transfer_also_if_it_is_lifted(ledger, subject):
     assert ledger.outcomes(revocations([], [subject.fingerprint], revoke)) == ["ok"]
     assert ledger.outcomes(waited(first, QUORUM[0])) == [Reason.STATE]
     again = transfer(TO_BOB, "alice", first, NOW + 1)
-    assert (ledger.outcomes(again), ledger.wait(again)) == (["ok"], "over")
+    assert (ledger.outcomes(again, acceptance(again)), ledger.wait(again)) == (["ok", "ok"], "over")
+
+
+@pytest.mark.parametrize("signer", ["alice", "ann"])
+def test_no_period_ends_before_the_heir_has_accepted_this_very_transfer(ledger, signer):
+    value = replace(TO_BOB, by_operators=signer == "ann")
+    first = transfer(value, signer)
+    second = transfer(value, signer, first)
+    assert ledger.outcomes(acceptance(second), first, acceptance(first), second) == [Reason.STATE, "ok", "ok", "ok"]
+    assert (ledger.wait(second), ledger.newest(transfers.retired(ALICE.fingerprint))) == ("waiting", None)
+    assert (ledger.outcomes(acceptance(second, now=NOW + 1)), ledger.wait(second)) == (["ok"], "over")
+
+
+def test_a_revoked_heir_cannot_accept(ledger):
+    first = transfer(TO_BOB, "alice")
+    assert ledger.outcomes(first, revocations([BOB.fingerprint], []), acceptance(first)) == ["ok", "ok", Reason.STATE]
 
 
 def test_a_second_transfer_of_a_name_keeps_the_first_in_its_chain(ledger):
     first = transfer(replace(TO_BOB, heir="alice", by_operators=True), "ann")
     second = transfer(Transfer("alice", BOB, "carol", CAROL.fingerprint), "bob")
-    for each in (first, second):
-        assert (ledger.outcomes(each), ledger.wait(each)) == (["ok"], "over")
+    for each, accepted in ((first, acceptance(first, name="alice")), (second, acceptance(second, "carol"))):
+        assert (ledger.outcomes(each, accepted), ledger.wait(each)) == (["ok", "ok"], "over")
     steps = transfers.steps_from(ledger.newest(transfers.transferred("alice")).means, ledger.newest)
     assert [(step.heir, step.by_operators) for step, _ in steps] == [("alice", True), ("carol", False)]
 
@@ -122,6 +138,7 @@ def test_late_and_padded_changes_are_void(ledger):
     first = transfer(TO_BOB, "alice")
     assert ledger.outcomes(late, first + b" " * (1 << 20), first) == [Reason.EXPIRED, Reason.TOO_LARGE, "ok"]
     assert ledger.outcomes(waited(first, QUORUM[0]) + b" " * (16 << 10)) == [Reason.TOO_LARGE]
+    assert ledger.outcomes(acceptance(first) + b" " * (32 << 10)) == [Reason.TOO_LARGE]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""``keyquorum identity show``, ``transfer``, ``cancel`` and ``send``: pass an owner's name to an heir."""
+"""``keyquorum identity show``, ``transfer``, ``accept``, ``cancel`` and ``send``: pass an owner's name to an heir."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from keyquorum.admin.transfers import TransferRecord
     from keyquorum.sync import Client
 
-__all__ = ["cancel", "send", "show", "transfer"]
+__all__ = ["accept", "cancel", "send", "show", "transfer"]
 
 _Owner = Annotated[
     str | None,
@@ -54,6 +54,7 @@ def show(
     output.table("", ("", ""), [*rows, ("fingerprint", found.fingerprint or "none: it is revoked or removed")])
     for each in found.transfers:
         output.line(_in_words(each))
+        _ask_the_heir(each)
 
 
 def transfer(
@@ -73,18 +74,15 @@ def transfer(
 ) -> None:
     """Hand a name, with its data, grants and services, to another owner.
 
-    This takes effect after a public waiting period, by default 7 days. The old keys then stop working for good.
+    This takes effect after a public waiting period, by default 7 days, and only if the heir accepts it. The old keys
+    then stop working for good.
 
     With --owner, the operators' threshold does it for an owner that is gone. The heir can then open only what is under
     keys that were made with --recoverable.
     """
     _require_owner(owner, old_identity or operator_key or out)
     if not yes and out is None:
-        if not sys.stdin.isatty():
-            raise RefusedError(
-                Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
-            )
-        typer.confirm(f"Hand everything of {owner or 'yours'} to {to}?", abort=True, err=True)
+        _confirm(f"Hand everything of {owner or 'yours'} to {to}?")
     with output.client_of(profile, passphrase_file) as client:
         if owner is None:
             _show(client.transfer(to, identity=identity), as_json)
@@ -92,6 +90,31 @@ def transfer(
         keys = operator_key or ()
         order = client.order_transfer(owner, to, identity=identity, old_identity=old_identity, operator_keys=keys)
         _deliver(client, order, 1 + len(keys), out, as_json)
+
+
+def accept(
+    name: Annotated[str, typer.Argument(help="The owner whose name you take over.")],
+    old_identity: Annotated[
+        str | None,
+        typer.Option(
+            help="Whole fingerprint or public key file of its identity, if that is revoked, removed or replaced.",
+            show_default=False,
+        ),
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Agree to be the heir in a transfer that waits.
+
+    No transfer takes effect without this, and you cannot take it back. The owner's grants and services then go on as
+    yours, with those that it has inherited.
+    """
+    if not yes:
+        _confirm(f"Take over everything of {name}, and answer for its grants and services?")
+    with output.client_of(profile, passphrase_file) as client:
+        _show(client.transfer_accept(name, old_identity=old_identity), as_json)
 
 
 def cancel(
@@ -133,6 +156,14 @@ def send(
         _show(client.transfer_send(order), as_json)
 
 
+def _confirm(question: str) -> None:
+    if not sys.stdin.isatty():
+        raise RefusedError(
+            Reason.APPROVAL, "there is no terminal to ask for confirmation", next_step="Use --yes to confirm"
+        )
+    typer.confirm(question, abort=True, err=True)
+
+
 def _require_owner(owner: str | None, others: object) -> None:
     if others and owner is None:
         raise typer.BadParameter("--old-identity, --operator-key and --out need --owner")
@@ -170,10 +201,17 @@ def _show(found: TransferRecord, as_json: bool) -> None:
         output.emit(found.as_dict())
         return
     output.line(_in_words(found))
+    _ask_the_heir(found)
     if found.state == "waiting" and found.heir != found.owner:
         output.note(f"After that, {found.heir} acts for {found.owner} with KEYQUORUM_FOR={found.owner}.")
     if found.state == "waiting" and not found.by_operators:
         output.note(f"Revoking {found.owner} before that cancels the transfer.")
+
+
+def _ask_the_heir(found: TransferRecord) -> None:
+    if found.state == "waiting" and not found.accepted:
+        old = f" --old-identity {found.fingerprint}" if found.by_operators or found.heir == found.owner else ""
+        output.note(f"To accept it, {found.heir} runs: keyquorum identity accept {found.owner}{old}")
 
 
 def _in_words(found: TransferRecord) -> str:
@@ -183,6 +221,7 @@ def _in_words(found: TransferRecord) -> str:
     what = f"The {'operators' if found.by_operators else 'owner'} signed a transfer of {what}."
     if found.state != "waiting":
         return f"{what} It is {found.state}."
+    what += f" {found.heir} has {'accepted it' if found.accepted else 'NOT ACCEPTED it yet'}."
     if not found.earliest:
         return f"{what} Too few custodians count its waiting period; `keyquorum cluster status` says why."
-    return f"{what} It WAITS until {output.when(found.earliest)}."
+    return f"{what} It WAITS until {output.when(found.earliest)}{'' if found.accepted else ' at least'}."
