@@ -14,6 +14,7 @@ from keyquorum.data.notices import notify, track
 from keyquorum.data.sealed.granted import grant_to_decrypt
 from keyquorum_core.datasets.deletion import DATA_SET
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.data_notice import REGISTER
@@ -92,7 +93,7 @@ class Store:
         found = to_verify(await self.connection.unary(self.connection.sealing.FindData, request))
         header = await asyncio.to_thread(DataSetHeader.open, found.header)
         about = header.description
-        if about.owner != owner or name not in (about.name, header.digest):
+        if about.owner != owner or not _is_called(header, name):
             sent = f"{about.owner}/{about.name}"
             raise RefusedError(Reason.DIGEST, "the coordinator sent another data set", expected=name, actual=sent)
         await grant_to_decrypt(self._session, header)
@@ -197,7 +198,7 @@ class Store:
         if about.owner != own_name:
             what = "the coordinator sent a data set of another owner"
             raise RefusedError(Reason.UNKNOWN_OWNER, what, expected=own_name, actual=about.owner)
-        if wanted not in (None, header.digest, about.name):
+        if wanted is not None and not _is_called(header, wanted):
             raise RefusedError(
                 Reason.DIGEST, "the coordinator sent another data set", expected=wanted, actual=about.name
             )
@@ -205,6 +206,11 @@ class Store:
         created_at = min(message.created_at, LAST_SECOND)
         facts = _facts(header, complete=message.complete, created_at=created_at, earlier=earlier_identity)
         return Entry(header, facts)
+
+
+def _is_called(header: DataSetHeader, wanted: str) -> bool:
+    # Whoever may store data could give a data set the digest of another one as its name.
+    return wanted == (header.digest if SHA256_HEX.fullmatch(wanted) else header.description.name)
 
 
 def _file_id(header: DataSetHeader) -> str:

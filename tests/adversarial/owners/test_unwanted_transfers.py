@@ -98,6 +98,24 @@ async def test_a_removal_by_name_does_not_succeed_with_an_invented_earlier_ident
     assert (await methods.data_remove(forged.digest, force=True)).earlier_identity == identity.public.fingerprint
 
 
+async def test_a_name_does_not_pass_as_the_digest_of_another_data_set(scene, monkeypatch):
+    monkeypatch.setattr(Store, "remove", AsyncMock())
+    monkeypatch.setattr("keyquorum.data.store.grant_to_decrypt", AsyncMock())
+    digest = scene.header.digest
+    decoy = scene.sealed(scene.eve, name=digest)
+    session = session_of(scene, replace(scene.hospital, name="eve"), decoy)
+    session.connection("owner").sealing = Mock()
+    for attempt in (
+        lambda: Store(session).get(digest),
+        lambda: Store(session)._granted("eve", digest),
+        lambda: StorageMethods(session).data_remove(digest, force=True),
+    ):
+        with pytest.raises(RefusedError) as caught:
+            await attempt()
+        assert caught.value.reason is Reason.DIGEST
+    assert (await Store(session).get(decoy.digest)).header == decoy
+
+
 def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_path, monkeypatch):
     monkeypatch.setattr(Store, "remove", AsyncMock())
     scene = Scene(tmp_path / "cluster")
