@@ -62,6 +62,13 @@ class KmsClient(pe.KmsClient):  # type: ignore[misc]
         return self._cipher(master_key_identifier).decrypt(ciphertext, _ASSOCIATED)
 
 
+def _column(name: str) -> str:
+    # pyarrow cuts and trims the names. It would encrypt other columns, and leave this one in plaintext.
+    if not isinstance(name, str) or name != name.strip() or any(each in name for each in ",;:"):
+        raise wrong("a column", "a name without , ; : and without spaces at its ends", name, "Rename the column.")
+    return name
+
+
 class ParquetKeys:
     """The properties that pyarrow needs to write and read encrypted files.
 
@@ -85,7 +92,7 @@ class ParquetKeys:
             # Its letters would count as the names, and the column itself would stay in plaintext.
             if isinstance(each, str):
                 raise wrong("the columns of a master key", "a list of names", each)
-        columns = {"column_keys": {name: list(each) for name, each in (column_keys or {}).items()}}
+        columns = {"column_keys": {name: list(map(_column, each)) for name, each in (column_keys or {}).items()}}
         configuration = pe.EncryptionConfiguration(
             footer_key=footer_key,
             data_key_length_bits=_BITS,

@@ -53,3 +53,9 @@ def test_shorter_keys_are_refused(settings):
 def test_a_name_in_place_of_a_list_of_columns_is_refused():
     with pytest.raises(MalformedError, match="a list of names"):
         ParquetKeys(None, "key", {}).encryption("footer", {"pii": "ab"})
+
+
+@pytest.mark.parametrize("column", ["name ", "\tname", "name,age", "name;pii:age"])
+def test_a_column_that_pyarrow_would_take_for_another_one_is_refused(column):
+    with pytest.raises(MalformedError, match="a column"):
+        ParquetKeys(None, "key", {}).encryption("footer", {"pii": [column]})
