@@ -92,6 +92,8 @@ class Teams:
         return await stated.get(doubted=doubted)
 
     async def issuers(self, *, doubted: bool = False) -> Issuers:
+        if doubted:  # the operators may have listed a key since the last answer, however recent that is
+            await asyncio.sleep(_DOUBTED_SECONDS)
         return await self._issuers.get(doubted=doubted)
 
     async def is_of_member(self, header: DataSetHeader) -> bool:

@@ -125,7 +125,7 @@ async def upgraded(data: ReleaseData, monkeypatch: pytest.MonkeyPatch) -> AsyncI
     committee, now = data.committee(), int(data.clock())
     places: dict[str, str] = {}
     connect = fanout.open_channel
-    monkeypatch.setattr(fanout, "open_channel", lambda address, *rest: connect(places[address], *rest))
+    monkeypatch.setattr(fanout, "open_channel", lambda address, *rest, **how: connect(places[address], *rest, **how))
     # Nodes issue themselves certificates for 90 days, and TLS always checks them with the machine's clock.
     monkeypatch.setattr(tls_files, "issue_own", lambda own, now: certificates.issue_own(own, now=int(time.time())))
     servers = []
