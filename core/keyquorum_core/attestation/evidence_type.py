@@ -152,9 +152,9 @@ class EvidenceType(ABC, Generic[Section]):
     def images(self, section: Section) -> list[tuple[str, Roles]]:
         """Name and roles of each image that can get a key. The name is empty if an image has none."""
 
+    @abstractmethod
     def measurements(self, section: Section) -> list[tuple[str, bytes]]:
         """Name and measurement of each image. Empty for a type whose appraisals have no measurement."""
-        return []
 
     @abstractmethod
     def warnings(self, section: Section) -> list[str]:

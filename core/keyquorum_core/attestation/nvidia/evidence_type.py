@@ -53,6 +53,9 @@ class _NvidiaGpus(EvidenceType[NvidiaReferenceValues]):
     def images(self, section: NvidiaReferenceValues) -> list[tuple[str, Roles]]:
         return []  # a GPU does not measure the software that uses it
 
+    def measurements(self, section: NvidiaReferenceValues) -> list[tuple[str, bytes]]:
+        return []
+
     def warnings(self, section: NvidiaReferenceValues) -> list[str]:
         return []
 

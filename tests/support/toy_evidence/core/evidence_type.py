@@ -14,6 +14,9 @@ class Toy(EvidenceType[bytes]):
     def images(self, section):
         return [("toy-image", frozenset({"worker"}))]
 
+    def measurements(self, section):
+        return []
+
     def warnings(self, section):
         return ["toys prove nothing"]
 
