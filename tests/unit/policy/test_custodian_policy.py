@@ -20,6 +20,7 @@ from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.policy.facts import WorkerFacts, custodian_entity
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.times import moment
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.node import Node, open_node
 from keyquorum_custodian.operator.policy_files import forget_time, leave_document
@@ -345,8 +346,8 @@ def test_a_clock_set_back_brings_nothing_expired_back(
     with pytest.raises(KeyquorumError) as caught:
         node.policy.check_ceremony("rotate", "key-1", 1, 0, [])
     assert caught.value.reason is Reason.STATE
-    assert caught.value.expected == f"at least {int(real) - 120}"
-    assert caught.value.actual == str(int(real) - 500)
+    assert caught.value.expected == f"at least {moment(int(real) - 120)}"
+    assert caught.value.actual == moment(int(real) - 500)
     with pytest.raises(KeyquorumError) as caught:  # a release does not even come that far: by such a clock
         node.gate.release(committee.owner_request())  # the ledger's cosignatures are of the future
     assert caught.value.reason is Reason.LEDGER_UNWITNESSED
