@@ -5,7 +5,6 @@ A program gets only the variables that its test names: no credentials, proxies o
 
 import os
 import shutil
-import socket
 import subprocess
 import sys
 import time
@@ -13,6 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
+
+from keyquorum_runtime.listeners.ports import choose_port
 
 _USER_CACHE = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
 CACHE = Path(os.environ.get("KEYQUORUM_PROGRAMS") or Path(_USER_CACHE) / "keyquorum" / "programs")
@@ -33,9 +34,8 @@ def environment(home, **variables):
 
 
 def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+    """A port that no outgoing connection can take before its program listens there."""
+    return choose_port()
 
 
 def until(check, what, seconds=PATIENCE):
