@@ -62,7 +62,7 @@ class KmsClient(pe.KmsClient):  # type: ignore[misc]
         return self._cipher(master_key_identifier).decrypt(ciphertext, _ASSOCIATED)
 
 
-def _column(name: str) -> str:
+def _column(name: object) -> str:
     # pyarrow cuts and trims the names. It would encrypt other columns, and leave this one in plaintext.
     if not isinstance(name, str) or name != name.strip() or any(each in name for each in ",;:"):
         raise wrong("a column", "a name without , ; : and without spaces at its ends", name, "Rename the column.")

@@ -188,8 +188,7 @@ class Store:
     ) -> Entry:
         message = to_verify(claimed)
         header = await asyncio.to_thread(DataSetHeader.open, message.header)
-        keys = await self._session.unlocked("owner")
-        about, own_name = header.description, keys.name
+        about, own_name = header.description, (await self._session.unlocked("owner")).name
         # The coordinator can invent an earlier identity. A removal by name would then leave the real grants in force.
         earlier = earlier and wanted in (None, header.digest)
         is_earlier = earlier and about.owner == own_name and not await is_own(self._session, about.owner_identity)
@@ -199,9 +198,7 @@ class Store:
         if about.owner != own_name:
             what = "the coordinator sent a data set of another owner"
             raise RefusedError(Reason.UNKNOWN_OWNER, what, expected=own_name, actual=about.owner)
-        # An owner's own name for a data set may look like a digest, as in release 0.2.
-        named_by_caller = wanted == about.name and header.signer == keys.owner_identity
-        if wanted is not None and not (named_by_caller or _is_called(header, wanted)):
+        if wanted is not None and not _is_called(header, wanted):
             raise RefusedError(
                 Reason.DIGEST, "the coordinator sent another data set", expected=wanted, actual=about.name
             )
@@ -212,7 +209,8 @@ class Store:
 
 
 def _is_called(header: DataSetHeader, wanted: str) -> bool:
-    # A member or a retired key could give a data set the digest of another one as its name.
+    # A member or a retired key could give a data set the digest of another one as its name. The owner's own
+    # signature is no help, because a rewrap signs other people's headers again.
     return wanted == (header.digest if SHA256_HEX.fullmatch(wanted) else header.description.name)
 
 
