@@ -195,7 +195,7 @@ def release(
     `secret oldest` first. With a lower number, it also cancels this.
     """
     if not yes:
-        question = f"Ciphertexts of {name} before the oldest allowed epoch will be lost for ever. Continue?"
+        question = f"Ciphertexts of {name} before the oldest allowed epoch will be lost permanently. Continue?"
         typer.confirm(question, abort=True, err=True)
     with _cipher(profile, passphrase_file, key, name) as cipher:
         released = cipher.release_epochs()

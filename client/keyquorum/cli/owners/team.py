@@ -78,7 +78,7 @@ def add(
         return
     output.note(f"`keyquorum team profile {made.name}` writes the profile for these workloads.")
     if opening := sorted({"results", "use-data", "decrypt"}.intersection(made.actions)):
-        output.note(f"warning: with {', '.join(opening)}, whoever controls the issuer {made.issuer} can read your data")
+        output.note(f"warning: with {', '.join(opening)}, the admins of issuer {made.issuer} can read your data")
 
 
 def remove(
