@@ -120,8 +120,10 @@ class Rehearsal:
                 raise RuntimeError(f"{name} did not show {pattern!r}")
         return str(found[0])
 
-    def start(self, name: str, command: str) -> tuple[subprocess.Popen[bytes], threading.Thread]:
-        """Types a command in a new terminal. The thread answers its questions."""
+    def start(
+        self, name: str, command: str, show: Callable[[str], None] = lambda _: None
+    ) -> tuple[subprocess.Popen[bytes], threading.Thread]:
+        """Types a command in a new terminal. The thread answers its questions, and passes its output to ``show``."""
         party = self.parties[name]
         if self._closed.is_set():
             raise RuntimeError("another command has failed")
@@ -139,17 +141,16 @@ class Rehearsal:
         )
         os.close(theirs)
         party.processes.append(process)
-        person = threading.Thread(target=self._attend, args=(party, ours, process), daemon=True)
+        person = threading.Thread(target=self._attend, args=(party, ours, process, show), daemon=True)
         person.start()
         return process, person
 
     def run(self, name: str, command: str) -> str:
-        """Runs a command to its end. Returns what the party's terminals showed meanwhile."""
-        party = self.parties[name]
-        before = len(party.screen)
-        process, person = self.start(name, command)
+        """Runs a command to its end. Returns what its own terminal showed, without the party's other terminals."""
+        party, pieces = self.parties[name], list[str]()
+        process, person = self.start(name, command, pieces.append)
         person.join()
-        shown = party.screen[before:]
+        shown = "".join(pieces)
         if process.wait():
             raise RuntimeError(f"{name}: `{command}` ended with status {process.returncode}:\n{shown[-1500:]}")
         party.screen += f"ended: {command}\n"
@@ -161,11 +162,14 @@ class Rehearsal:
             process.kill()
             process.wait()
 
-    def _attend(self, party: Party, terminal: int, process: subprocess.Popen[bytes]) -> None:
+    def _attend(
+        self, party: Party, terminal: int, process: subprocess.Popen[bytes], show: Callable[[str], None]
+    ) -> None:
         unanswered = ""
         with suppress(OSError, RuntimeError):  # the command or the rehearsal has ended
             while text := os.read(terminal, 1 << 16).decode(errors="replace"):
                 party.screen += text
+                show(text)
                 unanswered = unanswered[-100:] + text
                 for question, answer in _ANSWERS.items():
                     if question in unanswered:
