@@ -16,7 +16,7 @@ from keyquorum_coordinator.config import load_config, load_trust
 from keyquorum_coordinator.jobs.policy import install_document
 from keyquorum_coordinator.server import CoordinatorServer, serve
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.joining.documents import CEREMONY, COORDINATORS_POLICY, Document
+from keyquorum_core.joining.documents import CEREMONY, COORDINATORS_POLICY, MEMBERS, Document
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_runtime.joining.install import content_of, install_roster, replaces
@@ -47,6 +47,15 @@ async def host(directory: Path, invite: Callable[[], None]) -> None:
             _log.info("restarting with the new roster or configuration")
             board.config = load_config(directory)
             delivery = _Delivery(board)
+
+
+async def _require_decided(document: Document, server: CoordinatorServer) -> None:
+    if not await server.changes.settle(document.envelope):
+        raise RefusedError(
+            Reason.ROLLBACK,
+            f"{document.title} is void in the ledger, so the installed version stays in force",
+            next_step="The operators make it again from the version in force.",
+        )
 
 
 class _Delivery:
@@ -108,15 +117,16 @@ class _Delivery:
     async def _deliver(self, document: Document, server: CoordinatorServer) -> None:
         if document.cluster_id and document.kind != "revocations":
             await server.changes.enter(document.envelope)
+        if document.kind == MEMBERS:
+            if self._board.listed is None or self._board.listed.digest != document.digest:
+                await _require_decided(document, server)
+                await asyncio.to_thread(self._board.learn, decided=document.digest)
+            return
         if document.slot in _POLICIES:
             if replaces(document, self._config.path(self._config.bulletins)):
                 # One operator could complete an old proposal, and so undo the changes that came after it.
-                if self._is_out_of_line(document) and not await server.changes.settle(document.envelope):
-                    raise RefusedError(
-                        Reason.ROLLBACK,
-                        f"{document.title} is void in the ledger, so the installed version stays in force",
-                        next_step="The operators make it again from the version in force.",
-                    )
+                if self._is_out_of_line(document):
+                    await _require_decided(document, server)
                 await asyncio.to_thread(install_document, self._config, document.envelope)
             return
         if document.kind in ("revocations", CEREMONY) and server.confirmation.problem is not None:

@@ -9,10 +9,10 @@ from collections.abc import Iterable
 from keyquorum_coordinator.api.certificates import load_authority, refuse_earlier
 from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.joining.documents import MEMBERS
+from keyquorum_core.joining.documents import Document, read_members
 from keyquorum_core.joining.pools import is_pool, replicas_in
-from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
+from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.certificates import EARLY
@@ -20,8 +20,11 @@ from keyquorum_runtime.tls.certificates import EARLY
 __all__ = ["certify_replica", "withdraw_replicas"]
 
 
-def certify_replica(config: CoordinatorConfig, register: Register, pool: JoinRequest, name: str, csr: bytes) -> bytes:
+def certify_replica(
+    config: CoordinatorConfig, roster: Roster | None, listed: Document | None, pool: JoinRequest, name: str, csr: bytes
+) -> bytes:
     """The certificate (PEM) of the replica ``name``, for a caller with the ticket of the admitted request ``pool``.
+    ``listed`` is the list of members in force.
 
     Raises :class:`RefusedError` (``APPROVAL``, ``EXISTS``), and :class:`MalformedError` for a bad ``csr``.
     """
@@ -30,10 +33,10 @@ def certify_replica(config: CoordinatorConfig, register: Register, pool: JoinReq
     if not is_pool(pool):
         raise RefusedError(Reason.APPROVAL, f"{pool} is not a pool")
     # A thief of the ticket must not take the name of another member, or more names than the operators signed.
-    if replicas_in(register.members()).get(name) != pool.digest:
+    if listed is None or replicas_in(read_members(listed.body)).get(name) != pool.digest:
         raise RefusedError(Reason.APPROVAL, f"the operators have not given pool {pool.name} a replica with this name")
     # A pool must not outlast the list that admits it, or the operators who signed that list.
-    if register.accepted[MEMBERS] not in register.in_force(now):
+    if roster is None or listed.verified([roster]).missing(roster) or now >= listed.expires_at:
         raise RefusedError(
             Reason.APPROVAL,
             "the list of members has expired, or lacks signatures",

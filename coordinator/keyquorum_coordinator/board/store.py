@@ -19,7 +19,7 @@ from keyquorum_coordinator.config import CoordinatorConfig
 from keyquorum_coordinator.drills.identity import DRILL_PUBLIC
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.joining.documents import Document
+from keyquorum_core.joining.documents import MEMBERS, Document, read_members
 from keyquorum_core.joining.link import Link, pin_of
 from keyquorum_core.joining.pools import replicas_in
 from keyquorum_core.joining.register import Register, peek_item
@@ -37,6 +37,7 @@ __all__ = ["Board", "create_board"]
 
 _MAX_STRANGERS: Final = 256
 _MAX_REPLACED: Final = 64
+_LISTED: Final = "list of members"
 _NEW_LINK: Final = "Ask for a new link (`keyquorum-coordinator link`), and run `join` with it. You keep your words."
 
 
@@ -66,6 +67,8 @@ class Board:
     register: Register
     items: dict[bytes, bytes]
     """By SHA-256."""
+    listed: Document | None
+    """The list of members by which certificates are issued and withdrawn. The register's can be void in the ledger."""
 
     def __init__(self, config: CoordinatorConfig) -> None:
         self.config = config
@@ -88,7 +91,7 @@ class Board:
     def withdraw_links(self) -> None:
         """Ends all earlier links, and removes the requests that were not admitted."""
         self.memory.note(secret=secrets.token_bytes(32))
-        self.memory.learn()
+        self.memory.learn(keep=self.members())
 
     def check(self, caller: BoardPass) -> None:
         """Raises :class:`RefusedError` unless the caller is a member, or has a valid link."""
@@ -132,7 +135,9 @@ class Board:
             if member is None or "csr" not in member.parts:
                 raise RefusedError(Reason.APPROVAL, "the operators have not admitted this request")
             if caller.replica:
-                return certify_replica(self.config, self.register, member, caller.replica, caller.csr)
+                return certify_replica(
+                    self.config, self.register.roster, self.listed, member, caller.replica, caller.csr
+                )
             note = f"certificate {member.digest}"
             if not self.memory.get(note):
                 issued = load_authority(self.config).certify(
@@ -141,27 +146,49 @@ class Board:
                 self.memory.note(**{note: issued})
             return self.memory.get(note)
 
-    def learn(self, *items: bytes) -> Register:
-        """Adds the valid items. Also notices expired items, and changes that a command made."""
+    def learn(self, *items: bytes, decided: str = "") -> Register:
+        """Adds the valid items. Also notices expired items, and changes that a command made.
+
+        ``decided`` is the digest of a list of members that the custodians have stated as decided.
+        """
         with self._lock:
             installed = content_of(self.config.path(self.config.roster))
             found = self.memory.learn(items, installed=installed, strangers=True)
-            before = json.loads(self.memory.get("members") or "{}")
-            if before != found.members():
-                ended = replicas_in(before).items() - replicas_in(found.members()).items()
+            self.listed = self._list_in_force(found.accepted.get(MEMBERS), decided)
+            before, members = self.members(), read_members(self.listed.body) if self.listed else {}
+            if before != members:
+                ended = replicas_in(before).items() - replicas_in(members).items()
                 withdraw_replicas(self.config, [name for name, _ in ended])
-                for digest in set(before.values()) - set(found.members().values()):
+                for digest in set(before.values()) - set(members.values()):
                     if (left := found.requests.pop(digest, None)) is not None:
                         self._remove(left)
-                        if str(left) in found.members():
+                        if str(left) in members:
                             time.sleep(1)  # the successor's certificate must be of a later second
-                self.memory.note(members=json.dumps(found.members()).encode())
+                self.memory.note(members=json.dumps(members).encode())
             named = {each.replaces for each in found.accepted.values()}
             self.replaced.extend(each for each in self._accepted.values() if each.digest in named)
             self._accepted = found.accepted
-            self._tickets = {each.ticket: each for each in found.admitted()}
+            self._tickets = {each.ticket: each for each in found.admitted(members=members)}
             self.register, self.items = found, by_digest(self.memory.items())
             return found
+
+    def members(self) -> dict[str, str]:
+        """The digest of each request that may have a certificate, by ``"ROLE NAME"``."""
+        return dict(json.loads(self.memory.get("members") or "{}"))
+
+    def _list_in_force(self, newest: Document | None, decided: str) -> Document | None:
+        noted = self.memory.get(_LISTED)
+        last = Document.peek(noted) if noted else None
+        if newest is None:
+            return last
+        # One operator could complete an old proposal, and so undo the admissions and removals that came after it.
+        if last is not None and last.cluster_id:
+            in_line = last.digest in (newest.digest, newest.replaces)
+            if not in_line and newest.digest != decided:
+                return last
+        if newest.envelope != noted:
+            self.memory.note(**{_LISTED: newest.envelope})
+        return newest
 
     def _remove(self, member: JoinRequest) -> None:
         if "csr" in member.parts:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sqlite3
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
@@ -81,11 +81,19 @@ class JoiningStore:
         with self._transaction() as database:
             return [data for (data,) in database.execute("SELECT data FROM items")]
 
-    def learn(self, offered: Iterable[bytes] = (), *, installed: bytes = b"", strangers: bool = False) -> Register:
+    def learn(
+        self,
+        offered: Iterable[bytes] = (),
+        *,
+        installed: bytes = b"",
+        strangers: bool = False,
+        keep: Mapping[str, str] | None = None,
+    ) -> Register:
         """Verifies ``offered`` items, and stores those that count.
 
         ``installed`` is the roster that this member uses. It is trusted, because its own operator may have installed a
-        newer one by hand. With ``strangers``, requests that wait for admission are stored, too.
+        newer one by hand. With ``strangers``, requests that wait for admission are stored, too. ``keep`` is
+        another list of members whose requests stay.
         """
         own, operator, now = self.request, self.sponsor, int(time.time())
         roster, asked_at = self.get("roster").decode(), int(self.get("asked_at") or 0)
@@ -106,6 +114,7 @@ class JoiningStore:
                 settled = [*(each for each in settled if each not in later), installed]
                 register = Register(own.cluster, sponsor, settled, others, now)
             requests = register.requests.values() if strangers else [own, *register.admitted()]
+            requests = [*requests, *register.admitted(members=keep or {})]
             after = {(1, each) for each in register.settled()}
             after |= {(0, each.envelope) for each in register.proposals} | {(0, each.encode()) for each in requests}
             database.executemany("DELETE FROM items WHERE settled = ? AND data = ?", before - after)

@@ -28,8 +28,8 @@ def successor(scene, last, version):
     return Document.peek(sign_bulletin(made, [key_of(scene, "per"), key_of(scene, "quinn")]))
 
 
-def deliver(scene, document, *, decided=True):
-    """Gives a policy to an honest coordinator. Returns the version that it uses afterwards."""
+def hand_over(scene, document, *, decided=True):
+    """Gives a document to an honest coordinator."""
 
     async def enter(envelope):
         scene.enter(envelope)
@@ -40,9 +40,15 @@ def deliver(scene, document, *, decided=True):
         with scene.custodian("ch-1") as node:
             return node.changes.index_of(peek_bulletin(envelope).digest) is not None
 
-    server, config = SimpleNamespace(changes=SimpleNamespace(enter=enter, settle=settle)), scene.board.config
+    server = SimpleNamespace(changes=SimpleNamespace(enter=enter, settle=settle))
     with suppress(KeyquorumError):
         asyncio.run(_Delivery(scene.board)._deliver(document, server))
+
+
+def deliver(scene, policy, *, decided=True):
+    """Returns the version of the policy that the coordinator uses afterwards."""
+    hand_over(scene, policy, decided=decided)
+    config = scene.board.config
     return peek_bulletin((config.path(config.bulletins) / "policy.json").read_bytes()).version
 
 
@@ -58,15 +64,30 @@ def test_a_void_policy_does_not_replace_the_coordinators(scene):
     assert [deliver(scene, successor(scene, missed, 5), decided=each) for each in (False, True)] == [2, 5]
 
 
-def test_a_void_list_of_members_acts_at_the_board_but_gives_no_keys(scene):
-    """A limit in docs/threat-model.md."""
+def test_a_void_list_of_members_changes_no_certificate_and_gives_no_keys(scene):
     void = successor(scene, scene.board.register.accepted[MEMBERS], 3)
     agree(scene, owners=["alice", "bob"], classifications=["research", "medical"])
     scene.deliver("ch-1")
     scene.board.post(void.envelope)
     scene.deliver("ch-1")
-    assert {"owner bob", "owner mallory"} & scene.board.register.members().keys() == {"owner mallory"}
+    hand_over(scene, void)
+    scene.board.withdraw_links()
+    admitted = scene.board.learn().admitted("owner", members=scene.board.members())
+    assert sorted(each.name for each in admitted) == ["alice", "bob"]
     assert owners_at(scene) == ["alice", "bob"]
+
+
+def test_a_list_whose_predecessor_the_board_missed_counts_once_it_is_decided(scene):
+    missed = successor(scene, scene.board.register.accepted[MEMBERS], 2)
+    scene.enter(missed.envelope)
+    body = {name: each for name, each in missed.body.items() if name != "owner mallory"}
+    made = replace(missed.content, version=3, replaces=missed.digest, body=body)
+    later = Document.peek(sign_bulletin(made, [key_of(scene, "per"), key_of(scene, "quinn")]))
+    scene.board.post(later.envelope)
+    hand_over(scene, later, decided=False)
+    assert "owner mallory" in scene.board.members()
+    hand_over(scene, later)
+    assert "owner mallory" not in scene.board.members()
 
 
 @pytest.mark.parametrize("same_name", [False, True])
