@@ -19,12 +19,14 @@ from pathlib import Path
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
 from keyquorum_core.changes import transfers
 from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.collateral.bundle import Signers
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import ADMITTED
+from keyquorum_core.ledger.log_keys import log_name
 from keyquorum_core.ledger.witness_keys import witness_name
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster
@@ -527,11 +529,19 @@ def _open_bulletins(config: CustodianConfig, roster: Roster, store: Keystore, se
             expected=f"at most {len(operators)}",
             actual=threshold,
         )
+
+    def in_ledger(kind: str) -> str:
+        if roster.log_key is None:
+            return ""
+        newest = Changes(store, log_name(roster.log_key), roster.cluster_id).newest(Topic(kind))
+        return "" if newest is None else newest.digest
+
     return Bulletins(
         config.path(config.bulletins),
         (*BULLETIN_KINDS, REVOCATIONS, ADMITTED, ISSUERS, *policy_kinds(seat)),
         cluster=config.cluster,
         cluster_id=roster.cluster_id,
+        in_ledger=in_ledger,
         operators=operators,
         threshold=threshold,
         keystore=store,

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
@@ -40,6 +40,7 @@ from keyquorum_core.operators.bulletin import (
 )
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_core.times import between, moment
+from keyquorum_custodian.keystore.database import blob
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.offload import Work, at_once, on_the_spot
 from keyquorum_custodian.trust.owners import Operators
@@ -57,6 +58,7 @@ _LARGE = 128 << 10
 _TRANSIENT = frozenset({Reason.NOT_YET_VALID, Reason.STORAGE})
 """Errors that can disappear without a change of the file. Such a file is checked again, at most once a second."""
 
+_MAX_BASES = 64
 _BY_HAND = "SELECT value FROM meta WHERE name = ?"
 
 
@@ -115,8 +117,8 @@ class _Slot:
     """Whether the last accepted document has a cluster id."""
     newest: Accepted[object] | None = None
     """The newest valid change in the ledger."""
-    rises: Callable[[], bool] = bool
-    """Whether that change has a higher version than all before it in the ledger."""
+    is_older: Callable[[Sequence[str]], bool] = lambda _: False
+    """Whether the ledger shows that change as older than a file that was made from one of these digests."""
     overtaken: bool = False
     """Whether this custodian's admin has installed what the operators signed after that change."""
     fallen: KeyquorumError | None = None
@@ -132,7 +134,8 @@ class Bulletins:
     """One custodian's documents of these ``kinds``. Used from one thread.
 
     ``clock`` returns unix seconds. ``own_signers`` has the kinds that need signatures of signers in this custodian's
-    configuration, instead of the roster's operators.
+    configuration, instead of the roster's operators. ``in_ledger`` gives the digest of the ledger's newest change
+    of a kind.
 
     At the start, stored documents are verified again. If one is no longer valid, for example because the operators
     changed, no document of its kind is in force until a new one is accepted. Raises ``STORAGE``.
@@ -150,7 +153,9 @@ class Bulletins:
         clock: Callable[[], float],
         own_signers: Mapping[str, Operators] | None = None,
         cluster_id: str = "",
+        in_ledger: Callable[[str], str] = lambda _: "",
     ) -> None:
+        self._in_ledger = in_ledger
         self._cluster_id = cluster_id
         self._own_signers = dict(own_signers or {})
         self._folder = folder
@@ -243,18 +248,26 @@ class Bulletins:
 
     # -- accepting -------------------------------------------------------------------------------------------------
 
-    def expect(self, kind: BulletinKind[object], newest: Accepted[object] | None, rises: Callable[[], bool]) -> None:
+    def expect(
+        self, kind: BulletinKind[object], newest: Accepted[object] | None, is_older: Callable[[Sequence[str]], bool]
+    ) -> None:
         """Note the ledger's newest change of ``kind``. It is not stored, so a fork has no lasting effect.
 
-        ``rises`` says whether its version is higher than those of all changes before it.
+        ``is_older`` says whether the ledger shows it as older than a file that was made from one of some digests.
         """
         slot = self._slots[kind.name]
-        slot.newest, slot.rises, slot.overtaken = newest, rises, False
+        slot.newest, slot.is_older, slot.overtaken = newest, is_older, False
         slot.overtaken = self._is_overtaken(slot)
 
     def _is_by_hand(self, slot: _Slot) -> bool:
         """Whether this custodian's admin has installed the accepted document, under a roster with a cluster id."""
         return self._keystore.select(_BY_HAND, _by_hand(slot)) == [(slot.digest.encode(),)]
+
+    def _bases(self, slot: _Slot) -> list[str]:
+        """The digests of the changes from which the last files were made. A file that names none was made from the
+        ledger's newest change at the time of its installation."""
+        rows = self._keystore.select(_BY_HAND, f"{_by_hand(slot)}-bases")
+        return [digest for (value,) in rows for digest in blob(value).decode().split()]
 
     def _is_overtaken(self, slot: _Slot) -> bool:
         newest, accepted = slot.newest, slot.accepted
@@ -266,7 +279,7 @@ class Bulletins:
         if not self._is_by_hand(slot):
             return False
         # One operator could draft a later change with an old version and date, so that it never restricts here.
-        if not slot.rises():
+        if not slot.is_older(self._bases(slot)):
             return False
         # The coordinator could have shown its signers an old list of revocations.
         try:
@@ -409,12 +422,14 @@ class Bulletins:
         if slot.last is not None and accepted.version != slot.version:
             slot.kind.follows(slot.last, accepted.value)
         if source is Source.OPERATOR and self._cluster_id and accepted.digest != slot.digest:
+            bases = [*self._bases(slot), bulletin.replaces or self._in_ledger(slot.kind.name)]
             with self._keystore.transaction():
                 self._keystore.put_meta(_by_hand(slot), accepted.digest.encode())
+                self._keystore.put_meta(f"{_by_hand(slot)}-bases", " ".join(bases[-_MAX_BASES:]).encode())
         self._keystore.save_bulletin(slot.kind.name, accepted.version, accepted.digest, envelope, now)
         slot.version, slot.digest, slot.accepted, slot.fallen = accepted.version, accepted.digest, accepted, None
         slot.last, slot.envelope_sha256, slot.is_change = accepted.value, sha256, bool(bulletin.cluster_id)
-        self.expect(slot.kind, slot.newest, slot.rises)
+        self.expect(slot.kind, slot.newest, slot.is_older)
         self._events.append(
             (
                 "bulletin accepted",

@@ -6,6 +6,7 @@ approved it, and when it passes the checks that every document must pass.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -107,8 +108,18 @@ class LedgerDocuments:
             with suppress(KeyquorumError):
                 known = accepted if accepted and accepted.digest == digest else None
                 parsed = known or Accepted.of(peek_bulletin(content), followed.kind)
-        self._bulletins.expect(followed.kind, parsed, lambda: parsed is not None and self._rises(parsed))
+        self._bulletins.expect(
+            followed.kind, parsed, lambda bases: parsed is not None and self._is_older(parsed, bases)
+        )
         followed.newest = digest
+
+    def _is_older(self, change: Accepted[object], bases: Sequence[str]) -> bool:
+        """Whether the change is one of ``bases``, or before one in the ledger. Its own date proves nothing."""
+        index = self._changes.index_of(change.digest)
+        if index is None:  # it is kept from a lost log
+            return change.digest in bases
+        known = (self._changes.index_of(each) for each in bases)
+        return any(each is not None and index <= each for each in known) and self._rises(change)
 
     def _rises(self, change: Accepted[object]) -> bool:
         """Whether all earlier changes of its topic have lower versions. The ledger does not require that."""

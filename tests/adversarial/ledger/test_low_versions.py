@@ -37,6 +37,18 @@ def test_a_later_removal_does_not_pass_for_older_than_an_installed_file(scene, e
     assert owners_at(scene) == ["alice"]
 
 
+@pytest.mark.parametrize("names_predecessor", [True, False])
+def test_a_backdated_removal_restricts_beside_a_file_with_a_much_higher_version(scene, names_predecessor):
+    signers, first = [key_of(scene, "per"), key_of(scene, "quinn")], scene.board.register.accepted[MEMBERS].content
+    installed = replace(after(first, 100), replaces=first.digest if names_predecessor else "")
+    installed = replace(installed, body={**first.body, "owner bob": scene.request("bob").digest})
+    with scene.custodian("ch-1") as node:
+        node.bulletins.accept(sign_bulletin(installed, signers))
+        assert node.bulletins.upcoming(node.bulletins.kind_of(MEMBERS)) is None
+    scene.enter(sign_bulletin(after(first, 2, "owner mallory"), signers))
+    assert owners_at(scene) == ["alice"]
+
+
 def test_an_inbox_signs_no_change_whose_version_does_not_rise(scene, monkeypatch):
     scene.inbox("quinn").items()
     before = list(scene.board.truth.values())
