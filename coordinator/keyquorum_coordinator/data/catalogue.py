@@ -11,6 +11,7 @@ from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import KeyRow
 from keyquorum_coordinator.storage.service_tables import ServiceHeaderRow, ServiceRow
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.release.key_request import peek_request
@@ -150,8 +151,9 @@ def _under_epochs(
 
 
 def _named(owner: str, name: str) -> ColumnElement[bool]:
-    own = DataSetRow.owner == owner
-    return (own & (DataSetRow.digest == name)) | (own & (DataSetRow.name == name))
+    # A member could give its data set the digest of another one as its name.
+    column = DataSetRow.digest if SHA256_HEX.fullmatch(name) else DataSetRow.name
+    return (DataSetRow.owner == owner) & (column == name)
 
 
 def _missing(name: str) -> StateError:
