@@ -29,6 +29,7 @@ __all__ = [
     "Revocation",
     "Revocations",
     "changes",
+    "check_dates",
     "check_follows",
     "names_of_worker",
 ]
@@ -197,6 +198,22 @@ def check_follows(previous: Revocations, following: Revocations) -> None:
             expected=f"lifts that are not older than the entries of version {previous.version}",
             actual=f"older: {_some(old)}",
             next_step="Revoke these subjects again with `keyquorum revoke`. You can lift them afterwards.",
+        )
+
+
+def check_dates(listed: Revocations, latest: int) -> None:
+    """Check, before signing, that no entry is dated after ``latest``. Raises :class:`RefusedError` (``NOT_YET_VALID``).
+
+    A lift with a date in the future would end a later revocation of its subject, and such a revocation would resist
+    its lift. Custodians do not check this, because a list that they refuse revokes nothing.
+    """
+    ahead = [each.name for each in (*listed.revoked.values(), *listed.lifted.values()) if each.at > latest]
+    if ahead:
+        raise RefusedError(
+            Reason.NOT_YET_VALID,
+            f"version {listed.version} of the revocations has entries with a date in the future",
+            actual=_some(ahead),
+            next_step="Check your clock. If it is right, refuse the list, and make another with `keyquorum revoke`.",
         )
 
 

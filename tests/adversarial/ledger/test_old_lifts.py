@@ -4,11 +4,15 @@ import time
 
 import pytest
 
+from keyquorum.admin.operators.bulletins import cosign
 from keyquorum.admin.operators.lineage import Lineage
 from keyquorum.admin.operators.revocations import successor
+from keyquorum_core.errors import Reason
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import Revocation, Revocations
 from tests.adversarial.ledger import test_hidden_changes as hidden
 from tests.adversarial.ledger.test_hidden_changes import agree, key_of
+from tests.support.ceremonies import refused
 
 founded, scene = hidden.founded, hidden.scene
 
@@ -58,3 +62,18 @@ def test_entries_about_one_subject_keep_their_order_if_a_clock_is_behind():
         found = Revocations.read(made)
         dates.append((found.lifted if lift else found.revoked)[entry.name].at)
     assert dates == [900, 900, 901]
+
+
+@pytest.mark.parametrize("member", ["lifted", "revoked"])
+def test_no_operator_cosigns_an_entry_that_is_dated_in_the_future(scene, member):
+    now, per = int(time.time()), key_of(scene, "per")
+    body = {"revoked": [], "lifted": [], member: [Revocation("owner", THIEF, "a reason", now + 99 * DAY).as_json()]}
+    made = Bulletin("demo", "revocations", 1, now, now + DAY, body, cluster_id=scene.board.register.roster.cluster_id)
+    envelope = sign_bulletin(made, [per])
+    scene.board.post(envelope)
+    assert THIEF in refused(Reason.NOT_YET_VALID, scene.inbox("quinn").sign, made.digest).actual
+    refused(Reason.NOT_YET_VALID, cosign, envelope, [key_of(scene, "quinn")])
+    # If an earlier release has signed such a list, it does not block the next one.
+    entry = Revocation("owner", "b" * 64, "a reason", now)
+    _, following = successor(made, "demo", entry, lift=False, now=now, expires_at=now + DAY, signers=[per])
+    assert getattr(Revocations.read(cosign(following, [key_of(scene, "quinn")])[0]), member)["owner", THIEF].at == now

@@ -27,6 +27,7 @@ from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.sponsor import sponsor_words
 from keyquorum_core.joining.words import parse_words
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, sign_bulletin
+from keyquorum_core.revocations import Revocations, check_dates
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.timestamps import utc
 
@@ -289,6 +290,8 @@ class Inbox:
             if document.kind != MEMBERS:
                 kind = kind_named(document.kind)
                 value = kind.read(document.content)
+                if isinstance(value, Revocations):
+                    check_dates(value, int(time.time()) + MAX_AHEAD)
                 if last and isinstance(last.content, Bulletin) and last.digest != document.digest:
                     kind.follows(kind.read(last.content), value)
 

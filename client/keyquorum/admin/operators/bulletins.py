@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from importlib import import_module
@@ -14,6 +15,7 @@ from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, merge
 from keyquorum_core.encoding.strict_json import loads
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.bulletin import (
     BULLETIN_TYPES,
     MAX_BULLETIN_ENVELOPE,
@@ -23,6 +25,7 @@ from keyquorum_core.operators.bulletin import (
     sign_bulletin,
     verify_bulletin,
 )
+from keyquorum_core.revocations import Revocations, check_dates
 
 __all__ = ["KINDS", "Trusted", "cosign", "kind_named", "make", "read_as", "renew"]
 
@@ -92,9 +95,11 @@ def make(
 
 
 def cosign(envelope: bytes, signers: Sequence[Identity]) -> tuple[Bulletin, bytes]:
-    """Add signatures to a document. Raises :class:`MalformedError`."""
+    """Add signatures to a document. Raises :class:`MalformedError`, and ``NOT_YET_VALID`` for future revocations."""
     bulletin = peek_bulletin(envelope)
-    (Transfer if bulletin.kind == TRANSFER else kind_named(bulletin.kind)).read(bulletin)
+    value = (Transfer if bulletin.kind == TRANSFER else kind_named(bulletin.kind)).read(bulletin)
+    if isinstance(value, Revocations):
+        check_dates(value, int(time.time()) + MAX_AHEAD)
     merged = merge([envelope, sign_bulletin(bulletin, signers)], bulletin.kind, MAX_BULLETIN_ENVELOPE)
     return bulletin, merged
 

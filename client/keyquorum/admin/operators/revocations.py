@@ -21,6 +21,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
+from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, peek_bulletin, sign_bulletin, verify_bulletin
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -132,6 +133,8 @@ def successor(
         revoked |= Revocations.read(lineage.given).revoked
         # The coordinator could have shown its signers an old list, whose lift was undone since.
         lifted = {name: each for name, each in lifted.items() if name not in revoked}
+    for listed in (revoked, lifted):  # no one would cosign a list that keeps a date in the future
+        listed.update({name: replace(each, at=now) for name, each in listed.items() if each.at > now + MAX_AHEAD})
     entries = [replace(entry, subject=each) for each in (entry.subject, *also)]
     entries = [each for each in entries if (each.name in revoked) == lift]
     if lift and not entries:
