@@ -5,68 +5,129 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing
-from typing import Any
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
 
-from keyquorum.admin.methods import AdminMethods
-from keyquorum.admin.operators.ceremonies import CeremonyRecord, Ended
-from keyquorum.admin.operators.certificates import CertificateOffers
-from keyquorum.admin.operators.dependents import Dependent
-from keyquorum.admin.operators.drills import DrillState, FinishedDrill, MomentCallback
-from keyquorum.admin.operators.revocations import HeldRevocations
-from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.admin.status.workers import WorkerInfo
-from keyquorum.admin.transfers import OwnerRecord, TransferMethods, TransferRecord
-from keyquorum.cluster.arguments import Duration, JobId, Time
-from keyquorum.cluster.keys import KeyRecord
-from keyquorum.cluster.ledger.data_uses import DataUse
 from keyquorum.cluster.opened import opens
-from keyquorum.cluster.progress import ProgressCallback
-from keyquorum.data.age.recipient import AgeRecipient
-from keyquorum.data.file import DataFile
-from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
-from keyquorum.data.methods import DataMethods
-from keyquorum.data.storage_methods import StorageMethods
-from keyquorum.data.store import DataSet
-from keyquorum.jobs.approvals.methods import ApprovalMethods
-from keyquorum.jobs.approvals.requests import ApprovalRecord
-from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum.jobs.grants.named_data import GrantRecord
-from keyquorum.jobs.job import Job, JobEvent
-from keyquorum.jobs.methods import JobMethods
-from keyquorum.jobs.outcomes.results import Result
-from keyquorum.jobs.outcomes.telemetry import Telemetry
-from keyquorum.jobs.reviews.items import Review, ReviewItem
-from keyquorum.jobs.reviews.methods import ReviewMethods
-from keyquorum.jobs.services.methods import ServiceMethods
-from keyquorum.jobs.services.record import ServiceRecord
-from keyquorum.jobs.submitted import SubmittedJob
-from keyquorum.jobs.teams.methods import TeamMethods
-from keyquorum.jobs.teams.record import DelegationRecord
-from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
-from keyquorum_core.datasets.sealing_key import SealingKey
-from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.job.manifest import (
-    Resources,
-)
-from keyquorum_runtime.blocks.transfer import CONNECTIONS
+
+if TYPE_CHECKING:
+    from keyquorum.admin.key_methods import KeyMethods
+    from keyquorum.admin.methods import AdminMethods
+    from keyquorum.admin.operators.ceremonies import CeremonyRecord, Ended
+    from keyquorum.admin.operators.certificates import CertificateOffers
+    from keyquorum.admin.operators.dependents import Dependent
+    from keyquorum.admin.operators.drills import DrillState, FinishedDrill, MomentCallback
+    from keyquorum.admin.operators.revocations import HeldRevocations
+    from keyquorum.admin.status.cluster import ClusterStatus
+    from keyquorum.admin.status.workers import WorkerInfo
+    from keyquorum.admin.transfers import OwnerRecord, TransferMethods, TransferRecord
+    from keyquorum.cluster.arguments import Duration, JobId, Time
+    from keyquorum.cluster.keys import KeyRecord
+    from keyquorum.cluster.ledger.data_uses import DataUse
+    from keyquorum.cluster.progress import ProgressCallback
+    from keyquorum.cluster.session import Session
+    from keyquorum.data.age.recipient import AgeRecipient
+    from keyquorum.data.file import DataFile
+    from keyquorum.data.keys import DataKey, DataSink, DataSource
+    from keyquorum.data.methods import DataMethods
+    from keyquorum.data.storage_methods import StorageMethods
+    from keyquorum.data.store import DataSet
+    from keyquorum.jobs.approvals.methods import ApprovalMethods
+    from keyquorum.jobs.approvals.requests import ApprovalRecord
+    from keyquorum.jobs.grants.methods import GrantMethods
+    from keyquorum.jobs.grants.named_data import GrantRecord
+    from keyquorum.jobs.job import Job, JobEvent
+    from keyquorum.jobs.methods import JobMethods
+    from keyquorum.jobs.outcomes.results import Result
+    from keyquorum.jobs.outcomes.telemetry import Telemetry
+    from keyquorum.jobs.reviews.items import Review, ReviewItem
+    from keyquorum.jobs.reviews.methods import ReviewMethods
+    from keyquorum.jobs.services.methods import ServiceMethods
+    from keyquorum.jobs.services.record import ServiceRecord
+    from keyquorum.jobs.submitted import SubmittedJob
+    from keyquorum.jobs.teams.methods import TeamMethods
+    from keyquorum.jobs.teams.record import DelegationRecord
+    from keyquorum_core.ceremony.key_policy import KeyPolicy
+    from keyquorum_core.datasets.sealing_key import SealingKey
+    from keyquorum_core.derivation import DerivedKey
+    from keyquorum_core.job.manifest import (
+        Resources,
+    )
 
 __all__ = ["AsyncMethods"]
 
 
 class AsyncMethods:
-    """Passes each call on to the part of the client that does the work."""
+    """Passes each call on to the part of the client that does the work. A part is loaded at its first call."""
 
-    _jobs: JobMethods
-    _grants: GrantMethods
-    _reviews: ReviewMethods
-    _teams: TeamMethods
-    _approvals: ApprovalMethods
-    _services: ServiceMethods
-    _data: DataMethods
-    _storage: StorageMethods
-    _transfers: TransferMethods
-    _admin: AdminMethods
+    _session: Session
+
+    @cached_property
+    def _jobs(self) -> JobMethods:
+        from keyquorum.jobs.methods import JobMethods
+
+        return JobMethods(self._session)
+
+    @cached_property
+    def _grants(self) -> GrantMethods:
+        from keyquorum.jobs.grants.methods import GrantMethods
+
+        return GrantMethods(self._session)
+
+    @cached_property
+    def _reviews(self) -> ReviewMethods:
+        from keyquorum.jobs.reviews.methods import ReviewMethods
+
+        return ReviewMethods(self._session)
+
+    @cached_property
+    def _teams(self) -> TeamMethods:
+        from keyquorum.jobs.teams.methods import TeamMethods
+
+        return TeamMethods(self._session, self._grants)
+
+    @cached_property
+    def _approvals(self) -> ApprovalMethods:
+        from keyquorum.jobs.approvals.methods import ApprovalMethods
+
+        return ApprovalMethods(self._session, self._jobs, self._grants)
+
+    @cached_property
+    def _services(self) -> ServiceMethods:
+        from keyquorum.jobs.services.methods import ServiceMethods
+
+        return ServiceMethods(self._session)
+
+    @cached_property
+    def _data(self) -> DataMethods:
+        from keyquorum.data.methods import DataMethods
+
+        return DataMethods(self._session)
+
+    @cached_property
+    def _storage(self) -> StorageMethods:
+        from keyquorum.data.storage_methods import StorageMethods
+
+        return StorageMethods(self._session)
+
+    @cached_property
+    def _transfers(self) -> TransferMethods:
+        from keyquorum.admin.transfers import TransferMethods
+
+        return TransferMethods(self._session)
+
+    @cached_property
+    def _keys(self) -> KeyMethods:
+        from keyquorum.admin.key_methods import KeyMethods
+
+        return KeyMethods(self._session)
+
+    @cached_property
+    def _admin(self) -> AdminMethods:
+        from keyquorum.admin.methods import AdminMethods
+
+        return AdminMethods(self._session)
 
     async def submit(
         self,
@@ -541,7 +602,7 @@ class AsyncMethods:
         *,
         classification: str,
         export_control: str = "",
-        name: str = DEFAULT_NAME,
+        name: str = "files",
         epoch: int | None = None,
         key_check: bytes | None = None,
         progress: ProgressCallback | None = None,
@@ -573,7 +634,7 @@ class AsyncMethods:
         *,
         classification: str,
         export_control: str = "",
-        name: str = DEFAULT_NAME,
+        name: str = "files",
         data_key: bool = False,
         progress: ProgressCallback | None = None,
     ) -> DataFile:
@@ -628,7 +689,7 @@ class AsyncMethods:
         self,
         path: str | os.PathLike[str],
         *,
-        connections: int = CONNECTIONS,
+        connections: int = 8,
         verify: bool = False,
         progress: ProgressCallback | None = None,
     ) -> DataSet:
@@ -640,12 +701,7 @@ class AsyncMethods:
         return await self._storage.data_push(path, connections=connections, verify=verify, progress=progress)
 
     async def data_pull(
-        self,
-        name: str,
-        out: str | os.PathLike[str],
-        *,
-        connections: int = CONNECTIONS,
-        progress: ProgressCallback | None = None,
+        self, name: str, out: str | os.PathLike[str], *, connections: int = 8, progress: ProgressCallback | None = None
     ) -> DataSet:
         """Download a stored data set into the new sealed file ``out``. A repeated call continues an interrupted one.
 
@@ -756,6 +812,22 @@ class AsyncMethods:
         """
         return await self._transfers.transfer_cancel()
 
+    async def keys(self) -> tuple[KeyRecord, ...]:
+        """Return the newest epoch of each key of the cluster. Their certificates are verified."""
+        return await self._keys.keys()
+
+    async def key(self, key_id: str, epoch: int | None = None) -> KeyRecord:
+        """Return one epoch of a key, by default the newest. Its certificate is verified.
+
+        Raises :class:`StateError` (``UNKNOWN_KEY`` or ``EPOCH``) if there is no such key or epoch, and
+        :class:`RefusedError` if a custodian that made the epoch did not sign its certificate.
+        """
+        return await self._keys.key(key_id, epoch)
+
+    async def key_epochs(self, key_id: str) -> tuple[KeyRecord, ...]:
+        """Return all epochs of a key, the newest first. Their certificates are verified."""
+        return await self._keys.key_epochs(key_id)
+
     async def status(self, *, max_skew: float = 5.0, patient: bool = True) -> ClusterStatus:
         """Return the cluster's status: what would be released now, how many losses it survives, and what ends when.
 
@@ -777,18 +849,6 @@ class AsyncMethods:
         """
         return await self._admin.key_dependents(key_id)
 
-    async def keys(self) -> tuple[KeyRecord, ...]:
-        """Return the newest epoch of each key of the cluster. Their certificates are verified."""
-        return await self._admin.keys()
-
-    async def key(self, key_id: str, epoch: int | None = None) -> KeyRecord:
-        """Return one epoch of a key, by default the newest. Its certificate is verified.
-
-        Raises :class:`StateError` (``UNKNOWN_KEY`` or ``EPOCH``) if there is no such key or epoch, and
-        :class:`RefusedError` if a custodian that made the epoch did not sign its certificate.
-        """
-        return await self._admin.key(key_id, epoch)
-
     async def key_create(
         self,
         key_id: str,
@@ -802,10 +862,6 @@ class AsyncMethods:
         ``policy`` sets the key's rules for leases, rotation and retention. The default is ``KeyPolicy()``.
         """
         return await self._admin.key_create(key_id, suite=suite, policy=policy, progress=progress)
-
-    async def key_epochs(self, key_id: str) -> tuple[KeyRecord, ...]:
-        """Return all epochs of a key, the newest first. Their certificates are verified."""
-        return await self._admin.key_epochs(key_id)
 
     async def key_rotate(
         self,

@@ -12,42 +12,43 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
-from keyquorum.admin.operators.ceremonies import CeremonyRecord, Ended
-from keyquorum.admin.operators.certificates import CertificateOffers
-from keyquorum.admin.operators.dependents import Dependent
-from keyquorum.admin.operators.drills import DrillState, FinishedDrill, MomentCallback
-from keyquorum.admin.operators.revocations import HeldRevocations
-from keyquorum.admin.status.cluster import ClusterStatus
-from keyquorum.admin.status.workers import WorkerInfo
-from keyquorum.admin.transfers import OwnerRecord, TransferRecord
-from keyquorum.aio import AsyncClient
-from keyquorum.cluster.arguments import Duration, JobId, Time
-from keyquorum.cluster.keys import KeyRecord
-from keyquorum.cluster.ledger.data_uses import DataUse
-from keyquorum.cluster.progress import ProgressCallback
-from keyquorum.data.age.recipient import AgeRecipient
-from keyquorum.data.file import DataFile
-from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
-from keyquorum.data.store import DataSet
-from keyquorum.jobs.approvals.requests import ApprovalRecord
-from keyquorum.jobs.grants.named_data import GrantRecord
-from keyquorum.jobs.job import Job, JobEvent
-from keyquorum.jobs.outcomes.results import Result
-from keyquorum.jobs.outcomes.telemetry import Telemetry
-from keyquorum.jobs.reviews.items import Review, ReviewItem
-from keyquorum.jobs.services.record import ServiceRecord
-from keyquorum.jobs.submitted import SubmittedJob
-from keyquorum.jobs.teams.record import DelegationRecord
-from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
-from keyquorum_core.datasets.sealing_key import SealingKey
-from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.job.manifest import (
-    Resources,
-)
-from keyquorum_runtime.blocks.transfer import CONNECTIONS
+
+if TYPE_CHECKING:
+    from keyquorum.admin.operators.ceremonies import CeremonyRecord, Ended
+    from keyquorum.admin.operators.certificates import CertificateOffers
+    from keyquorum.admin.operators.dependents import Dependent
+    from keyquorum.admin.operators.drills import DrillState, FinishedDrill, MomentCallback
+    from keyquorum.admin.operators.revocations import HeldRevocations
+    from keyquorum.admin.status.cluster import ClusterStatus
+    from keyquorum.admin.status.workers import WorkerInfo
+    from keyquorum.admin.transfers import OwnerRecord, TransferRecord
+    from keyquorum.aio import AsyncClient
+    from keyquorum.cluster.arguments import Duration, JobId, Time
+    from keyquorum.cluster.keys import KeyRecord
+    from keyquorum.cluster.ledger.data_uses import DataUse
+    from keyquorum.cluster.progress import ProgressCallback
+    from keyquorum.data.age.recipient import AgeRecipient
+    from keyquorum.data.file import DataFile
+    from keyquorum.data.keys import DataKey, DataSink, DataSource
+    from keyquorum.data.store import DataSet
+    from keyquorum.jobs.approvals.requests import ApprovalRecord
+    from keyquorum.jobs.grants.named_data import GrantRecord
+    from keyquorum.jobs.job import Job, JobEvent
+    from keyquorum.jobs.outcomes.results import Result
+    from keyquorum.jobs.outcomes.telemetry import Telemetry
+    from keyquorum.jobs.reviews.items import Review, ReviewItem
+    from keyquorum.jobs.services.record import ServiceRecord
+    from keyquorum.jobs.submitted import SubmittedJob
+    from keyquorum.jobs.teams.record import DelegationRecord
+    from keyquorum_core.ceremony.key_policy import KeyPolicy
+    from keyquorum_core.datasets.sealing_key import SealingKey
+    from keyquorum_core.derivation import DerivedKey
+    from keyquorum_core.job.manifest import (
+        Resources,
+    )
 
 __all__ = ["SyncMethods"]
 
@@ -542,7 +543,7 @@ class SyncMethods(ABC):
         *,
         classification: str,
         export_control: str = "",
-        name: str = DEFAULT_NAME,
+        name: str = "files",
         epoch: int | None = None,
         key_check: bytes | None = None,
         progress: ProgressCallback | None = None,
@@ -576,7 +577,7 @@ class SyncMethods(ABC):
         *,
         classification: str,
         export_control: str = "",
-        name: str = DEFAULT_NAME,
+        name: str = "files",
         data_key: bool = False,
         progress: ProgressCallback | None = None,
     ) -> DataFile:
@@ -631,7 +632,7 @@ class SyncMethods(ABC):
         self,
         path: str | os.PathLike[str],
         *,
-        connections: int = CONNECTIONS,
+        connections: int = 8,
         verify: bool = False,
         progress: ProgressCallback | None = None,
     ) -> DataSet:
@@ -643,12 +644,7 @@ class SyncMethods(ABC):
         return self._run(self._async.data_push(path, connections=connections, verify=verify, progress=progress))
 
     def data_pull(
-        self,
-        name: str,
-        out: str | os.PathLike[str],
-        *,
-        connections: int = CONNECTIONS,
-        progress: ProgressCallback | None = None,
+        self, name: str, out: str | os.PathLike[str], *, connections: int = 8, progress: ProgressCallback | None = None
     ) -> DataSet:
         """Download a stored data set into the new sealed file ``out``. A repeated call continues an interrupted one.
 
@@ -759,6 +755,22 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.transfer_cancel())
 
+    def keys(self) -> tuple[KeyRecord, ...]:
+        """Return the newest epoch of each key of the cluster. Their certificates are verified."""
+        return self._run(self._async.keys())
+
+    def key(self, key_id: str, epoch: int | None = None) -> KeyRecord:
+        """Return one epoch of a key, by default the newest. Its certificate is verified.
+
+        Raises :class:`StateError` (``UNKNOWN_KEY`` or ``EPOCH``) if there is no such key or epoch, and
+        :class:`RefusedError` if a custodian that made the epoch did not sign its certificate.
+        """
+        return self._run(self._async.key(key_id, epoch))
+
+    def key_epochs(self, key_id: str) -> tuple[KeyRecord, ...]:
+        """Return all epochs of a key, the newest first. Their certificates are verified."""
+        return self._run(self._async.key_epochs(key_id))
+
     def status(self, *, max_skew: float = 5.0, patient: bool = True) -> ClusterStatus:
         """Return the cluster's status: what would be released now, how many losses it survives, and what ends when.
 
@@ -780,18 +792,6 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.key_dependents(key_id))
 
-    def keys(self) -> tuple[KeyRecord, ...]:
-        """Return the newest epoch of each key of the cluster. Their certificates are verified."""
-        return self._run(self._async.keys())
-
-    def key(self, key_id: str, epoch: int | None = None) -> KeyRecord:
-        """Return one epoch of a key, by default the newest. Its certificate is verified.
-
-        Raises :class:`StateError` (``UNKNOWN_KEY`` or ``EPOCH``) if there is no such key or epoch, and
-        :class:`RefusedError` if a custodian that made the epoch did not sign its certificate.
-        """
-        return self._run(self._async.key(key_id, epoch))
-
     def key_create(
         self,
         key_id: str,
@@ -805,10 +805,6 @@ class SyncMethods(ABC):
         ``policy`` sets the key's rules for leases, rotation and retention. The default is ``KeyPolicy()``.
         """
         return self._run(self._async.key_create(key_id, suite=suite, policy=policy, progress=progress))
-
-    def key_epochs(self, key_id: str) -> tuple[KeyRecord, ...]:
-        """Return all epochs of a key, the newest first. Their certificates are verified."""
-        return self._run(self._async.key_epochs(key_id))
 
     def key_rotate(
         self,

@@ -12,30 +12,26 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from collections.abc import Callable
+from functools import cached_property
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 from weakref import WeakSet
 
 from keyquorum._async_methods import AsyncMethods
-from keyquorum.admin.inbox.joining import present_profile
-from keyquorum.admin.methods import AdminMethods
-from keyquorum.admin.transfers import TransferMethods
 from keyquorum.cluster.arguments import Duration, seconds
 from keyquorum.cluster.files.keyfiles import PassphraseSource
-from keyquorum.cluster.profile import Profile
+from keyquorum.cluster.files.profiles import find_profile, has_joined
+from keyquorum.cluster.profile import Profile, load_profile
 from keyquorum.cluster.session import CONFIRM_GRACE, Session
-from keyquorum.data.methods import DataMethods
-from keyquorum.data.small.cipher import DEFAULT_NAME, DEFAULT_STOCK, AsyncCipher, Room
-from keyquorum.data.storage_methods import StorageMethods
-from keyquorum.jobs.approvals.methods import ApprovalMethods
-from keyquorum.jobs.grants.methods import GrantMethods
-from keyquorum.jobs.methods import JobMethods
-from keyquorum.jobs.reviews.methods import ReviewMethods
-from keyquorum.jobs.services.methods import ServiceMethods
-from keyquorum.jobs.teams.methods import TeamMethods
+from keyquorum.data.small.defaults import DEFAULT_NAME, DEFAULT_STOCK
+from keyquorum_core.errors import KeyquorumError
+
+if TYPE_CHECKING:
+    from keyquorum.data.small.cipher import AsyncCipher, Room
 
 __all__ = ["AsyncClient", "connect"]
 
@@ -63,19 +59,14 @@ class AsyncClient(AsyncMethods):
         self.profile = profile
         self._session = session = Session(profile, passphrase=passphrase, confirm_grace=confirm_grace, clock=clock)
         session.reason = session.reason if reason is None else reason
-        self._jobs = JobMethods(session)
-        self._grants = GrantMethods(session)
-        self._reviews = ReviewMethods(session)
-        self._teams = TeamMethods(session, self._grants)
-        self._approvals = ApprovalMethods(session, self._jobs, self._grants)
-        session.approvals = self._approvals.waiting
-        self._services = ServiceMethods(session)
-        self._data = DataMethods(session)
-        self._storage = StorageMethods(session)
-        self._transfers = TransferMethods(session)
-        self._admin = AdminMethods(session)
-        self._ciphers = WeakSet[AsyncCipher]()
-        self._room = Room()
+        session.approvals = lambda *asked: self._approvals.waiting(*asked)
+        self._ciphers: WeakSet[AsyncCipher] = WeakSet()
+
+    @cached_property
+    def _room(self) -> Room:
+        from keyquorum.data.small.cipher import Room
+
+        return Room()
 
     def __repr__(self) -> str:
         return f"AsyncClient({self.profile.cluster} at {self.profile.coordinator}, {self.profile.callers()})"
@@ -104,6 +95,8 @@ class AsyncClient(AsyncMethods):
         how long this process may keep a slot's key, at most a day. With 0, a quorum decides on every call. ``stock`` is
         the number of confirmed slots to keep for times when a custodian is away.
         """
+        from keyquorum.data.small.cipher import AsyncCipher
+
         made = AsyncCipher(self._session, key, name, (classification, export_control), reuse, stock, self._room)
         self._ciphers.add(made)
         return made
@@ -113,6 +106,21 @@ class AsyncClient(AsyncMethods):
         for each in list(self._ciphers):
             each.close()
         await self._session.close()
+
+
+def present_profile(given: str | os.PathLike[str] | Profile | None) -> Profile:
+    """Loads a profile. One that has joined first gets the newest roster, if the board answers."""
+    if isinstance(given, Profile):
+        return given
+    path = find_profile(given)
+    if os.path.isfile(path) and has_joined(path):
+        from keyquorum.admin.inbox.joining import catch_up
+
+        try:
+            catch_up(path)
+        except KeyquorumError as error:
+            logging.getLogger("keyquorum").warning("could not look for a newer roster: %s", error.message)
+    return load_profile(path)
 
 
 def connect(

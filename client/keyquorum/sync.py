@@ -12,20 +12,21 @@ import threading
 from collections.abc import AsyncGenerator, Coroutine, Generator
 from concurrent.futures import CancelledError
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from keyquorum._sync_methods import SyncMethods
-from keyquorum.admin.inbox.joining import present_profile
-from keyquorum.aio import AsyncClient
+from keyquorum.aio import AsyncClient, present_profile
 from keyquorum.cluster.arguments import Duration, seconds
 from keyquorum.cluster.connection import check_process
 from keyquorum.cluster.files.keyfiles import PassphraseSource
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import CONFIRM_GRACE
-from keyquorum.data.small.blocking import Cipher
-from keyquorum.data.small.cipher import DEFAULT_NAME, DEFAULT_STOCK
+from keyquorum.data.small.defaults import DEFAULT_NAME, DEFAULT_STOCK
 from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_runtime.tls.caller_tls import renewals_ended
+
+if TYPE_CHECKING:
+    from keyquorum.data.small.blocking import Cipher
 
 __all__ = ["Client", "connect"]
 
@@ -84,6 +85,8 @@ class Client(SyncMethods):
         how long this process may keep a slot's key, at most a day. With 0, a quorum decides on every call. ``stock`` is
         the number of confirmed slots to keep for times when a custodian is away.
         """
+        from keyquorum.data.small.blocking import Cipher
+
         made = self._async.cipher(
             key, name=name, classification=classification, export_control=export_control, reuse=reuse, stock=stock
         )

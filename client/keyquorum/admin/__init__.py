@@ -1,6 +1,7 @@
 """The tasks of operators and auditors.
 
 - ``methods``: the client's methods for the status, for keys and for operators
+- ``key_methods``: the client's methods that read keys
 - ``operators``: the operators' tasks: ceremonies, rosters and drills
 - ``renewal``: replaces a custodian's keys
 - ``inbox``: joins a cluster, and signs its documents

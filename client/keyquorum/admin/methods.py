@@ -18,10 +18,8 @@ from keyquorum.admin.operators.revocations import HeldRevocations, fetch, hand_o
 from keyquorum.admin.operators.subjects import resolve, typed
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
 from keyquorum.admin.status.erasures import erasure_findings
-from keyquorum.admin.status.stated import Stated
 from keyquorum.admin.status.verified import VerifiedEpochs
 from keyquorum.admin.status.workers import WorkerInfo, list_workers
-from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord
@@ -85,28 +83,6 @@ class AdminMethods:
         """
         return await list_dependents(self._widest(), key_id, int(self._session.clock()))
 
-    async def keys(self) -> tuple[KeyRecord, ...]:
-        """Return the newest epoch of each key of the cluster. Their certificates are verified."""
-        listed, changes = (
-            await keyring.list_keys(self._session.connection(), self._session.profile),
-            self._session.changes(),
-        )
-        if changes is None:
-            return listed
-        reading = await changes.status((), patient=True)
-        stated = await asyncio.to_thread(
-            Stated, self._session.profile.quorum, reading.statements, reading.attachments, {}
-        )
-        return await asyncio.to_thread(stated.with_hidden, listed)
-
-    async def key(self, key_id: str, epoch: int | None = None) -> KeyRecord:
-        """Return one epoch of a key, by default the newest. Its certificate is verified.
-
-        Raises :class:`StateError` (``UNKNOWN_KEY`` or ``EPOCH``) if there is no such key or epoch, and
-        :class:`RefusedError` if a custodian that made the epoch did not sign its certificate.
-        """
-        return await self._session.key(key_id, epoch)
-
     async def key_create(
         self,
         key_id: str,
@@ -126,10 +102,6 @@ class AdminMethods:
             now=int(self._session.clock()),
             progress=progress or silent,
         )
-
-    async def key_epochs(self, key_id: str) -> tuple[KeyRecord, ...]:
-        """Return all epochs of a key, the newest first. Their certificates are verified."""
-        return await keyring.list_epochs(self._session.connection(), self._session.profile, key_id)
 
     async def key_rotate(
         self,

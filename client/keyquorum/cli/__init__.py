@@ -15,6 +15,7 @@ This module imports only the table of commands, so that ``--help`` and ``--versi
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -26,6 +27,9 @@ if TYPE_CHECKING:
     import typer
 
 __all__ = ["build", "main", "run"]
+
+_YOUNG_OBJECTS = 200_000
+"""New objects between two collections. Imports make about half as many, and almost no garbage."""
 
 
 def build() -> typer.Typer:
@@ -44,13 +48,35 @@ def run(arguments: Sequence[str] | None = None) -> int:
 
     given = list(sys.argv[1:] if arguments is None else arguments)
     try:
-        build()(given, prog_name=PROGRAM.name)
+        if not _run_plain(given):
+            build()(given, prog_name=PROGRAM.name)
     except SystemExit as stop:
         return stop.code if isinstance(stop.code, int) else int(stop.code is not None)
     except KeyquorumError as error:
         output.show_error(error, as_json="--json" in given)
         return 1
     return 0
+
+
+def _run_plain(given: list[str]) -> bool:
+    """Runs a plain command line without typer's parser. Returns False, and runs nothing, for any other line."""
+    from keyquorum.cli.ui.pipes import piped
+    from keyquorum_core.errors import KeyquorumError
+    from keyquorum_runtime.terminal import plain_line
+
+    line = plain_line.read(PROGRAM, given)
+    if line is None:
+        return False
+    try:
+        with piped(line, line.paths):
+            line.function(**line.params)
+    except KeyquorumError:
+        raise
+    except (Exception, KeyboardInterrupt) as error:
+        from keyquorum_runtime.terminal import command_tree
+
+        command_tree.end_with(error, PROGRAM, line.command_path)
+    return True
 
 
 def main() -> None:
@@ -61,7 +87,10 @@ def main() -> None:
         case ["--version" | "version"]:
             print(PROGRAM.version_line)
         case _:
+            gc.set_threshold(_YOUNG_OBJECTS)
             from keyquorum.cli.ui import output
 
             output.take_process()
-            sys.exit(run())
+            status = run()
+            gc.freeze()  # otherwise Python searches all modules for cycles, only to end
+            sys.exit(status)

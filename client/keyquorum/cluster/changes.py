@@ -19,13 +19,11 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.causes import grouped
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated, Statements
-from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import log_name
-from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
@@ -57,6 +55,8 @@ class Reading:
 
     def content(self, stated: Stated) -> bytes:
         """The envelope whose payload has the stated digest. Raises :class:`RefusedError` (``DIGEST``)."""
+        from keyquorum_core.changes.rules import name_of
+
         content = self._contents.get(stated.digest, b"")
         if not content or name_of(content).digest != stated.digest:
             raise RefusedError(
@@ -135,6 +135,8 @@ class Changes:
         If this raises an error, the change may be in force all the same. So the envelope stays in the profile's
         ``state_dir`` until its outcome is known.
         """
+        from keyquorum_core.operators.bulletin import peek_bulletin
+
         change = await asyncio.to_thread(peek_bulletin, content)
         kept = self._file.with_name("unconfirmed") / f"{change.kind}-{hashlib.sha256(content).hexdigest()[:16]}.json"
         try:

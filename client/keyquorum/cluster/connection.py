@@ -17,13 +17,12 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 import grpc
 import grpc.aio
 
 from keyquorum.cluster.profile import Profile, load_profile
-from keyquorum.cluster.workloads.workload import Workload
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_protos.v1 import certificates_pb2_grpc as certificates_rpc
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
@@ -32,11 +31,13 @@ from keyquorum_protos.v1 import sealing_pb2_grpc as sealing_rpc
 from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.claimed import Claimed
 from keyquorum_runtime.rpc.errors import busy
-from keyquorum_runtime.rpc.guard import ACTS_FOR_KEY
 from keyquorum_runtime.rpc.retry import BROKEN, Backoff, may_pass
 from keyquorum_runtime.tls.caller_tls import CallerTls
 from keyquorum_runtime.tls.connections import dns_name
 from keyquorum_runtime.tls.tls_files import TlsFiles
+
+if TYPE_CHECKING:
+    from keyquorum.cluster.workloads.workload import Workload
 
 __all__ = ["Connection", "WaitForApprovals", "check_process"]
 
@@ -127,6 +128,8 @@ class Connection(CoordinatorConnection):
         self._logging_in = asyncio.Lock()
         self._clock = clock
         if profile.owner is not None and profile.owner.actor and files is profile.owner.tls:
+            from keyquorum_runtime.rpc.guard import ACTS_FOR_KEY
+
             self._workload = profile.owner.workload
             channel.metadata = ((ACTS_FOR_KEY, profile.owner.name),)
         self.cluster = rpc.ClusterStub(channel)

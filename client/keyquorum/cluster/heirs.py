@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.session import Session
-from keyquorum_core.changes.delegations import sealer
-from keyquorum_core.changes.transfers import Step, Transfer, retired, transfer_topic, transferred
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.deletion import Deletion
 from keyquorum_core.datasets.header import DataSetHeader, Description
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.bulletin import peek_bulletin
+
+if TYPE_CHECKING:
+    from keyquorum_core.changes.transfers import Step
 
 __all__ = ["earlier_identities", "is_own", "order_deletion", "require_own", "require_sealer", "steps_from", "steps_of"]
 
 
 async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
     """The transfers that lead from this identity to the one that acts for it now. Raises ``NO_QUORUM``."""
+    from keyquorum_core.changes.transfers import Step, retired
+
     steps = list[Step]()
     while means := (await changes.read([retired(fingerprint)])).statements.newest(retired(fingerprint)).means:
         steps.append(Step.parse(means))
@@ -26,6 +29,8 @@ async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
 
 async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
     """The transfers that lead to the owner that controls this name, each with the identity that it retired."""
+    from keyquorum_core.changes.transfers import transferred
+
     first = (await changes.read([transferred(name)])).statements.newest(transferred(name)).means
     steps = await steps_from(changes, first) if first else []
     return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
@@ -86,6 +91,8 @@ async def _may_seal(session: Session, about: Description, signer: PublicIdentity
     """Whether the signer is the owner, or is or was a member who may store its data."""
     if await _answers_for(session, about, signer) and await is_own(session, signer, any_name=True):
         return True
+    from keyquorum_core.changes.delegations import sealer
+
     changes, mark = session.changes("owner"), sealer(about.owner_identity, signer.fingerprint)
     return changes is not None and bool((await changes.read([mark])).statements.newest(mark).digest)
 
@@ -102,6 +109,9 @@ async def _answers_for(session: Session, about: Description, signer: PublicIdent
 
 async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity]:
     """The retired identities that had this name, or had inherited it."""
+    from keyquorum_core.changes.transfers import Transfer, transfer_topic
+    from keyquorum_core.operators.bulletin import peek_bulletin
+
     topics = [transfer_topic(fingerprint) for fingerprint, _ in await steps_of(changes, name)]
     if not topics:
         return []
@@ -111,6 +121,8 @@ async def earlier_identities(changes: Changes, name: str) -> list[PublicIdentity
 
 async def order_deletion(session: Session, kind: str, subject: str) -> bytes:
     """The caller's signature for a deletion. Empty if the roster keeps the ways of release 0.2."""
+    from keyquorum_core.datasets.deletion import Deletion
+
     cluster_id = session.profile.roster.cluster_id
     if not cluster_id:
         return b""

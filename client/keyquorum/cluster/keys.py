@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
@@ -17,13 +18,15 @@ from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
 from keyquorum_core.changes.statement import MAX_ASKED, Statement
 from keyquorum_core.crypto.hpke import Suite
-from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
+
+if TYPE_CHECKING:
+    from keyquorum_core.crypto.keywrap import LoadedKeys
 
 __all__ = [
     "KeyRecord",

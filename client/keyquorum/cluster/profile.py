@@ -41,7 +41,6 @@ from typing import TYPE_CHECKING
 
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.files.profiles import find_profile
-from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import PRINCIPAL, check
 from keyquorum_core.encoding.strict_json import Fields
@@ -54,7 +53,6 @@ from keyquorum_core.operators.roster import (
     parse_operators,
     peek_roster,
 )
-from keyquorum_core.operators.succession import earlier_rosters, follow, own_signatures
 from keyquorum_core.quorum import Quorum
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import parse_toml, read_bytes
@@ -63,6 +61,7 @@ from keyquorum_runtime.tls.tls_files import TlsFiles
 
 if TYPE_CHECKING:
     from keyquorum.cluster.workloads.workload import Workload
+    from keyquorum_core.ceremony.make import EpochCertificate
 
 __all__ = ["Principal", "Profile", "follow_profile", "load_profile", "pins_of"]
 
@@ -241,6 +240,8 @@ def pins_of(envelopes: Sequence[bytes], current: Roster) -> tuple[Roster, bytes,
     Returns the newest roster, and a ``roster.json`` and an ``operators.json`` for it. Coordinators and workers need
     these files, because they do not follow chains. Raises the errors of :func:`open_successor`.
     """
+    from keyquorum_core.operators.succession import follow, own_signatures
+
     before = follow(current, envelopes[:-1])
     newest = follow(before, envelopes[-1:])
     operators = operators_file(newest.operator_identities(), newest.operator_threshold)
@@ -284,6 +285,8 @@ def _replaced(profile: str, member: str, value: str) -> str:
 
 def _earlier(roster: Roster, folder: Path) -> Mapping[str, Roster]:
     """The rosters in ``folder`` that came before ``roster``. Each must have the digest that the next one names."""
+    from keyquorum_core.operators.succession import earlier_rosters
+
     if not roster.previous or not folder.is_dir():
         return {}
     paths = sorted(folder.glob("*.json"))

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
-from typing import Self
+from typing import TYPE_CHECKING, Self
 
 from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.changes import Changes
@@ -18,14 +18,15 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.keys import KeyRecord, MadeFor
 from keyquorum.cluster.profile import Principal, Profile
 from keyquorum.cluster.team import KnownDelegates, team_identity
-from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.candidates import Candidate
-from keyquorum_core.release.answers import Answers
-from keyquorum_core.release.job_binding import JobBinding
+
+if TYPE_CHECKING:
+    from keyquorum_core.crypto.keywrap import LoadedKeys
+    from keyquorum_core.job.candidates import Candidate
+    from keyquorum_core.release.answers import Answers
+    from keyquorum_core.release.job_binding import JobBinding
 
 __all__ = ["CONFIRM_GRACE", "Session"]
 
@@ -108,6 +109,8 @@ class Session:
         return replace(workload.keys(), team=keys.team)
 
     async def _unlock(self, principal: Principal) -> LoadedKeys:
+        from keyquorum_core.crypto.delegate import Delegate
+
         if principal.workload is not None:
             keys = principal.workload.keys()
         else:
@@ -183,6 +186,8 @@ class Session:
         candidates: Sequence[Candidate] = (),
     ) -> Answers:
         """Collects the custodians' answers to the owner."""
+        from keyquorum_core.release.answers import Answers
+
         return Answers(
             job,
             self.profile.roster,

@@ -5,26 +5,28 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
-from keyquorum_core.changes.delegations import delegated
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.grantee import identity_of
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.operators.roster import Roster
-from keyquorum_core.release.key_request import delegate_sha256
 from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
 from keyquorum_runtime.rpc.claimed import to_verify
+
+if TYPE_CHECKING:
+    from keyquorum_core.job.manifest import Manifest
 
 __all__ = ["KnownDelegates", "team_identity"]
 
 
 async def team_identity(connection: Connection, roster: Roster, name: str) -> PublicIdentity | None:
     """The identity of the owner ``name``, if the caller is its delegate. Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
+    from keyquorum_core.datasets.grantee import identity_of
+
     request = DescribeOwnerRequest(name=name, nonce=secrets.token_hex(16))
     answer = to_verify(await connection.unary(connection.sealing.FindOwner, request))
     if not answer.team:
@@ -58,4 +60,7 @@ class KnownDelegates:
 
 
 def _mark(manifest: Manifest) -> Topic:
+    from keyquorum_core.changes.delegations import delegated
+    from keyquorum_core.release.key_request import delegate_sha256
+
     return delegated(manifest.owner_identity, delegate_sha256(manifest))

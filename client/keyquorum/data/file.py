@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.job.artifact import plaintext_size
-from keyquorum_core.job.data_file import DataHeader
+
+if TYPE_CHECKING:
+    from keyquorum_core.job.data_file import DataHeader
 
 __all__ = ["NO_KEY_CHECK", "DataFile"]
 
@@ -101,6 +104,8 @@ class DataFile:
         Programs of release 0.2 also read it for a sealed data set. They get this object's members, and zeros as the key
         check.
         """
+        from keyquorum_core.job.data_file import DataHeader
+
         if isinstance(self._stored, DataHeader):
             return self._stored
         names = {name: getattr(self, name) for name in _NAMES}

@@ -17,7 +17,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from typing import Any
 
 from keyquorum.cluster.asking import CLOCK_SKEW, gather
-from keyquorum.cluster.files.known_keys import KnownKeys, OwnKey
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
@@ -84,6 +83,8 @@ async def derive(
     """Derive the owner's key. It may be unconfirmed. It matches ``key_check`` or one of ``other_checks``, if given.
 
     With ``new_data``, custodians refuse a retired epoch."""
+    from keyquorum.cluster.files.known_keys import KnownKeys, OwnKey
+
     owner = await session.unlocked("owner")
     connection = session.connection("owner")
     record = await session.certified(connection, key, epoch)

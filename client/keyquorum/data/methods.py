@@ -7,21 +7,22 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from keyquorum.cluster.arguments import Time
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
-from keyquorum.data import encryption, key_requests, notices
-from keyquorum.data.age.asking import make_recipient, open_stanza
-from keyquorum.data.age.recipient import AgeRecipient
-from keyquorum.data.age.stanza import Stanza
+from keyquorum.data import encryption, key_requests
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats import keyed
 from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
 from keyquorum.data.sealed import opening
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
+
+if TYPE_CHECKING:
+    from keyquorum.data.age.recipient import AgeRecipient
 
 __all__ = ["DataMethods"]
 
@@ -47,10 +48,15 @@ class DataMethods:
         It encrypts without a network ``until`` its end, at most 366 days from now, even if the epoch is retired. The
         default is the end of the sealing key. Raises the errors of :meth:`key_export` and :meth:`data_register`.
         """
+        from keyquorum.data.age.asking import make_recipient
+
         return await make_recipient(self._session, key, classification, export_control, until)
 
     async def age_file_key(self, arguments: Sequence[str], body: bytes) -> bytes | None:
         """Open one stanza of an age file, as the plugin does. Returns None if it is for another cluster or owner."""
+        from keyquorum.data.age.asking import open_stanza
+        from keyquorum.data.age.stanza import Stanza
+
         stanza, profile = Stanza.parse(arguments, body), self._session.profile
         if (stanza.description.cluster, stanza.description.owner) != (profile.cluster, profile.principal("owner").name):
             return None
@@ -149,6 +155,8 @@ class DataMethods:
         A data set has a header of several KiB: for a few bytes, use :meth:`cipher`. Raises the errors of
         :meth:`data_key` and :meth:`DataKey.encrypt`.
         """
+        from keyquorum.data import notices
+
         about = {"classification": classification, "export_control": export_control, "name": name}
         return await notices.tracked(
             self._session,
@@ -175,6 +183,8 @@ class DataMethods:
         Do this before the old epoch is destroyed. If the file is under that epoch already, nothing changes. Raises the
         errors of :meth:`data_key` and :meth:`DataKey.rewrap`.
         """
+        from keyquorum.data import notices
+
         file = Path(path)
         return await notices.tracked(
             self._session, lambda: encryption.rewrap(self._session, file, to_epoch, progress or silent), file
@@ -187,6 +197,8 @@ class DataMethods:
         still cannot be confirmed; the error names the missing custodians. Raises :class:`RefusedError` (``KEY_STATE``)
         if the custodians no longer release the unconfirmed key; then encrypt the data again from the original.
         """
+        from keyquorum.data import notices
+
         file = Path(path)
         return await notices.tracked(
             self._session, lambda: encryption.confirm(self._session, file, progress or silent), file

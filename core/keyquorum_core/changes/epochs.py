@@ -7,7 +7,7 @@ epoch share another topic, so the ledger puts them in one order. Rules: docs/spe
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 from keyquorum_core.ceremony.certified import peek_certificate, read_certificate, verify_certificate
 from keyquorum_core.ceremony.checks import check_present
@@ -29,8 +29,10 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError, StateError
-from keyquorum_core.job.data_notice import DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, verify_bulletin
+
+if TYPE_CHECKING:
+    from keyquorum_core.job.data_notice import DataNotice
 
 __all__ = [
     "EPOCH",

@@ -15,10 +15,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-import nacl.exceptions
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from nacl.pwhash import argon2id
 
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
@@ -141,6 +139,9 @@ def _nonce(header: dict[str, str | int]) -> bytes:
 
 
 def _cipher(header: dict[str, str | int], passphrase: str) -> AESGCM:
+    import nacl.exceptions
+    from nacl.pwhash import argon2id
+
     try:
         password = unicodedata.normalize("NFC", passphrase).encode()
     except UnicodeEncodeError:

@@ -3,4 +3,5 @@
 - ``refusals``: shows errors of commands
 - ``commands``: the table of a program's commands, and its overview
 - ``command_tree``: makes typer's commands from that table
+- ``plain_line``: reads a plain command line without typer's parser
 """

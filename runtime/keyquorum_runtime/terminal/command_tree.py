@@ -20,7 +20,7 @@ from typer.core import TyperCommand, TyperGroup
 
 from keyquorum_runtime.terminal.commands import Command, CommandGroup, HelpSection, Program, overview
 
-__all__ = ["PlainCommand", "build"]
+__all__ = ["PlainCommand", "build", "end_with"]
 
 Added = Callable[[], Mapping[str, Any]]
 """Returns typer's commands that other distributions add to a group, by name."""
@@ -69,6 +69,22 @@ def build(program: Program, added: Added = dict, around: Around | None = None) -
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"], "max_content_width": _WIDTH, "obj": around},
     )
+
+
+def end_with(error: BaseException, program: Program, command_path: str) -> None:
+    """Ends a command that ran without typer as typer would: with its usage, its exit status, or the error itself."""
+    words = command_path.split()[1:]
+    root: Any = typer.main.get_command(build(program))
+    command = root
+    for word in words:
+        command = command.commands[word]
+
+    def fail() -> None:
+        raise error
+
+    command.parse_args = lambda ctx, args: []
+    command.invoke = lambda ctx: ctx.invoke(fail)
+    root.main(words, prog_name=program.name)
 
 
 def _with_added(program: Program, added: Mapping[str, Any]) -> Program:

@@ -2,27 +2,21 @@
 
 from __future__ import annotations
 
-import logging
-import os
 import time
 from collections.abc import Callable
 from pathlib import Path
 
 from keyquorum.admin.operators.rosters import follow_profile
 from keyquorum.cluster.files.keyfiles import PublicKeys, create_keys, unlock
-from keyquorum.cluster.files.profiles import find_profile
-from keyquorum.cluster.profile import ROSTERS, Profile, load_profile
-from keyquorum_core.errors import KeyquorumError
+from keyquorum.cluster.profile import ROSTERS, load_profile
 from keyquorum_core.joining.register import Register
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.joining import install
 from keyquorum_runtime.joining.member import Member, check_same, make_request, open_link
-from keyquorum_runtime.joining.memory import MEMORY, JoiningStore
+from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import follow_move
 
-__all__ = ["begin", "catch_up", "key_file", "present_profile", "update_profile"]
-
-_LOG = logging.getLogger("keyquorum")
+__all__ = ["begin", "catch_up", "key_file", "update_profile"]
 
 
 def key_file(profile: Path, role: str, name: str) -> Path:
@@ -73,19 +67,6 @@ def catch_up(profile: Path) -> None:
     member = Member(profile.parent, seconds=3)
     member.look()
     update_profile(member, profile)
-
-
-def present_profile(given: str | os.PathLike[str] | Profile | None) -> Profile:
-    """Loads a profile after :func:`catch_up`. If the board does not answer, the pinned roster stays in use."""
-    if isinstance(given, Profile):
-        return given
-    path = find_profile(given)
-    if os.path.isfile(path) and os.path.isfile(path.parent / MEMORY):
-        try:
-            catch_up(path)
-        except KeyquorumError as error:
-            _LOG.warning("could not look for a newer roster: %s", error.message)
-    return load_profile(path)
 
 
 def _write_profile(member: Member, profile: Path, register: Register) -> None:

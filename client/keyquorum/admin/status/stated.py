@@ -10,11 +10,10 @@ import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from google.protobuf.message import DecodeError
 
-from keyquorum.admin.status.health import CustodianHealth, custodian_health
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.agreement import Statements
@@ -25,6 +24,9 @@ from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.quorum import Quorum, load_quorum_document
 from keyquorum_protos.v1 import changes_pb2, custodian_pb2
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+
+if TYPE_CHECKING:
+    from keyquorum.admin.status.health import CustodianHealth
 
 __all__ = ["Listed", "Stated", "StatedEpoch"]
 
@@ -92,6 +94,8 @@ class Stated:
 
     def health(self, entry: RosterCustodian, said: pb.CustodianStatus | None, now: int) -> CustodianHealth:
         """A custodian serves only if it says so itself. The coordinator's word counts only against that."""
+        from keyquorum.admin.status.health import custodian_health
+
         if entry.id not in self._described:
             claimed = custodian_health(entry, said, now)
             return replace(claimed, ends=(), why=claimed.why or f"no signed statement: {self._problems[entry.id]}")

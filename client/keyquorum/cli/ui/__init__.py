@@ -7,4 +7,5 @@
 - ``durations``: durations on the command line
 - ``cluster``: the view of `keyquorum cluster status`
 - ``auditor``: options of the commands that read the ledger
+- ``tables``: tables on standard output
 """

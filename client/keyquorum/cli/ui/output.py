@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import getpass
 import json
 import os
 import sys
@@ -14,7 +13,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from keyquorum.cluster.files.profiles import ENVIRONMENT, default_profile, find_profile
+from keyquorum.cli.ui import tables
+from keyquorum.cluster.files.profiles import ENVIRONMENT, default_profile, find_profile, has_joined
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, printable
 from keyquorum_runtime.timestamps import utc
 
@@ -47,11 +47,6 @@ PASSPHRASE = "KEYQUORUM_PASSPHRASE"  # noqa: S105 - the name of a variable
 
 def _profile_file(given: Path | None) -> Path | None:
     return find_profile(given) if given is not None or os.path.isfile(default_profile()) else None
-
-
-def has_joined(profile: Path) -> bool:
-    """Whether `keyquorum join` has connected the profile to a board."""
-    return os.path.isfile(profile.parent / "joining.db")
 
 
 def _follow_board(profile: Path) -> None:
@@ -102,17 +97,13 @@ def note(text: str) -> None:
 
 def table(title: str, columns: Sequence[str], rows: Sequence[Sequence[object]]) -> None:
     """Prints a table to standard output."""
-    from rich import box
-    from rich.console import Console
-    from rich.table import Table
-    from rich.text import Text
-
-    out = Table(title=title or None, box=box.SIMPLE_HEAD, title_justify="left")
-    for name in columns:
-        out.add_column(name, overflow="fold")
-    for row in rows:
-        out.add_row(*(Text(printable(str(cell))) for cell in row))
-    Console(width=None if sys.stdout.isatty() else 160).print(out)
+    cells = [[printable(str(cell)) for cell in row] for row in rows]
+    text = tables.simple(title, columns, cells)
+    if text is None:
+        tables.by_rich(title, columns, cells)
+    else:
+        sys.stdout.write(text)
+        sys.stdout.flush()
 
 
 def when(seconds: int) -> str:
@@ -181,6 +172,8 @@ def _given_passphrase(file: Path | None) -> str:
 
 
 def _prompt(text: str) -> str:
+    import getpass
+
     typed = getpass.getpass(text) if sys.stdin is not None and sys.stdin.isatty() else ""
     if not typed:
         raise RefusedError(

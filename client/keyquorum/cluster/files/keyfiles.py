@@ -11,9 +11,9 @@ import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from keyquorum_core.crypto.hpke import RecipientKey, Suite, check_public
-from keyquorum_core.crypto.keywrap import LoadedKeys, load_keys, save_keys
 from keyquorum_core.crypto.signing import PUBLIC_IDENTITY_SIZE, Identity, PublicIdentity
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.names import PRINCIPAL, check
@@ -21,6 +21,9 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.disk.files import read_bytes
+
+if TYPE_CHECKING:
+    from keyquorum_core.crypto.keywrap import LoadedKeys
 
 __all__ = [
     "PASSPHRASE_ENVIRONMENT",
@@ -95,6 +98,8 @@ def create_keys(
     If ``directory`` is missing, it is created with mode 0700. Raises :class:`StateError` (``EXISTS``) if one of the
     files exists, and :class:`MalformedError` for an invalid name or role.
     """
+    from keyquorum_core.crypto.keywrap import save_keys
+
     if role not in ROLES:
         raise MalformedError(Reason.ROLE, "no such role", expected=" or ".join(ROLES), actual=role[:32])
     check(PRINCIPAL, name, "name")
@@ -138,6 +143,8 @@ def unlock(path: Path, role: str, name: str | None, passphrase: PassphraseSource
     Raises :class:`RefusedError` (``PASSPHRASE``) for a wrong or missing passphrase, :class:`UnavailableError`
     (``NOT_FOUND``) for a missing file, and :class:`RefusedError` (``ROLE``) if the keys have another role or name.
     """
+    from keyquorum_core.crypto.keywrap import load_keys
+
     try:
         blob = read_bytes(path, f"{role}'s key file")
     except UnavailableError as error:

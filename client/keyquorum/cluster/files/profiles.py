@@ -9,7 +9,7 @@ from typing import Final
 
 from keyquorum_core.errors import Reason, UnavailableError
 
-__all__ = ["ENVIRONMENT", "default_profile", "find_profile"]
+__all__ = ["ENVIRONMENT", "default_profile", "find_profile", "has_joined"]
 
 ENVIRONMENT: Final = "KEYQUORUM_PROFILE"
 _FILE: Final = "profile.toml"
@@ -40,3 +40,8 @@ def find_profile(given: str | os.PathLike[str] | None) -> Path:
             next_step=f"Give a profile's path or name, or set {ENVIRONMENT}. Named profiles: {names or 'none'}.",
         )
     return path
+
+
+def has_joined(profile: Path) -> bool:
+    """Whether `keyquorum join` has connected the profile to a board."""
+    return os.path.isfile(profile.parent / "joining.db")

@@ -13,7 +13,6 @@ from keyquorum.cluster.heirs import require_own, require_sealer
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request, warn_if_recoverable
-from keyquorum.data.sealed.granted import grant_to_decrypt
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
@@ -69,6 +68,8 @@ async def open_header(
     owner, about = await session.unlocked("owner"), header.description
     grant = b""
     if granted and about.owner != owner.name:
+        from keyquorum.data.sealed.granted import grant_to_decrypt
+
         grant = await grant_to_decrypt(session, header)
     else:
         await require_own(session, header, of_job=of_job)

@@ -5,4 +5,5 @@
 - ``source``: gets the keys of slots from the custodians
 - ``stock``: confirmed slots, for times when a custodian is away
 - ``epochs``: keeps and releases epochs, and sets the oldest one that may decrypt
+- ``defaults``: the defaults of a cipher
 """

@@ -24,10 +24,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.release.ciphertext import HEADER_BYTES, NONCE_BYTES, OVERHEAD, Header, SlotKey, check_sizes
 from keyquorum_core.release.slots import MAX_SLOTS, Scope
 
-__all__ = ["DEFAULT_NAME", "DEFAULT_STOCK", "AsyncCipher", "Item", "Room", "WrappedKey", "new_key"]
+__all__ = ["AsyncCipher", "Item", "Room", "WrappedKey", "new_key"]
 
-DEFAULT_NAME: Final = "secrets"
-DEFAULT_STOCK: Final = 32
 _LONGEST_REUSE: Final = 86400
 _KEPT_KEYS: Final = 10_000
 _BITS: Final = (128, 256, 512)

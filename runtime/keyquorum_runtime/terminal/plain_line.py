@@ -1,0 +1,161 @@
+"""Reads a plain and correct command line without typer's parser, which takes 0.15 seconds to load pydantic.
+
+It reads the same declarations as typer. It never refuses and never explains: for help, a mistake, or any form that it
+does not know, it returns None, and typer reads the line. A test compares the two for every command.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import re
+from collections.abc import Callable, Mapping, Sequence
+from importlib import import_module
+from pathlib import Path
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_type_hints
+
+import typer
+from typer.models import ArgumentInfo, OptionInfo
+
+from keyquorum_runtime.terminal.commands import Command, CommandGroup, Program
+
+__all__ = ["PlainLine", "read"]
+
+_KNOWN: Final = {"default", "param_decls", "help", "metavar", "show_default", "envvar", "callback", "min", "max"}
+"""The settings of a parameter that this module follows, or that only concern the help."""
+_NUMBERS: Final = {int: r"0|[1-9][0-9]{0,14}", float: r"(0|[1-9][0-9]{0,14})(\.[0-9]{1,9})?"}
+
+
+class PlainLine(NamedTuple):
+    """A command with its arguments."""
+
+    command_path: str
+    """The program's name and the command's words."""
+    function: Callable[..., object]
+    params: dict[str, Any]
+    paths: dict[str, object]
+    """What the user typed for each parameter that is a path."""
+
+
+class _NotPlainError(Exception):
+    """Typer must read this line."""
+
+
+class _Parameter(NamedTuple):
+    name: str
+    kind: Any
+    """The type of one value."""
+    many: bool
+    default: object
+    info: Any
+
+    @property
+    def flags(self) -> list[str]:
+        declared = [each for each in (self.info.default, *(self.info.param_decls or ())) if isinstance(each, str)]
+        return declared or [f"--{self.name.replace('_', '-')}"]
+
+
+def read(program: Program, arguments: Sequence[str]) -> PlainLine | None:
+    """The command that the line names, or None. Raises what the callbacks of its parameters raise."""
+    entry: Command | CommandGroup | None = CommandGroup("", program.commands)
+    rest = list(arguments)
+    while isinstance(entry, CommandGroup) and not entry.function and rest:
+        entry = entry.commands.get(rest.pop(0))
+    if not isinstance(entry, Command) or entry.passes_on or entry.placeholder:
+        return None
+    # With this variable, a shell asks for completions, and no command must run.
+    if f"_{program.name}_COMPLETE".replace("-", "_").upper() in os.environ:
+        return None
+    module, _, name = entry.function.partition(":")
+    function = getattr(import_module(module), name)
+    try:
+        parameters = _parameters(function)
+        typed = _split(parameters, rest)
+        params = {each.name: _value(each, typed.get(each.name)) for each in parameters}
+    except _NotPlainError:
+        return None
+    params |= {each.name: each.info.callback(params[each.name]) for each in parameters if each.info.callback}
+    paths = {each.name: typed.get(each.name) for each in parameters if each.kind is Path}
+    path = " ".join([program.name, *arguments[: len(arguments) - len(rest)]])
+    return PlainLine(path, function, params, paths)
+
+
+def _parameters(function: Callable[..., object]) -> list[_Parameter]:
+    hints, found = get_type_hints(function, include_extras=True), []
+    usual = {OptionInfo: vars(typer.Option()), ArgumentInfo: vars(typer.Argument())}
+    for name, parameter in inspect.signature(function).parameters.items():
+        kind, *notes = get_args(hints[name]) if get_origin(hints[name]) is Annotated else (None,)
+        if len(notes) != 1 or type(info := notes[0]) not in usual:
+            raise _NotPlainError
+        if any(value != usual[type(info)][setting] for setting, value in vars(info).items() if setting not in _KNOWN):
+            raise _NotPlainError
+        if info.callback and len(inspect.signature(info.callback).parameters) != 1:
+            raise _NotPlainError
+        if get_origin(kind) is UnionType and get_args(kind)[1:] == (NoneType,):
+            kind = get_args(kind)[0]
+        many = get_origin(kind) is list
+        kind = get_args(kind)[0] if many else kind
+        if kind not in (str, Path, bool, int, float):
+            raise _NotPlainError
+        found.append(_Parameter(name, kind, many, parameter.default, info))
+    return found
+
+
+def _split(parameters: Sequence[_Parameter], words: Sequence[str]) -> Mapping[str, Any]:
+    """What the user typed for each parameter: a text, a list of texts, or True for a flag."""
+    options = {flag: each for each in parameters if isinstance(each.info, OptionInfo) for flag in each.flags}
+    typed: dict[str, Any] = {}
+    loose, rest = [], iter(words)
+    for word in rest:
+        if word == "-" or not word.startswith("-"):
+            loose.append(word)
+            continue
+        flag, equals, text = word.partition("=")
+        option = options.get(flag) if flag.startswith("--") else None
+        if option is None or (equals and option.kind is bool):
+            raise _NotPlainError
+        value = True if option.kind is bool else text if equals else next(rest, None)
+        if value is None:
+            raise _NotPlainError
+        typed[option.name] = [*typed.get(option.name, ()), value] if option.many else value
+    arguments = [each for each in parameters if isinstance(each.info, ArgumentInfo)]
+    if any(each.many for each in arguments[:-1]):
+        raise _NotPlainError
+    for each in arguments:
+        if loose:
+            typed[each.name], loose = (loose, []) if each.many else (loose[0], loose[1:])
+    if loose:
+        raise _NotPlainError
+    return typed
+
+
+def _value(parameter: _Parameter, typed: Any) -> object:
+    variable = parameter.info.envvar
+    if typed is None and variable is not None:
+        if not isinstance(variable, str) or (variable in os.environ and (parameter.many or parameter.kind is bool)):
+            raise _NotPlainError
+        typed = os.environ.get(variable) or None
+    if typed is not None:
+        return [_one(parameter, each) for each in typed] if parameter.many else _one(parameter, typed)
+    if parameter.default is None:
+        return None
+    if not isinstance(parameter.default, parameter.kind):  # it is required, or typer converts the default
+        raise _NotPlainError
+    return _one(parameter, str(parameter.default)) if parameter.kind is Path else parameter.default
+
+
+def _one(parameter: _Parameter, text: Any) -> object:
+    kind, info = parameter.kind, parameter.info
+    if kind is bool:
+        return True
+    if not text or not text.isprintable():
+        raise _NotPlainError
+    if kind is Path and os.path.exists(text) and not os.access(text, os.R_OK):
+        raise _NotPlainError
+    if kind in _NUMBERS:
+        if not re.fullmatch(_NUMBERS[kind], text):
+            raise _NotPlainError
+        if (info.min is not None and kind(text) < info.min) or (info.max is not None and kind(text) > info.max):
+            raise _NotPlainError
+    return kind(text)

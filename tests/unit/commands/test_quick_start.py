@@ -1,0 +1,188 @@
+"""Quick commands load nothing heavy, and their short ways give what typer and rich give."""
+
+import inspect
+import json
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+import typer
+
+from keyquorum import cli
+from keyquorum.cli.table import PROGRAM
+from keyquorum.cli.ui import tables
+from keyquorum_runtime.terminal import command_tree, plain_line
+from keyquorum_runtime.terminal.commands import Command, HelpSection, Program
+
+HEAVY = (
+    *("pydantic", "rich", "yaml", "packaging", "h11", "numpy", "cedarpy", "lxml", "structlog", "sqlite3"),
+    *("keyquorum.jobs", "keyquorum.admin.inbox", "keyquorum.admin.operators", "keyquorum.admin.methods"),
+    *("keyquorum_core.attestation", "keyquorum_core.policy", "keyquorum_core.offline", "keyquorum_runtime.joining"),
+)
+LOADED = """
+import atexit, json, sys
+atexit.register(lambda: print(json.dumps(sorted(sys.modules)), file=sys.stderr))
+from keyquorum.cli import main
+main()
+"""
+
+
+def loaded_by(*arguments):
+    """The modules that a command has loaded when it ends."""
+    done = subprocess.run([sys.executable, "-c", LOADED, *map(str, arguments)], capture_output=True, text=True)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stderr.splitlines()[-1])
+
+
+def among(modules, names):
+    return sorted({name for name in names for each in modules if f"{each}.".startswith(f"{name}.")})
+
+
+@pytest.mark.parametrize("word", ["version", "--version", "--help"])
+def test_version_and_help_load_no_library(word):
+    libraries = ("typer", "grpc", "google", "cryptography", "asyncio", "dataclasses", "keyquorum.cluster", *HEAVY)
+    assert among(loaded_by(word), libraries) == []
+
+
+@pytest.mark.parametrize(
+    ("modules", "unused"),
+    [
+        ("cli.operators.key sync admin.key_methods", ("nacl", "keyquorum_core.release.answers")),
+        ("cli.owners.seal data.sealed.sealing data.classifications data.file", ()),
+        ("cli.owners.data sync data.methods data.formats.sealed", ()),
+    ],
+    ids=["key list", "seal", "data decrypt"],
+)
+def test_the_modules_of_quick_commands_load_nothing_heavy(modules, unused):
+    """If this fails, import the heavy module inside the function that needs it."""
+    names = ", ".join(f"keyquorum.{each}" for each in modules.split())
+    script = f"import sys, json, {names}; print(json.dumps(list(sys.modules)))"
+    assert among(json.loads(subprocess.check_output([sys.executable, "-c", script])), (*HEAVY, *unused)) == []
+
+
+def test_a_plain_command_line_loads_neither_pydantic_nor_rich(tmp_path, monkeypatch):
+    monkeypatch.setenv("KEYQUORUM_PASSPHRASE", "a passphrase for a test")
+    assert among(loaded_by("identity", "create", "ada", "--out", tmp_path), ("pydantic", "rich")) == []
+
+
+def commands(table=PROGRAM.commands, words=()):
+    for name, entry in table.items():
+        if isinstance(entry, Command):
+            yield (*words, name), entry
+        else:
+            yield from commands(entry.commands, (*words, name))
+
+
+class ParsedError(Exception):
+    pass
+
+
+@contextmanager
+def stop(context, paths):
+    raise ParsedError(context, paths)
+    yield
+
+
+def lines_for(entry):
+    """The shortest line, one with every parameter, and variations that are odd or wrong."""
+    try:
+        parameters = plain_line._parameters(command_tree._load(entry.function))
+    except plain_line._NotPlainError:
+        return
+    least, most = [], []
+    for each in parameters:
+        value = {int: str(each.info.min or 1), float: "1.5", Path: "./some/file"}.get(each.kind, "a b")
+        if isinstance(each.info, typer.models.ArgumentInfo):
+            words = [value]
+        else:
+            words = each.flags[-1:] if each.kind is bool else [each.flags[0], "-/", f"{each.flags[-1]}={value}"]
+            words = words[-1:] if each.kind in (int, float) else words
+        most += words * (1 + each.many) if "/" not in "".join(each.flags) else []
+        least += words if each.default is inspect.Parameter.empty else []
+    yield from (least, most, least[1:], [*least, "more"], [*least, "--"], [*most, "--json=1"])
+
+
+def test_a_plain_line_means_the_same_as_for_typer(monkeypatch):
+    monkeypatch.setenv("KEYQUORUM_PROFILE", "~/profile.toml")
+    root, compared = typer.main.get_command(command_tree.build(PROGRAM, around=stop)), set()
+    for words, entry in commands():
+        for rest in lines_for(entry):
+            line = plain_line.read(PROGRAM, [*words, *rest])
+            if line is None:
+                continue
+            with pytest.raises(ParsedError) as parsed:
+                root.main([*words, *rest], prog_name="keyquorum", standalone_mode=False)
+            context, paths = parsed.value.args
+            called = inspect.getclosurevars(context.command.callback).nonlocals
+            convertors = called.get("convertors", {})  # typer before 0.27 makes paths and lists in a second step
+            theirs = {name: convertors.get(name, lambda same: same)(value) for name, value in context.params.items()}
+            assert (line.command_path, repr(sorted(line.params.items()))) == (
+                context.command_path,
+                repr(sorted(theirs.items())),
+            )
+            assert {name: typed for name, typed in line.paths.items() if typed} == {
+                name: list(typed) if isinstance(typed, tuple) else typed for name, typed in paths.items() if typed
+            }
+            compared.add(" ".join(words))
+    assert {"key list", "seal", "data decrypt", "job status", "secret encrypt"} <= compared
+
+
+@pytest.mark.parametrize(
+    "line",
+    ["", "key", "key list -h", "key list --help", "key list --jso", "key list more", "key show", "key list --profile"],
+)
+def test_help_and_mistakes_are_left_to_typer(line):
+    assert plain_line.read(PROGRAM, line.split()) is None
+
+
+def test_a_shell_that_asks_for_completions_runs_no_command(monkeypatch):
+    monkeypatch.setenv("_KEYQUORUM_COMPLETE", "complete_bash")
+    assert plain_line.read(PROGRAM, ["key", "list"]) is None
+
+
+RAISED = []
+
+
+def fails() -> None:
+    """Fail."""
+    raise RAISED[0]
+
+
+@pytest.mark.parametrize(
+    "error", [typer.BadParameter("not so"), typer.Exit(3), typer.Abort(), KeyboardInterrupt(), EOFError()], ids=repr
+)
+def test_a_plain_line_ends_as_with_typer(error, monkeypatch, capsys):
+    monkeypatch.setitem(sys.modules, "failing", sys.modules[__name__])
+    program = Program("keyquorum", "1", "", [HelpSection("", {"fail": Command("failing:fails")})])
+    monkeypatch.setattr(cli, "PROGRAM", program)
+    RAISED[:] = [error]
+    assert plain_line.read(program, ["fail"]) is not None
+    quick = cli.run(["fail"]), capsys.readouterr()
+    monkeypatch.setattr(plain_line, "read", lambda *_: None)
+    assert (cli.run(["fail"]), capsys.readouterr()) == quick
+    assert quick[0] != 0
+
+
+@pytest.mark.parametrize("terminal", [False, True])
+@pytest.mark.parametrize(
+    ("columns", "rows"),
+    [(["key", "epoch"], [["demo", "1"], ["a [b] :x:", ""]]), (["only"], []), (["wide"], [["x" * 156]])],
+)
+def test_a_simple_table_looks_as_by_rich(columns, rows, terminal, monkeypatch, capsys):
+    for name in tables._RICH_VARIABLES:
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
+    monkeypatch.setattr(sys.stdout, "fileno", lambda: 1)
+    monkeypatch.setattr(os, "get_terminal_size", lambda _: os.terminal_size((160, 24)))
+    tables.by_rich("", columns, rows)
+    same = "\x1b[0m\x1b[1m"  # rich ends and begins the bold text at the padding
+    assert tables.simple("", columns, rows) == capsys.readouterr().out.replace(same, "")
+
+
+@pytest.mark.parametrize("cell", ["x" * 157, "宽", "two\nlines"])
+def test_other_tables_are_left_to_rich(cell):
+    assert tables.simple("", ["column"], [[cell]]) is None
