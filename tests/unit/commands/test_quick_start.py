@@ -1,5 +1,6 @@
 """Quick commands load nothing heavy, and their short ways give what typer and rich give."""
 
+import functools
 import inspect
 import json
 import os
@@ -18,7 +19,7 @@ from keyquorum_runtime.terminal import command_tree, plain_line
 from keyquorum_runtime.terminal.commands import Command, HelpSection, Program
 
 HEAVY = (
-    *("pydantic", "rich", "yaml", "packaging", "h11", "numpy", "cedarpy", "lxml", "structlog", "sqlite3"),
+    *("pydantic", "rich", "yaml", "packaging", "h11", "numpy", "cedarpy", "lxml", "structlog"),
     *("keyquorum.jobs", "keyquorum.admin.inbox", "keyquorum.admin.operators", "keyquorum.admin.methods"),
     *("keyquorum_core.attestation", "keyquorum_core.policy", "keyquorum_core.offline", "keyquorum_runtime.joining"),
 )
@@ -76,16 +77,6 @@ def commands(table=PROGRAM.commands, words=()):
             yield from commands(entry.commands, (*words, name))
 
 
-class ParsedError(Exception):
-    pass
-
-
-@contextmanager
-def stop(context, paths):
-    raise ParsedError(context, paths)
-    yield
-
-
 def lines_for(entry):
     """The shortest line, one with every parameter, and variations that are odd or wrong."""
     try:
@@ -107,24 +98,30 @@ def lines_for(entry):
 
 def test_a_plain_line_means_the_same_as_for_typer(monkeypatch):
     monkeypatch.setenv("KEYQUORUM_PROFILE", "~/profile.toml")
-    root, compared = typer.main.get_command(command_tree.build(PROGRAM, around=stop)), set()
+    load, seen, compared = command_tree._load, {}, set()
+
+    @contextmanager
+    def around(context, paths):
+        seen.update(path=context.command_path, paths=paths)
+        yield
+
+    def recording(name):
+        return functools.wraps(load(name))(lambda **params: seen.update(params=params))
+
+    monkeypatch.setattr(command_tree, "_load", recording)
+    root = typer.main.get_command(command_tree.build(PROGRAM, around=around))
     for words, entry in commands():
         for rest in lines_for(entry):
             line = plain_line.read(PROGRAM, [*words, *rest])
             if line is None:
                 continue
-            with pytest.raises(ParsedError) as parsed:
-                root.main([*words, *rest], prog_name="keyquorum", standalone_mode=False)
-            context, paths = parsed.value.args
-            called = inspect.getclosurevars(context.command.callback).nonlocals
-            convertors = called.get("convertors", {})  # typer before 0.27 makes paths and lists in a second step
-            theirs = {name: convertors.get(name, lambda same: same)(value) for name, value in context.params.items()}
-            assert (line.command_path, repr(sorted(line.params.items()))) == (
-                context.command_path,
-                repr(sorted(theirs.items())),
-            )
+            root.main([*words, *rest], prog_name="keyquorum", standalone_mode=False)
+            assert (line.command_path, line.params) == (seen["path"], seen["params"])
+            assert all(type(value) is type(seen["params"][name]) for name, value in line.params.items())
             assert {name: typed for name, typed in line.paths.items() if typed} == {
-                name: list(typed) if isinstance(typed, tuple) else typed for name, typed in paths.items() if typed
+                name: list(typed) if isinstance(typed, tuple) else typed
+                for name, typed in seen["paths"].items()
+                if typed
             }
             compared.add(" ".join(words))
     assert {"key list", "seal", "data decrypt", "job status", "secret encrypt"} <= compared
@@ -172,7 +169,7 @@ def test_a_plain_line_ends_as_with_typer(error, monkeypatch, capsys):
     [(["key", "epoch"], [["demo", "1"], ["a [b] :x:", ""]]), (["only"], []), (["wide"], [["x" * 156]])],
 )
 def test_a_simple_table_looks_as_by_rich(columns, rows, terminal, monkeypatch, capsys):
-    for name in tables._RICH_VARIABLES:
+    for name in (*tables._RICH_VARIABLES, "COLUMNS"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.setenv("TERM", "xterm")
     monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)

@@ -10,7 +10,7 @@ from contextlib import suppress
 __all__ = ["by_rich", "simple"]
 
 _PIPE_WIDTH = 160
-_RICH_VARIABLES = ("FORCE_COLOR", "TTY_COMPATIBLE", "COLUMNS")
+_RICH_VARIABLES = ("FORCE_COLOR", "TTY_COMPATIBLE")
 
 
 def by_rich(title: str, columns: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
@@ -56,6 +56,6 @@ def _room() -> int:
     if not sys.stdout.isatty():
         return _PIPE_WIDTH
     with suppress(OSError, ValueError):
-        if os.environ.get("TERM", "").lower() not in ("dumb", "unknown"):
+        if "COLUMNS" not in os.environ and os.environ.get("TERM", "").lower() not in ("dumb", "unknown"):
             return os.get_terminal_size(sys.stdout.fileno()).columns
     return 0
