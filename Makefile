@@ -69,7 +69,7 @@ years: $(STAMP)
 explore: $(STAMP)
 	KEYQUORUM_EXPLORE=1 $(BIN)/python -m pytest tests/explore
 
-# The commands of docs/install.md, with a home, an environment and a network namespace for each party.
+# The commands of docs/guides/setup/install.md, with a home, an environment and a network namespace for each party.
 .PHONY: rehearse-install
 rehearse-install: dist
 	$(BIN)/python scripts/rehearse_install.py
@@ -83,7 +83,7 @@ lint: $(STAMP)
 	$(BIN)/python scripts/gen_sync_client.py --check
 	$(BIN)/python scripts/gen_api.py --check
 	$(BIN)/mypy --cache-dir .mypy_cache/docs --disable-error-code top-level-await --disable-error-code await-not-async \
-		-c "$$(awk '/^```/ { inside = /python/; next } inside' docs/client.md)"
+		-c "$$(awk '/^```/ { inside = /python/; next } inside' docs/guides/owner/client.md)"
 
 fmt: $(STAMP)
 	$(BIN)/ruff check --fix .
@@ -95,11 +95,11 @@ protos: $(STAMP)
 lock: $(STAMP)
 	scripts/lock.sh
 
-# A wheel for each role and library, to install on other machines (docs/install.md).
+# A wheel for each role and library, to install on other machines (docs/guides/setup/install.md).
 dist: $(STAMP)
 	$(BIN)/python -m pip wheel --quiet --disable-pip-version-check --no-deps --no-build-isolation -w dist $(MEMBERS:%=./%)
 
-# An OCI image for each role, in dist/images. Without BASE, the base is made from Debian packages (docs/deployment.md).
+# An OCI image for each role, in dist/images. Without BASE, the base is made from Debian packages (docs/guides/setup/deployment.md).
 .PHONY: images test-images
 images: $(STAMP)
 	$(BIN)/python -m deploy.images $(if $(BASE),--base $(BASE)) $(IMAGE_OPTIONS)
@@ -112,7 +112,7 @@ test-images: images
 clean:
 	rm -rf $(VENV) build dist bench-results
 
-# The measured machine for workers (docs/guest.md).
+# The measured machine for workers (docs/guides/worker/guest.md).
 .PHONY: guest guest-nvidia guest-demo guest-test
 guest: $(STAMP)
 	$(BIN)/python -m deploy.guest build
@@ -129,7 +129,7 @@ guest-test: $(STAMP)
 	KEYQUORUM_GUEST=1 $(BIN)/python -m pytest tests/guest
 
 # The units under systemd as process 1, the chart on a real kubelet, and the suite's jobs without namespaces
-# (docs/platforms.md). It needs root.
+# (docs/reference/platforms.md). It needs root.
 .PHONY: test-platform
 test-platform: test-interop
 	scripts/platform_files.sh $(if $(BASE),--base $(BASE))

@@ -1,4 +1,4 @@
-"""The roles' commands in the distribution that contains all packages (docs/install.md).
+"""The roles' commands in the distribution that contains all packages (docs/guides/setup/install.md).
 
 A role's dependencies are installed only with its extra. Without it, the command says so.
 """
@@ -43,6 +43,6 @@ def _run(module: str, extra: str) -> None:
             Reason.UNSUPPORTED,
             f"the packages of the {extra} are not installed",
             expected=error.name,
-            next_step=f"Install the extra '{extra}', as docs/install.md describes.",
+            next_step=f"Install the extra '{extra}', as docs/guides/setup/install.md describes.",
         )
         refuse(missing, as_json=False)

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/install.md side by side, and counts them.
+"""Runs the commands of docs/guides/setup/install.md side by side, and counts them.
 
 Each party has its own home, terminals, network namespace, and environment with only its role's packages. Only the link
 and the words pass between them. The namespaces have no connection to this machine's network.
@@ -44,7 +44,7 @@ def read_steps() -> dict[str, list[str]]:
     """The steps of each party: commands, and files whose first line is a comment with their path."""
     steps: dict[str, list[str]] = {}
     current: list[str] = []
-    page = (ROOT / "docs/install.md").read_text().partition("## A new cluster")[2]
+    page = (ROOT / "docs/guides/setup/install.md").read_text().partition("## A new cluster")[2]
     for language, block in re.findall(r"```(\w+)\n(.*?)```", page, re.DOTALL):
         for line in block.splitlines() if language == "sh" else [block]:
             if language == "sh" and line.startswith("# "):

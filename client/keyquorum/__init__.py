@@ -12,7 +12,7 @@
             print(result.files["result.json"], result.custodians)
 
 :mod:`keyquorum.aio` is the same client for asyncio. The names in ``keyquorum.__all__`` are the public API;
-docs/client.md explains them.
+docs/guides/owner/client.md explains them.
 
 - ``cli``: the ``keyquorum`` command
 - ``console``: the web console

@@ -1,4 +1,4 @@
-"""Keys for Parquet's modular encryption in pyarrow (docs/parquet.md). It needs the package ``pyarrow``."""
+"""Keys for Parquet's modular encryption in pyarrow (docs/guides/owner/parquet.md). It needs the package ``pyarrow``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The only way from a drill into releases and ceremonies (docs/drills.md).
+"""The only way from a drill into releases and ceremonies (docs/guides/operator/drills.md).
 
 A canary key protects no data: its certified policy says permanently, from the first epoch on, that the key is for
 drills only. A coordinator that can inject faults for such a key therefore gains nothing from it.

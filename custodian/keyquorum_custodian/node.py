@@ -170,7 +170,7 @@ class Node:
         if self.restore_state.restored:
             out.append(
                 "RESTORED FROM A BACKUP: this custodian releases and cosigns nothing until you approve the restore and"
-                " the other custodians testify; see docs/backup.md."
+                " the other custodians testify; see docs/guides/custodian/backup.md."
                 f" Now: {self.restoration.waits_for}"
             )
         if self.restore_state.unheard:
@@ -218,7 +218,7 @@ class Node:
             out.append(f"KEYS CANNOT BE RELEASED: {problem}")
         out += tls_warnings(self.config, self.roster, self.tls_identity, now)
         out += [
-            f"no {kind.name} accepted yet, so no worker gets a share; see docs/acceptance.md"
+            f"no {kind.name} accepted yet, so no worker gets a share; see docs/guides/custodian/acceptance.md"
             for kind in BULLETIN_KINDS
             if not self.bulletins.digest(kind.name)
         ]

@@ -1,4 +1,4 @@
-# Each organisation starts only its own role: docker compose up -d custodian. First steps: docs/deployment.md.
+# Each organisation starts only its own role: docker compose up -d custodian. First steps: docs/guides/setup/deployment.md.
 name: keyquorum
 
 x-confined: &confined

@@ -1,4 +1,5 @@
-"""Builds the measured machine in which a worker runs (docs/guest.md). Run it with ``python -m deploy.guest``.
+"""Builds the measured machine in which a worker runs (docs/guides/worker/guest.md). Run it with ``python -m
+deploy.guest``.
 
 - ``__main__``: the commands
 - ``packages``: pins, downloads and unpacks Debian's packages

@@ -20,7 +20,9 @@ def run(*command: str | Path, next_step: str = "") -> str:
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, umask=0o022)
     except FileNotFoundError:
         raise UnavailableError(
-            Reason.NOT_FOUND, f"{command[0]} is not installed", next_step="Install what docs/guest.md lists."
+            Reason.NOT_FOUND,
+            f"{command[0]} is not installed",
+            next_step="Install what docs/guides/worker/guest.md lists.",
         ) from None
     if done.returncode:
         raise UnavailableError(

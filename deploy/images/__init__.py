@@ -1,4 +1,4 @@
-"""Builds one OCI image for each role: ``make images`` (docs/deployment.md).
+"""Builds one OCI image for each role: ``make images`` (docs/guides/setup/deployment.md).
 
 - ``__main__``: the command
 - ``roles``: what each image contains and runs

@@ -53,7 +53,10 @@ def main() -> None:
                 digest = builder.image(role, base, extras, out)
                 print(f"{out}  {out.stat().st_size >> 20} MiB  {digest}", flush=True)
     except subprocess.CalledProcessError as error:
-        sys.exit(f"{Path(error.cmd[0]).name} failed. Its message is above; docs/deployment.md says what a build needs.")
+        sys.exit(
+            f"{Path(error.cmd[0]).name} failed. Its message is above;"
+            " docs/guides/setup/deployment.md says what a build needs."
+        )
     except OSError as error:
         sys.exit(
             f"The images cannot be written: {error}. Check the free space and the permissions of --out and TMPDIR."

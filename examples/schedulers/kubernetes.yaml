@@ -1,5 +1,5 @@
 # Runs one keyquorum job as a Kubernetes Job:  sed "s/JOB_ID/$JOB/" kubernetes.yaml | kubectl create -f -
-# The webhook adds the worker's container, its GPUs and the confidential runtime (docs/kubernetes.md).
+# The webhook adds the worker's container, its GPUs and the confidential runtime (docs/guides/worker/kubernetes.md).
 apiVersion: batch/v1
 kind: Job
 metadata:

@@ -1,4 +1,4 @@
-"""The shipped units under systemd as process 1, installed as docs/deployment.md says."""
+"""The shipped units under systemd as process 1, installed as docs/guides/setup/deployment.md says."""
 
 import json
 import shutil

@@ -142,7 +142,7 @@ def restart_services(site):
 
 
 def sign_policies(site, custodians):
-    """docs/policy.md"""
+    """docs/guides/operator/policy.md"""
     controls, compiled = site.new_path().with_suffix(".yaml"), site.new_path()
     controls.write_text(json.dumps(CONTROLS))
     site.client("policy", "controls", "compile", controls, "--out", compiled)
@@ -157,7 +157,7 @@ def sign_policies(site, custodians):
 
 
 def raise_the_oldest_release(site):
-    """docs/upgrading.md. An owner's name can be transferred only after this."""
+    """docs/guides/operator/upgrading.md. An owner's name can be transferred only after this."""
     site.change_roster("--oldest-release", "0.3")
     restart_services(site)
     site.settle()
@@ -174,7 +174,7 @@ def while_admins_approve(site, custodians, *command):
 
 
 def grow_the_cluster(site, hospital):
-    """docs/custodian.md and docs/rosters.md: from "3 of 5" to "4 of 6"."""
+    """docs/guides/custodian/custodian.md and docs/guides/operator/rosters.md: from "3 of 5" to "4 of 6"."""
     cluster, folder, model = site.cluster, site.layout.custodian(NEWCOMER), site.layout.custodian("ch-1")
     named = "--id", NEWCOMER, "--jurisdiction", "NO", "--cluster", CLUSTER
     site.run("keyquorum-custodian", "init", "--dir", folder, *named, "--listen", f"127.0.0.1:{_choose_ports(1)[0]}")
@@ -201,7 +201,7 @@ def copy_public_files(old, new):
 
 
 def lose_an_owner(site, hospital):
-    """docs/owners.md. The hospital's key file is lost, so the operators give its name to an heir."""
+    """docs/guides/operator/owners.md. The hospital's key file is lost, so the operators give its name to an heir."""
 
     def shown():
         return site.client("identity", "show", hospital.person)
@@ -233,7 +233,7 @@ def do_the_yearly_work(site, hospital):
 
 
 def lose_a_custodian(site, _):
-    """docs/backup.md"""
+    """docs/guides/custodian/backup.md"""
     eventually(lambda: len(epochs(site, ROLLING)) > 1, "the rotation that is due", 120)
     vault, backup = site.new_path(), site.new_path()
     unlock = "--recipient-passphrase-file", site.layout.owner_passphrase
@@ -254,7 +254,7 @@ def lose_a_custodian(site, _):
 
 
 def lose_the_coordinator(site, _):
-    """docs/ledger.md. The backup lacks a job, a rotation and their leaves."""
+    """docs/guides/coordinator/ledger.md. The backup lacks a job, a rotation and their leaves."""
     process, folder, backup = site.cluster.coordinator, site.layout.coordinator, site.new_path()
     process.stop()
     shutil.copytree(folder, backup)
@@ -276,7 +276,7 @@ def lose_the_coordinator(site, _):
 
 
 def lose_the_hsm(site, _):
-    """docs/runbooks/custodian-loss.md. The seeds were in the token, so there is no backup."""
+    """docs/guides/incidents/custodian-loss.md. The seeds were in the token, so there is no backup."""
     process, folder, old = site.cluster.custodians[WITH_HSM], site.layout.custodian(WITH_HSM), site.new_path()
     spare = a_token()
     tokens = Path(spare.environment["SOFTHSM2_CONF"]).parent / "tokens"

@@ -1,4 +1,4 @@
-"""The client's methods that pass an owner's name to an heir (docs/owners.md)."""
+"""The client's methods that pass an owner's name to an heir (docs/guides/operator/owners.md)."""
 
 from __future__ import annotations
 
@@ -203,7 +203,7 @@ class TransferMethods:
             raise RefusedError(
                 Reason.ROSTER,
                 "transfers need a roster that names an oldest release",
-                next_step="Ask the operators to raise it; see docs/upgrading.md.",
+                next_step="Ask the operators to raise it; see docs/guides/operator/upgrading.md.",
             )
         return changes
 

@@ -1,4 +1,4 @@
-"""The program ``age-plugin-keyquorum``, which age and SOPS start (docs/age.md)."""
+"""The program ``age-plugin-keyquorum``, which age and SOPS start (docs/guides/owner/age.md)."""
 
 from __future__ import annotations
 

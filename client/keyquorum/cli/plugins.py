@@ -38,7 +38,7 @@ def not_installed(context: typer.Context) -> None:
         f"'{context.command_path}' needs the distribution keyquorum-local",
         expected="keyquorum-local in the same environment as keyquorum",
         actual=problem or "not installed",
-        next_step="Install the extra 'local', as docs/install.md describes.",
+        next_step="Install the extra 'local', as docs/guides/setup/install.md describes.",
     )
 
 

@@ -1,4 +1,6 @@
-"""``keyquorum gateway``: lets programs that were written for Vault or Kubernetes use a quorum's keys (docs/gateway.md).
+"""``keyquorum gateway``: lets programs that were written for Vault or Kubernetes use a quorum's keys.
+
+See docs/guides/owner/gateway.md.
 
 The gateway is an owner's process. It sees plaintext, and keeps nothing that a ciphertext needs.
 

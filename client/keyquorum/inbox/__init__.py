@@ -1,4 +1,4 @@
-"""An operator's inbox, for programs (docs/inbox.md)."""
+"""An operator's inbox, for programs (docs/guides/operator/inbox.md)."""
 
 from keyquorum.admin.inbox import Inbox, Item
 from keyquorum.admin.inbox.effects import Consequence

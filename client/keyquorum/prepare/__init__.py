@@ -1,4 +1,4 @@
-"""Prepares data on the owner's machine before a job uses it elsewhere (docs/prepare.md).
+"""Prepares data on the owner's machine before a job uses it elsewhere (docs/guides/owner/prepare.md).
 
 A pipeline drops, tokenizes, masks or generalises columns, or releases only noisy aggregates.
 

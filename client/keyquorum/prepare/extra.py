@@ -18,5 +18,5 @@ def require(*modules: str) -> None:
             "`keyquorum prepare` needs packages that are not installed",
             expected=", ".join(modules),
             actual=f"{', '.join(absent)} missing",
-            next_step="Install the extra 'prepare', as docs/install.md describes.",
+            next_step="Install the extra 'prepare', as docs/guides/setup/install.md describes.",
         )

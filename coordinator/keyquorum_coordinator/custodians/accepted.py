@@ -3,7 +3,7 @@
 The roster names one certificate for each custodian. When it names a new one, custodians and coordinators restart one
 after the other. So the coordinator also accepts two others, if the custodian's keys are the same: the one in the
 previous roster, and the one in the card that the custodian signed for the next roster. If the keys differ, someone may
-have copied the old ones (docs/runbooks/key-suspicion.md), and only the roster's certificate counts.
+have copied the old ones (docs/guides/incidents/key-suspicion.md), and only the roster's certificate counts.
 """
 
 from __future__ import annotations

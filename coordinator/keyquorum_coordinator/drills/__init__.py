@@ -1,4 +1,4 @@
-"""Drills: rehearsed failures on a canary key, measured and reported (docs/drills.md).
+"""Drills: rehearsed failures on a canary key, measured and reported (docs/guides/operator/drills.md).
 
 - ``engine``: starts, resumes, cancels and records drills
 - ``rehearsal``: one running drill: its faults, checks and timeline

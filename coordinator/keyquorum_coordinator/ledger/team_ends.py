@@ -1,4 +1,4 @@
-"""The ends of all teams' delegations, for the calendar (docs/status.md)."""
+"""The ends of all teams' delegations, for the calendar (docs/guides/operator/status.md)."""
 
 from __future__ import annotations
 

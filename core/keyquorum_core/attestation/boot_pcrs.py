@@ -26,7 +26,7 @@ def check_boot_pcrs(listed: Collection[int]) -> Finding:
         "the reference values lack PCR 2 or 9, so the host could add a driver or change the kernel's arguments",
         expected="values for PCR 2 and 9",
         actual=f"values for PCR {', '.join(map(str, sorted(listed)))}",
-        next_step="Add both to the reference values; see docs/guest.md.",
+        next_step="Add both to the reference values; see docs/guides/worker/guest.md.",
     )
 
 
@@ -36,5 +36,5 @@ def boot_pcr_warnings(section: str, images: Iterable[Collection[int]]) -> list[s
         return []
     return [
         f"IMAGES WITHOUT PCR 2 OR 9 in the section {section} of the reference values get no keys. Add both; see"
-        " docs/guest.md."
+        " docs/guides/worker/guest.md."
     ]

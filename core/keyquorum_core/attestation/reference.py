@@ -110,7 +110,8 @@ class ReferenceValues:
         shown = ", ".join(missing[:4]) + (f" and {len(missing) - 4} more" if len(missing) > 4 else "")
         return [
             f"IMAGES WITHOUT ROLES in the reference values: {shown}. Each can get the keys of both jobs and services,"
-            " although only a job worker enforces the limits of a grant. Give each image `roles`; see docs/attest.md."
+            " although only a job worker enforces the limits of a grant. Give each image `roles`; see"
+            " docs/guides/operator/attest.md."
         ]
 
     @classmethod

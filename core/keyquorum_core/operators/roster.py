@@ -431,6 +431,6 @@ def open_roster(
             if early
             else "Get the newer roster from an operator, and install it or run `keyquorum roster follow`. If there is"
             " none, an operator signs it: `keyquorum roster change ROSTER --operator-key KEY --out NEXT`"
-            ' (docs/certificates.md, "After a long pause").',
+            ' (docs/guides/operator/certificates.md, "After a long pause").',
         )
     return roster

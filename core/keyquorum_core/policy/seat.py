@@ -76,7 +76,7 @@ class SteadyTime:
                 "the clock was set back, so expired documents could become valid again",
                 expected=f"at least {moment(self.highest - CLOCK_TOLERANCE)}",
                 actual=moment(shown),
-                next_step="Correct the clock. If it was ahead before, see docs/acceptance.md.",
+                next_step="Correct the clock. If it was ahead before, see docs/guides/custodian/acceptance.md.",
             )
         return self.now()
 

@@ -379,4 +379,4 @@ def next_step(quorum: Quorum, errors: Mapping[str, KeyquorumError | None], answe
         return "Ask the policy's signers to change the policy."
     if isinstance(error, UnavailableError) or error.reason in MAY_PASS:
         return f"Try again. If this repeats, ask the admins of {', '.join(names)} about {error.reason}."
-    return f"Waiting does not help. Remove the cause of {error.reason}; docs/reason-codes.md says how."
+    return f"Waiting does not help. Remove the cause of {error.reason}; docs/reference/reason-codes.md says how."

@@ -38,7 +38,7 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
         raise RefusedError(
             Reason.ROSTER,
             "a recoverable key needs a roster that names an oldest release",
-            next_step="Raise the oldest release first; see docs/rosters.md.",
+            next_step="Raise the oldest release first; see docs/guides/operator/rosters.md.",
         )
     _check_number(seat, plan)
     newest = seat.keystore.newest_epoch(plan.key_id)

@@ -1,4 +1,4 @@
-"""Faults that drills inject into this custodian. They affect canary keys only (docs/drills.md).
+"""Faults that drills inject into this custodian. They affect canary keys only (docs/guides/operator/drills.md).
 
 Faults are kept in memory. They end after a time limit, or when the process ends. Only *lost* leaves a trace, which a
 *repair* ceremony removes.

@@ -1,4 +1,4 @@
-"""Judges the simulated worker of the drill *firmware* (docs/drills.md).
+"""Judges the simulated worker of the drill *firmware* (docs/guides/operator/drills.md).
 
 A drill cannot make a real vendor sign outdated firmware, so it brings its own vendor. The coordinator chooses that
 root, so it must never reach the gate. The code for appraisals, leases and quarantine runs here on an empty keystore in

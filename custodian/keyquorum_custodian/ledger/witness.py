@@ -241,7 +241,10 @@ class Witness:
         """For a week, says that this custodian's disk was set back."""
         if not self._older_copy_at or self._clock() - self._older_copy_at > _WARNING_SECONDS:
             return []
-        return [f"OLDER COPY: {_OLDER_COPY}. It may have forgotten revocations and releases; see docs/alarms.md."]
+        return [
+            f"OLDER COPY: {_OLDER_COPY}. It may have forgotten revocations and releases; see"
+            " docs/guides/custodian/alarms.md."
+        ]
 
     def alarms(self) -> tuple[Alarm, ...]:
         """All alarms, including cleared ones."""

@@ -51,7 +51,7 @@ class OlderList:
             raise RefusedError(
                 Reason.STALE,
                 "this custodian joined after the upgrade, and does not know what the operators revoked before it",
-                next_step="Ask the operators to sign their revocations again; see docs/upgrading.md.",
+                next_step="Ask the operators to sign their revocations again; see docs/guides/operator/upgrading.md.",
             )
         self._settled = True
 

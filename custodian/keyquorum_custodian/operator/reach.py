@@ -36,7 +36,7 @@ def show_reach(reach: dict[str, Any] | None, now: int) -> list[str]:
     if silence <= _SILENT_SECONDS:
         return [*lines, f"  last call      {span(silence)} ago, by a coordinator"]
     if address:
-        advice = f"They call {address}. If this custodian has moved, see docs/networks.md"
+        advice = f"They call {address}. If this custodian has moved, see docs/guides/setup/networks.md"
     elif tunnels:
         advice = "Their roster, too, must say that this custodian has no port"
     else:

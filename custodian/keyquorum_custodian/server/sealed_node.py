@@ -140,7 +140,7 @@ class SealedNode:
 
     def warnings(self) -> list[str]:
         """Warnings for the custodian's admin."""
-        out = ["SEALED: no keys are released until `unlock`; see docs/keystore.md"]
+        out = ["SEALED: no keys are released until `unlock`; see docs/guides/custodian/keystore.md"]
         if failed := self.progress.failed_attempts:
             out.append(f"failed attempts to unlock since the last successful one: {failed}")
         return out + tls_warnings(self.config, self.roster, self.tls_identity, int(self.clock()))

@@ -108,7 +108,7 @@ class NewLog:
             return self._kept.warnings()
         return [
             f"THE NEW LEDGER IS REFUSED: {self._problems[0]}. This custodian cosigns and releases nothing until you"
-            f" approve request {self._requests.open}; see docs/ledger.md."
+            f" approve request {self._requests.open}; see docs/guides/coordinator/ledger.md."
         ]
 
     def _compare_end(self, first: bytes, earlier: Changes) -> list[str]:

@@ -78,7 +78,7 @@ class Kept:
             return []
         return [
             f"the new ledger lacks {len(kept)} changes that this custodian keeps from the old one. Their signers must"
-            " repeat them before a custodian is added or restored; see docs/ledger.md"
+            " repeat them before a custodian is added or restored; see docs/guides/coordinator/ledger.md"
         ]
 
     def _is_kept(self, tag: str, change: InForce) -> bool:

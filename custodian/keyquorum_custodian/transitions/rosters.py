@@ -69,7 +69,10 @@ class Rosters:
         if (newer := self._newer) is None:
             return []
         how = f"approve request {self._requests.open}" if self._requests.open else "install it"
-        return [f"the ledger has roster {newer.version}. Releases can stop unless you {how}; see docs/rosters.md"]
+        return [
+            f"the ledger has roster {newer.version}. Releases can stop unless you {how}; see"
+            " docs/guides/operator/rosters.md"
+        ]
 
     def follow(self) -> bool:
         """Take the next step towards the ledger's newest roster. Returns whether this wrote it to the folder."""

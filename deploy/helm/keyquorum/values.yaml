@@ -1,4 +1,4 @@
-# One release runs one role. ../examples has the least that each role needs, and docs/helm.md explains the rest.
+# One release runs one role. ../examples has the least that each role needs, and docs/guides/setup/helm.md explains the rest.
 role: "" # coordinator, custodian, worker, webhook or gateway
 image: "" # NAME@sha256:DIGEST
 imagePullSecrets: []

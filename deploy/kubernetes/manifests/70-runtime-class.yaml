@@ -1,6 +1,6 @@
 # An example with the names of the confidential runtimes in Kata Containers' own deployment. The part `scheduling` adds
 # the same node selector to every pod of the class. Services need port 8006 in the guest: see "Kata Containers" in
-# docs/kubernetes.md.
+# docs/guides/worker/kubernetes.md.
 apiVersion: node.k8s.io/v1
 kind: RuntimeClass
 metadata:

@@ -96,7 +96,7 @@ def _all_roles() -> Iterator[None]:
             Reason.UNSUPPORTED,
             "a local cluster needs the packages of all roles",
             actual=f"{error.name} is not installed",
-            next_step="Install the extra 'local', as docs/install.md describes.",
+            next_step="Install the extra 'local', as docs/guides/setup/install.md describes.",
         ) from None
 
 
@@ -169,7 +169,7 @@ def up(
             console.print(
                 _plain(f"keyquorum up --dir {directory} --stop {first}    # later: --start {first}\n"), soft_wrap=True
             )
-            console.print("For a second owner or another policy, see docs/local-cluster.md.")
+            console.print("For a second owner or another policy, see docs/guides/setup/local-cluster.md.")
             console.print("Press Ctrl-C to stop the cluster. Its files are kept.")
         supervisor = Supervisor(cluster, lambda text: console.print(_plain(text), soft_wrap=True))
         while not stop.wait(LOOK_SECONDS):

@@ -1,7 +1,8 @@
 """Creates the files of the local cluster, and knows their paths.
 
-It does the steps that operators do by hand (docs/install.md): it runs ``init`` for each role, makes a signed roster
-from the enrolment cards, and copies the roster, the owners' keys and the reference values to where they are needed.
+It does the steps that operators do by hand (docs/guides/setup/install.md): it runs ``init`` for each role, makes a
+signed roster from the enrolment cards, and copies the roster, the owners' keys and the reference values to where they
+are needed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,6 @@
-"""The agent: holds the lease of one service, and provides its secrets and data in this machine (docs/services.md).
+"""The agent: holds the lease of one service, and provides its secrets and data in this machine.
+
+See docs/guides/owner/services.md.
 
 - ``settings``: reads agent.toml
 - ``session``: a service from its first lease to its end

@@ -1,4 +1,5 @@
-"""Reads agent.toml (docs/services.md). The host may have written it, so it cannot allow more than the service's owner
+"""Reads agent.toml (docs/guides/owner/services.md). The host may have written it, so it cannot allow more than the
+service's owner
 does."""
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Joins a cluster once for a pool of workers, and then as each of its replicas (docs/pools.md).
+"""Joins a cluster once for a pool of workers, and then as each of its replicas (docs/guides/worker/pools.md).
 
 The pool's secret is a folder of small files, so that it can be a Kubernetes Secret or a set of systemd credentials.
 """

@@ -85,7 +85,7 @@ class NvidiaGpus:
                     "the software for NVIDIA GPUs is not installed",
                     expected="the Python package nvidia-ml-py",
                     actual="not installed",
-                    next_step="Install the extra 'nvidia', as docs/install.md describes.",
+                    next_step="Install the extra 'nvidia', as docs/guides/setup/install.md describes.",
                 ) from None
         try:
             nvml.nvmlInit()

@@ -46,7 +46,7 @@ class Tss:
                     expected="the Python package tpm2-pytss and the tpm2-tss libraries",
                     actual=str(error)[:120],
                     next_step="Install the system package libtss2-dev (the name can differ), then the extra 'tpm', as"
-                    " docs/install.md describes.",
+                    " docs/guides/setup/install.md describes.",
                 ) from None
         return self._library
 

@@ -1,4 +1,4 @@
-"""The worker's start inside the measured machine (docs/guest.md).
+"""The worker's start inside the measured machine (docs/guides/worker/guest.md).
 
 - ``__main__``: the entry point, which imports the program
 - ``start``: the program that the image runs

@@ -452,7 +452,7 @@ class LedgerStatus(_message.Message):
     witnessed_size: _builtins.int
     """Size of the newest checkpoint that a quorum has cosigned. 0 before the first one."""
     state: _builtins.str
-    """Whether this coordinator has the newest ledger: current, asking, behind or forked (docs/ledger.md). It only writes
+    """Whether this coordinator has the newest ledger: current, asking, behind or forked (docs/guides/coordinator/ledger.md). It only writes
     if it is current. Empty in earlier releases.
     """
     problem: _builtins.str

@@ -27,7 +27,7 @@ if _version_not_supported:
 
 
 class LedgerCopiesStub:
-    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 
@@ -60,7 +60,7 @@ class LedgerCopiesStub:
 
 
 class LedgerCopiesServicer:
-    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 
@@ -124,7 +124,7 @@ def add_LedgerCopiesServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class LedgerCopies:
-    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 

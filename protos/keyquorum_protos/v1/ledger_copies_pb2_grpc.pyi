@@ -28,7 +28,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class LedgerCopiesStub:
-    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 
@@ -47,7 +47,7 @@ class LedgerCopiesStub:
 
 @_typing.type_check_only
 class LedgerCopiesAsyncStub(LedgerCopiesStub):
-    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 
@@ -62,7 +62,7 @@ class LedgerCopiesAsyncStub(LedgerCopiesStub):
     """What is in force by the changes that this custodian has read (docs/spec/changes.md)."""
 
 class LedgerCopiesServicer(metaclass=_abc_1.ABCMeta):
-    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/ledger.md).
+    """A custodian's records of the public ledger, for a coordinator whose own copy may be old (docs/guides/coordinator/ledger.md).
     Custodians of earlier releases do not have this service. Caller role: coordinator.
     """
 

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class OperatorRecoveryStub:
-    """Installs new operators if the operators of a cluster have lost their keys (docs/runbooks/operators-lost.md). It is on
+    """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
 
@@ -64,7 +64,7 @@ class OperatorRecoveryStub:
 
 
 class OperatorRecoveryServicer:
-    """Installs new operators if the operators of a cluster have lost their keys (docs/runbooks/operators-lost.md). It is on
+    """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
 
@@ -139,7 +139,7 @@ def add_OperatorRecoveryServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class OperatorRecovery:
-    """Installs new operators if the operators of a cluster have lost their keys (docs/runbooks/operators-lost.md). It is on
+    """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
 

@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class OperatorRecoveryStub:
-    """Installs new operators if the operators of a cluster have lost their keys (docs/runbooks/operators-lost.md). It is on
+    """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
 
@@ -47,7 +47,7 @@ class OperatorRecoveryStub:
 
 @_typing.type_check_only
 class OperatorRecoveryAsyncStub(OperatorRecoveryStub):
-    """Installs new operators if the operators of a cluster have lost their keys (docs/runbooks/operators-lost.md). It is on
+    """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
 
@@ -63,7 +63,7 @@ class OperatorRecoveryAsyncStub(OperatorRecoveryStub):
     """The current announcement. Empty if there is none."""
 
 class OperatorRecoveryServicer(metaclass=_abc_1.ABCMeta):
-    """Installs new operators if the operators of a cluster have lost their keys (docs/runbooks/operators-lost.md). It is on
+    """Installs new operators if the operators of a cluster have lost their keys (docs/guides/incidents/operators-lost.md). It is on
     the listener for the custodian's own operator. Caller role: operator.
     """
 

@@ -26,7 +26,7 @@ if _version_not_supported:
 
 
 class RenewalsStub:
-    """Creates new keys for a custodian whose folder may have been copied (docs/rosters.md). It is on the listener for the
+    """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
 
@@ -44,7 +44,7 @@ class RenewalsStub:
 
 
 class RenewalsServicer:
-    """Creates new keys for a custodian whose folder may have been copied (docs/rosters.md). It is on the listener for the
+    """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
 
@@ -73,7 +73,7 @@ def add_RenewalsServicer_to_server(servicer, server):
 
  # This class is part of an EXPERIMENTAL API.
 class Renewals:
-    """Creates new keys for a custodian whose folder may have been copied (docs/rosters.md). It is on the listener for the
+    """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
 

@@ -27,7 +27,7 @@ GRPC_GENERATED_VERSION: str
 GRPC_VERSION: str
 
 class RenewalsStub:
-    """Creates new keys for a custodian whose folder may have been copied (docs/rosters.md). It is on the listener for the
+    """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
 
@@ -42,7 +42,7 @@ class RenewalsStub:
 
 @_typing.type_check_only
 class RenewalsAsyncStub(RenewalsStub):
-    """Creates new keys for a custodian whose folder may have been copied (docs/rosters.md). It is on the listener for the
+    """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
 
@@ -53,7 +53,7 @@ class RenewalsAsyncStub(RenewalsStub):
     """
 
 class RenewalsServicer(metaclass=_abc_1.ABCMeta):
-    """Creates new keys for a custodian whose folder may have been copied (docs/rosters.md). It is on the listener for the
+    """Creates new keys for a custodian whose folder may have been copied (docs/guides/operator/rosters.md). It is on the listener for the
     custodian's own operator. Caller role: operator.
     """
 

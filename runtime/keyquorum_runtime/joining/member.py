@@ -56,7 +56,8 @@ def warn_of_address(there: str, given: str) -> None:
     from keyquorum_runtime.system.logs import logger  # the client imports this module, and has no structlog
 
     logger().warning(
-        f"the address stays {there}, because the operators have signed it. {given} is NOT used; see docs/networks.md"
+        f"the address stays {there}, because the operators have signed it. {given} is NOT used; see"
+        " docs/guides/setup/networks.md"
     )
 
 

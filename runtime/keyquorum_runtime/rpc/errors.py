@@ -47,7 +47,8 @@ STATUS_KEY: Final = "grpc-status-details-bin"
 NOW_KEY: Final = "keyquorum-now"
 """The metadata that contains the server's time in unix seconds."""
 KEEP_TLS: Final = (
-    "A load balancer, ingress or proxy on the way must pass TLS through, and not end it (docs/networks.md)."
+    "A load balancer, ingress or proxy on the way must pass TLS through, and not end it"
+    " (docs/guides/setup/networks.md)."
 )
 """The advice when another TLS server answers."""
 _OTHER_SERVER: Final = re.compile(

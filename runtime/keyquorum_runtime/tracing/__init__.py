@@ -1,4 +1,5 @@
-"""OpenTelemetry traces of jobs (docs/monitoring.md). They are off unless the environment names a collector.
+"""OpenTelemetry traces of jobs (docs/guides/setup/monitoring.md). They are off unless the environment names a
+collector.
 
 No trace context is sent between the roles. Each role computes the trace's id from the job's id, and the id of a span in
 another process from a *label* that both know (ADR 27). A span may contain only what the coordinator knows anyway. Of an
@@ -37,7 +38,7 @@ def _exporter(role: str) -> Exporter | None:
 
         return Exporter(role, named)
     except ImportError:
-        why = "install the extra 'tracing', as docs/install.md describes"
+        why = "install the extra 'tracing', as docs/guides/setup/install.md describes"
     except Exception:  # traces must never stop a job; the error's text could contain the collector's password
         why = "check the OTEL_ variables. The endpoint must be an http:// or https:// URL that takes http/protobuf"
     logging.getLogger("keyquorum").warning("no traces are sent: %s", why)

@@ -239,7 +239,7 @@ def test_the_ledger_and_the_policy_see_who_acted(team):
 
 
 def test_the_manuals_policy_keeps_workloads_out_and_lets_members_in(own):
-    manual = (Path(__file__).parents[3] / "docs/teams.md").read_text()
+    manual = (Path(__file__).parents[3] / "docs/guides/owner/teams.md").read_text()
     forbid = re.search(r"```cedar\n(.*?)```", manual, re.DOTALL)[1]
     own.decide_by(f'@id("all") permit (principal, action, resource);\n{forbid}')
     own.delegate(own.person(), own.ci("decrypt"))

@@ -151,7 +151,7 @@ def test_a_service_survives_as_many_losses_after_a_restore_as_the_status_says(si
         "--card", site.custodian("is-1", "restore", backup, "--recipient-key", vault, *unlock, *operators)["card"]
     )
     site.restart(site.cluster.coordinator, *site.cluster.custodians.values())
-    for name, _ in THREE:  # docs/rosters.md: two of three are no deciding set
+    for name, _ in THREE:  # docs/guides/operator/rosters.md: two of three are no deciding set
         site.approve(name)
     eventually(lambda: service_in(site)["losses"] == 1, "the restored custodian serves the service", 120)
     site.cluster.custodians["ch-1"].stop()

@@ -1,4 +1,4 @@
-"""A cluster that is set up with the commands of docs/install.md, and then changed only through the inbox."""
+"""A cluster that is set up as docs/guides/setup/install.md says, and then changed only through the inbox."""
 
 import asyncio
 import json

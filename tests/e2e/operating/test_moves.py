@@ -1,4 +1,6 @@
-"""The cluster of docs/install.md, with one custodian that has no port. Then the coordinator and a custodian move."""
+"""The cluster of docs/guides/setup/install.md, with one custodian that has no port. Then the coordinator and a
+custodian move.
+"""
 
 import json
 import os

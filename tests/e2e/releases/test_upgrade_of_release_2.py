@@ -1,4 +1,4 @@
-"""A cluster of release 0.2 follows docs/upgrading.md while a service and a granted job run.
+"""A cluster of release 0.2 follows docs/guides/operator/upgrading.md while a service and a granted job run.
 
 The suite goes through one order of upgrades; ``make soak`` through others.
 """
@@ -93,7 +93,7 @@ class Scene:
             eventually(lambda read=read, before=before: read().count("lease renewed") > before + 1, "renewals", 120)
 
     def change_roster(self, *options: str | Path, first: tuple[str, ...] = ()) -> None:
-        """The steps of docs/rosters.md."""
+        """The steps of docs/guides/operator/rosters.md."""
         signed = self.files / f"after-{self.roster.name}"
         self.lab(
             "roster",
@@ -145,7 +145,7 @@ class Scene:
 
 
 def restore(scene: Scene, backup: Path) -> None:
-    """docs/backup.md, with a backup that release 0.2 made."""
+    """docs/guides/custodian/backup.md, with a backup that release 0.2 made."""
     folder, operators = scene.layout.custodian("is-1"), scene.layout.root / "operators.json"
     scene.mixed.process("is-1").stop()
     shutil.rmtree(folder)

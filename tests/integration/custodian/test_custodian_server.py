@@ -592,4 +592,4 @@ def test_a_sealed_custodian_names_the_page_about_unsealing(tmp_path: Path) -> No
     with contextlib.closing(open_sealed(built.directory(NAME), clock=built.clock)) as sealed:
         page = sealed.warnings()[0].rpartition("see ")[2]
     assert "keyquorum-custodian unlock" in (Path(__file__).parents[3] / page).read_text()
-    assert page == "docs/keystore.md"
+    assert page == "docs/guides/custodian/keystore.md"

@@ -47,7 +47,7 @@ class Hospital:
         return self._site.client(*arguments, KEYQUORUM_PROFILE=str(profile), KEYQUORUM_FOR=acts_for, **options)
 
     def move_to_the_newest_epoch(self, *options: object) -> None:
-        """docs/services.md"""
+        """docs/guides/owner/services.md"""
         self.run("data", "rewrap", "--all", "--key", self._key)
         self.run("service", "update", self._next_version(), *options)
 

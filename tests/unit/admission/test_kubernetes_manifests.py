@@ -16,7 +16,7 @@ from tests.support.samples.admission import completed, pod, wrap
 
 FOLDER = Path(__file__).resolve().parents[3] / "deploy" / "kubernetes" / "manifests"
 VERSIONS = ["1.30", "1.34", "1.37"]
-"""The first one is the oldest that docs/kubernetes.md promises."""
+"""The first one is the oldest that docs/guides/worker/kubernetes.md promises."""
 DOCUMENTS = [
     (path.name, document)
     for path in sorted([*FOLDER.glob("*.yaml"), *FOLDER.parent.glob("examples/*.yaml")])
@@ -58,7 +58,7 @@ def test_what_mutation_makes_is_right_by_the_api_schema(kind: str, version: str)
 
 
 def test_the_manual_names_the_oldest_version() -> None:
-    manual = (FOLDER.parents[2] / "docs" / "kubernetes.md").read_text()
+    manual = (FOLDER.parents[2] / "docs/guides/worker/kubernetes.md").read_text()
     assert f"Kubernetes {VERSIONS[0]} or newer" in manual
 
 

@@ -1,4 +1,4 @@
-"""The examples of docs/client.md run. `make lint` checks their types."""
+"""The examples of docs/guides/owner/client.md run. `make lint` checks their types."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.support.client_world import PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
 
-PAGE = Path(__file__).parents[3] / "docs" / "client.md"
+PAGE = Path(__file__).parents[3] / "docs/guides/owner/client.md"
 
 
 async def test_the_script_the_notebook_and_the_service_run(tmp_path, monkeypatch, capsys):

@@ -56,7 +56,7 @@ def test_every_page_is_reached_from_the_readme() -> None:
 
 
 def test_the_table_of_reason_codes_has_each_once() -> None:
-    codes = re.findall(r"^\| `([A-Z_]+)`", (ROOT / "docs/reason-codes.md").read_text(), re.MULTILINE)
+    codes = re.findall(r"^\| `([A-Z_]+)`", (ROOT / "docs/reference/reason-codes.md").read_text(), re.MULTILINE)
     assert codes == sorted(Reason)
 
 

@@ -17,7 +17,8 @@ from keyquorum_custodian.cli import app as custodian
 from keyquorum_gpu_worker.cli import app as worker
 
 ROOT = Path(__file__).parents[3]
-GUIDES = sorted([ROOT / "README.md", *(ROOT / "docs").glob("*.md"), *(ROOT / "docs/runbooks").glob("*.md")])
+_PAGES = [page for page in (ROOT / "docs").rglob("*.md") if page.parent.name not in ("adr", "spec")]
+GUIDES = sorted([ROOT / "README.md", *_PAGES])
 PROGRAMS: dict[str, Any] = {
     "keyquorum": build(),
     "keyquorum-custodian": custodian,

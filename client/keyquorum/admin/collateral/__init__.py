@@ -1,4 +1,4 @@
-"""Fetches the vendors' collateral where a network exists, and signs bundles of it (docs/collateral.md).
+"""Fetches the vendors' collateral where a network exists, and signs bundles of it (docs/guides/operator/collateral.md).
 
 - ``delivery``: gets the workers' needs from the coordinator, and gives it the bundles
 - ``refresh``: one round: fetches what is due, and signs bundles

@@ -1,4 +1,6 @@
-"""Lets members join a cluster, and operators sign its documents and apply ``cluster.yaml`` (docs/inbox.md).
+"""Lets members join a cluster, and operators sign its documents and apply ``cluster.yaml``.
+
+See docs/guides/operator/inbox.md.
 
 - ``joining``: makes the keys and the profile of an owner or operator, and keeps its roster current
 - ``custodians``: which changes are in force, by the custodians' statements

@@ -1,4 +1,4 @@
-"""What a change would do to the keys, data, grants, services and jobs that exist (docs/inbox.md)."""
+"""What a change would do to the keys, data, grants, services and jobs that exist (docs/guides/operator/inbox.md)."""
 
 from __future__ import annotations
 

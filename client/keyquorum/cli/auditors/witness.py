@@ -80,7 +80,7 @@ async def _serve(witness: OwnWitness, listen: str) -> None:
             "the witness needs packages that are not installed",
             expected="starlette, uvicorn",
             actual=error,
-            next_step="Install the extra 'witness', as docs/install.md describes.",
+            next_step="Install the extra 'witness', as docs/guides/setup/install.md describes.",
         ) from None
     stop = stop_event()
     if sys.platform != "win32":

@@ -152,7 +152,7 @@ def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
 
 
 def _of_admins(before: Roster, after: Roster) -> Iterator[str]:
-    """What custodians' admins must do before the ledger decides this roster (docs/rosters.md)."""
+    """What custodians' admins must do before the ledger decides this roster (docs/guides/operator/rosters.md)."""
     from keyquorum_core.deciding import is_deciding
 
     keys = {each.id: each.witness_key for each in after.custodians}

@@ -188,7 +188,8 @@ def analyze(
     """Find mistakes in policies.
 
     Warns about policies that can never match. With --quorum, also warns about classifications for which no quorum would
-    ever release a key. Exit status 1 if there is a warning. See docs/policy.md for the limits of this search.
+    ever release a key. Exit status 1 if there is a warning. See docs/guides/operator/policy.md for the limits of this
+    search.
     """
     from keyquorum.admin.operators.policies import load_source
     from keyquorum.cluster.files.documents import load_document

@@ -43,7 +43,7 @@ async def _serve(profile: Path, passphrase: PassphraseSource, port: int, log: st
             "the console needs packages that are not installed",
             expected="jinja2, starlette, uvicorn",
             actual=error,
-            next_step="Install keyquorum with its extra `console`; see docs/install.md.",
+            next_step="Install keyquorum with its extra `console`; see docs/guides/setup/install.md.",
         ) from None
     async with serving(profile, passphrase, output.line, port=port, log=log, ca=ca):
         await stop_event().wait()

@@ -160,5 +160,5 @@ def _extra() -> Iterator[None]:
             Reason.UNSUPPORTED,
             "the gateway needs packages that are not installed",
             actual=f"{error.name} is not installed",
-            next_step="Install keyquorum with its extra `gateway`; see docs/install.md.",
+            next_step="Install keyquorum with its extra `gateway`; see docs/guides/setup/install.md.",
         ) from None

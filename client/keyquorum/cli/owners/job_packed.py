@@ -1,4 +1,7 @@
-"""``keyquorum job pack``, ``verify``, ``fetch`` and ``unpack``: jobs of a site without a network (docs/air-gap.md)."""
+"""``keyquorum job pack``, ``verify``, ``fetch`` and ``unpack``: jobs of a site without a network.
+
+See docs/guides/owner/air-gap.md.
+"""
 
 from __future__ import annotations
 

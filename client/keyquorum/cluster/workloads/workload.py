@@ -92,7 +92,7 @@ class Workload:
 
         Raises the errors of the source and of the coordinator. The earlier tokens then stay in use."""
         if not roster.cluster_id:
-            step = "The operators must set `oldest_release` in the roster; see docs/upgrading.md."
+            step = "The operators must set `oldest_release` in the roster; see docs/guides/operator/upgrading.md."
             raise RefusedError(Reason.ROSTER, "this cluster's roster is too old for workloads", next_step=step)
         try:
             delegate, ends, login = await asyncio.to_thread(self._prepare, roster)

@@ -1,4 +1,4 @@
-"""The file keys of age, sealed to a quorum (docs/age.md, docs/spec/age.md).
+"""The file keys of age, sealed to a quorum (docs/guides/owner/age.md, docs/spec/age.md).
 
 - ``recipient``: what encrypts without a network
 - ``stanza``: one sealed file key

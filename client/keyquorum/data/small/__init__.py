@@ -1,4 +1,4 @@
-"""Encrypts small secrets: bytes in, bytes out (docs/secrets.md).
+"""Encrypts small secrets: bytes in, bytes out (docs/guides/owner/secrets.md).
 
 - ``cipher``: encrypts and decrypts, and keeps keys as long as ``reuse`` allows
 - ``blocking``: the same for code without an event loop

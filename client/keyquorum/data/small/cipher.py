@@ -1,4 +1,4 @@
-"""Encrypts and decrypts small secrets under slots (docs/secrets.md)."""
+"""Encrypts and decrypts small secrets under slots (docs/guides/owner/secrets.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The client's methods for approvals (docs/approvals.md)."""
+"""The client's methods for approvals (docs/guides/operator/approvals.md)."""
 
 from __future__ import annotations
 
@@ -181,7 +181,7 @@ class ApprovalMethods:
     def _changes(self) -> Changes:
         changes = self._session.changes("owner")
         if changes is None:
-            step = "The operators must set `oldest_release` in the roster; see docs/upgrading.md."
+            step = "The operators must set `oldest_release` in the roster; see docs/guides/operator/upgrading.md."
             raise RefusedError(Reason.ROSTER, "this cluster's roster is too old for approvals", next_step=step)
         return changes
 

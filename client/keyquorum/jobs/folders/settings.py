@@ -1,4 +1,4 @@
-"""Reads ``job.toml``, which says how to run a job (docs/jobs.md). Every member is optional."""
+"""Reads ``job.toml``, which says how to run a job (docs/guides/owner/jobs.md). Every member is optional."""
 
 from __future__ import annotations
 

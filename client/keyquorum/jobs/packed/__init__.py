@@ -1,4 +1,4 @@
-"""Jobs that are packed without a network, and their results (docs/air-gap.md).
+"""Jobs that are packed without a network, and their results (docs/guides/owner/air-gap.md).
 
 - ``packing``: packs and submits such a job, and fetches and unpacks its result
 - ``sections``: the file format of packed jobs and their results

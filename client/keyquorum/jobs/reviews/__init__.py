@@ -1,4 +1,4 @@
-"""The conversation between a grantee and a data's owner (docs/grants.md).
+"""The conversation between a grantee and a data's owner (docs/guides/owner/grants.md).
 
 - ``methods``: the client's methods
 - ``items``: what they return, and how it is shown

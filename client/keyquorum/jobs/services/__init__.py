@@ -1,4 +1,4 @@
-"""Long-running services, which agents run with sealed secrets and data (docs/services.md).
+"""Long-running services, which agents run with sealed secrets and data (docs/guides/owner/services.md).
 
 - ``methods``: the client's methods for services
 - ``record``: a service as its owner sees it

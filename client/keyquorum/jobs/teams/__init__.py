@@ -1,4 +1,4 @@
-"""Who may act for an owner (docs/teams.md).
+"""Who may act for an owner (docs/guides/owner/teams.md).
 
 - ``methods``: the client's methods for delegations
 - ``record``: a delegation, as the client shows it

@@ -1,4 +1,4 @@
-"""The client's methods for delegations (docs/teams.md)."""
+"""The client's methods for delegations (docs/guides/owner/teams.md)."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ class TeamMethods:
     async def _listing(self, *, changing: bool) -> Listing:
         listing, owner = await Listing.of(self._session), await self._session.unlocked("owner")
         if listing is None:
-            step = "The operators must set `oldest_release` in the roster; see docs/upgrading.md."
+            step = "The operators must set `oldest_release` in the roster; see docs/guides/operator/upgrading.md."
             raise RefusedError(Reason.ROSTER, "this cluster's roster is too old for teams", next_step=step)
         if changing and owner.delegate is not None:
             raise only_the_teams_key(owner.name)

@@ -305,7 +305,9 @@ def _behind(size: int, target: int, by: Iterable[str], gap: KeyquorumError | Non
         expected=f"{target} leaves" + (f", as accepted by {names}" if names else ""),
         actual=f"{size} leaves",
         next_step="The coordinator fetches the missing leaves from copies. If it says this for longer than a minute, "
-        "follow docs/ledger.md: restore a newer backup, or run `keyquorum-coordinator ledger restore --from COPY`",
+        "follow"
+        " docs/guides/coordinator/ledger.md: restore a newer backup,"
+        " or run `keyquorum-coordinator ledger restore --from COPY`",
     )
 
 
@@ -316,6 +318,7 @@ def _forked(apart: Mapping[str, SignedCheckpoint]) -> KeyquorumError:
         "this coordinator's ledger contradicts what custodians accepted, so it writes nothing",
         expected=f"root {theirs.checkpoint.root.hex()} at {theirs.checkpoint.size} leaves, as accepted by {name}",
         actual="another root",
-        next_step="Restore the newest backup from before the fork; see docs/ledger.md. Missing leaves come back",
+        next_step="Restore the newest backup from before the fork; see"
+        " docs/guides/coordinator/ledger.md. Missing leaves come back",
         details={"custodians": ", ".join(sorted(apart))},
     )

@@ -242,7 +242,7 @@ def _library(module: str) -> Any:
         raise UnavailableError(
             Reason.UNSUPPORTED,
             "python-pkcs11 is not installed",
-            next_step="Install the extra 'pkcs11', as docs/install.md describes.",
+            next_step="Install the extra 'pkcs11', as docs/guides/setup/install.md describes.",
         ) from None
     return pkcs11
 

@@ -41,7 +41,7 @@
 {{- range $name := $fixed }}
 {{- $was := get $before (print "--" $name) }}
 {{- if and (ne $was (get $now (print "--" $name))) (not (has $name $.Values.allowChange)) }}
-{{- fail (printf "%s is stored on the volume as %q, so a new value would not take effect. Keep it, or see allowChange in docs/helm.md" $name $was) }}
+{{- fail (printf "%s is stored on the volume as %q, so a new value would not take effect. Keep it, or see allowChange in docs/guides/setup/helm.md" $name $was) }}
 {{- end }}
 {{- end }}
 {{- end }}
