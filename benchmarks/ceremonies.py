@@ -18,8 +18,11 @@ import hashlib
 import os
 import shutil
 import sqlite3
+import subprocess
+import sys
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -38,7 +41,9 @@ from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import Layout, create
 from keyquorum_runtime.tls import connections as tls
+from tests.support.releases import FIRST, extract, python_path
 
+ROOT = Path(__file__).resolve().parents[1]
 KEY = "bench"
 FIVE = tuple((f"c-{i + 1}", JURISDICTIONS[i]) for i in range(5))
 FAR = "c-5"
@@ -142,6 +147,40 @@ def _crypto_floor(custodians: int, rounds: int = 5) -> float:
                 recipient.open(seal(recipient.public, part, b"floor"), b"floor")
         _keep(found, started)
     return percentile(found, 0.5)
+
+
+def beside_first_release(scratch: Path, *, turns: int = 3, count: int = 5) -> tuple[float, float]:
+    """The median seconds of a rotation without distance, now and in release 0.1. They are measured in turns."""
+    trees = ROOT, extract(FIRST, scratch / "first")
+    found: list[list[float]] = [[], []]
+    with ExitStack() as stack:
+        clusters = [
+            stack.enter_context(
+                subprocess.Popen(
+                    [sys.executable, "-P", ROOT / "benchmarks/support/rotating.py", scratch / f"cluster-{number}"],
+                    env={**os.environ, "PYTHONPATH": python_path(tree)},
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    text=True,
+                )
+            )
+            for number, tree in enumerate(trees)
+        ]
+
+        def rotate(cluster: subprocess.Popen[str]) -> float:
+            assert cluster.stdout is not None
+            print(file=cluster.stdin, flush=True)
+            seconds = float(cluster.stdout.readline())
+            time.sleep(0.1)
+            return seconds
+
+        for cluster in clusters:
+            rotate(cluster)
+        for _ in range(turns):
+            for cluster, times in zip(clusters, found, strict=True):
+                time.sleep(1.2)  # the other cluster finishes what it does in the background
+                times += [rotate(cluster) for _ in range(count)]
+    return percentile(found[0], 0.5), percentile(found[1], 0.5)
 
 
 # -- releases meanwhile ------------------------------------------------------------------------------------------------

@@ -13,6 +13,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import keyquorum
@@ -51,21 +52,46 @@ def _timed(cluster: Cluster, work: Callable[[], object], count: int) -> dict[str
     return {"ms": 1000 * statistics.median(times), **cpu}
 
 
-def measure_keys(scratch: Path) -> dict[str, object]:
-    """The floor is the request's signature, its checks, and the sealed answers, one after the other."""
+def _key_floor(identity: Identity, custodians: int) -> None:
+    """The request's signature, its checks, and the sealed answers, one after the other."""
+    recipient = RecipientKey.generate()
+    envelope = sign(identity, "text/plain", recipient.public)
+    for _ in range(custodians + 1):
+        open_envelope(envelope, "text/plain", identity.public, "request")
+    for _ in range(custodians):
+        recipient.open(seal(recipient.public, bytes(256), b"floor"), b"floor")
+
+
+def _without_quota(scratch: Path) -> Cluster:
     layout = create(scratch)
     for name, _ in layout.custodians:
         lift_quota(layout.custodian(name) / "custodian.toml")
-    cluster, identity = Cluster(layout), Identity.generate()
-    nodes = [*cluster.custodians.values(), cluster.coordinator]
+    return Cluster(layout)
 
-    def floor() -> None:
-        recipient = RecipientKey.generate()
-        envelope = sign(identity, "text/plain", recipient.public)
-        for _ in nodes:
-            open_envelope(envelope, "text/plain", identity.public, "request")
-        for _ in cluster.custodians:
-            recipient.open(seal(recipient.public, bytes(256), b"floor"), b"floor")
+
+def key_beside_floor(scratch: Path, *, turns: int = 5) -> tuple[float, float]:
+    """The median seconds of an owner's key request with its ledger entries, and of its floor, measured in turns."""
+    cluster = _without_quota(scratch)
+    layout, floor = cluster.layout, partial(_key_floor, Identity.generate(), len(cluster.custodians))
+    ours, least = [], []
+    with ExitStack() as stack:
+        stack.callback(cluster.stop)
+        cluster.start([*cluster.custodians.values(), cluster.coordinator])
+        client = stack.enter_context(keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()))
+        client.key_create(KEY)
+        request = partial(client.derive_key, "data", "bench", key=KEY, classification="research")
+        for _ in range(turns):
+            ours.append(_timed(cluster, request, 60)["ms"])
+            time.sleep(0.7)  # cosigning must not slow the floor down
+            least.append(_timed(cluster, floor, 30)["ms"])
+    return statistics.median(ours) / 1e3, statistics.median(least) / 1e3
+
+
+def measure_keys(scratch: Path) -> dict[str, object]:
+    """The floor is :func:`_key_floor`."""
+    cluster = _without_quota(scratch)
+    layout, floor = cluster.layout, partial(_key_floor, Identity.generate(), len(cluster.custodians))
+    nodes = [*cluster.custodians.values(), cluster.coordinator]
 
     def requests(count: int, *, create_key: bool = False) -> dict[str, float]:
         with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:

@@ -28,6 +28,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import keyquorum
 from benchmarks.support.floor import Floor, percentile
@@ -383,10 +384,18 @@ async def _compare(
     return out
 
 
-def measure(scratch: Path, *, rounds: int = 9, seconds: float = 0.7) -> dict[str, object]:
+def beside_floor(scratch: Path) -> tuple[float, float]:
+    """The median seconds of a release of "3 of 5", and of its floor with streams."""
+    found: Any = measure(scratch, rounds=4, seconds=0.1, committees={"3-of-5": COMMITTEES["3-of-5"]})["3-of-5"]
+    return found["release"]["p50_ms"] / 1e3, found["crypto_streams"]["p50_ms"] / 1e3
+
+
+def measure(
+    scratch: Path, *, rounds: int = 9, seconds: float = 0.7, committees: Mapping[str, tuple[int, int]] = COMMITTEES
+) -> dict[str, object]:
     """Returns the figures for each committee. Each takes about 90 seconds."""
     out: dict[str, object] = {}
-    for name, (threshold, count) in COMMITTEES.items():
+    for name, (threshold, count) in committees.items():
         members = tuple((f"c-{i + 1}", JURISDICTIONS[i % len(JURISDICTIONS)]) for i in range(count))
         layout = create(scratch / name, custodians=members, quorum={"at_least": threshold})
         for custodian, _ in members:

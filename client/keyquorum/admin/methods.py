@@ -124,6 +124,8 @@ class AdminMethods:
         ``operator_keys`` are the key files of the other operators who sign.
         """
         ceremonies = await self._ceremonies(operator_keys)
+        if not (renew or policy or suite) and self._session.profile.roster.cluster_id:
+            return await ceremonies.rotate(key_id, now=int(self._session.clock()), progress=progress or silent)
         plan = await ceremonies.plan_rotation(
             key_id, policy=policy, renew=renew, suite=suite, now=int(self._session.clock())
         )

@@ -35,18 +35,24 @@ async def gather(
     progress: ProgressCallback,
     total: int,
     request: bytes = b"",
+    checked: bool = False,
 ) -> Combination:
     """Get a key from the custodians through the coordinator: the job's key, or the key that ``request`` asks for.
 
     ``request`` is the envelope of a key request. A confirmed key is returned at once. If there are enough answers for
     an unconfirmed key, it is returned after ``grace`` more seconds, or when every custodian has answered. If there is
-    no key in the end, this raises the error of :meth:`Answers.failure`.
+    no key in the end, this raises the error of :meth:`Answers.failure`. ``checked``: ``answers`` knows the check of a
+    confirmed key, so any quorum is enough.
     """
+
+    def report(answered: int) -> None:
+        progress(Progress(Stage.OPEN, answered, total))
+
     backoff, approvals = connection.backoff(), None
     while True:
         answers.ask()
         try:
-            await _ask(connection, answers, job, request, grace, lambda n: progress(Progress(Stage.OPEN, n, total)))
+            await _ask(connection, answers, job, request, grace, report, checked=checked)
         except grpc.aio.AioRpcError as error:
             unheard = not (answers.answered or answers.refused or answers.rejected)
             if answers.combination(confirmed=False) is None and (unheard or connection.transient(error)):
@@ -68,13 +74,20 @@ async def gather(
 
 
 async def _ask(
-    connection: Connection, answers: Answers, job: str, request: bytes, grace: float, report: Callable[[int], None]
+    connection: Connection,
+    answers: Answers,
+    job: str,
+    request: bytes,
+    grace: float,
+    report: Callable[[int], None],
+    *,
+    checked: bool,
 ) -> None:
     name = os.urandom(16).hex()
     data = DataInput(b"") if answers.parts is None else answers.parts.inputs[0]
     call = (
         connection.keys.Derive(
-            pb.DeriveRequest(request=request, request_id=name, header=data.header, grant=data.grant),
+            pb.DeriveRequest(request=request, request_id=name, header=data.header, grant=data.grant, checked=checked),
             timeout=OPEN_SECONDS,
         )
         if request
@@ -85,13 +98,15 @@ async def _ask(
         while True:
             wait = None if deadline is None else max(0.0, deadline - time.monotonic())
             try:
-                event = await asyncio.wait_for(call.read(), wait)
+                async with asyncio.timeout(wait):
+                    event = await call.read()
             except TimeoutError:
                 return
             if not isinstance(event, pb.AnswerEvent):  # the end of the stream
                 return
             connection.reached()
-            take_event(answers, as_claimed(event))
+            for each in (event, *event.more):
+                take_event(answers, as_claimed(each))
             report(len(answers.answered))
             if answers.combination(confirmed=True) is not None:
                 return

@@ -126,6 +126,7 @@ async def derive(
         progress=progress or silent,
         total=len(answers.committee),
         request=envelope,
+        checked=check is not None and check == known,
     )
     for custodian in opened.blamed:
         _LOG.warning("%s key %s: custodian %s gave a wrong answer", purpose, name, custodian)

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from sqlalchemy.orm import Session
 
@@ -20,6 +20,7 @@ from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.custodians.advice import decisive_refusal, require_possible
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout
 from keyquorum_coordinator.jobs.admission import (
+    AdmittedRequest,
     Epochs,
     admit,
     admit_key_request,
@@ -154,18 +155,24 @@ class JobRequests:
             await require_possible(self.fanout, quorum, envelope, headers)
 
     async def derive(
-        self, peer: Peer, request: bytes, header: bytes = b"", grant: bytes = b""
+        self, peer: Peer, request: bytes, header: bytes = b"", grant: bytes = b"", *, checked: bool = False
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The key that a key request asks for, as :meth:`Releases.of_key`. The ledger first gets the policy
-        decision."""
+        decision. ``checked``: the caller can check the key, so it needs only a quorum's answers."""
+
+        def admit_standing(*arguments: Any) -> AdmittedRequest:
+            found = admit_key_request(*arguments)
+            self.withdrawals.check_asker_now(found.request.owner_identity.fingerprint, found.leaf)
+            return found
+
         try:
-            admitted = await self._admit(peer, request, admit_key_request)
-            await self.withdrawals.check_asker(admitted.request.owner_identity.fingerprint, admitted.leaf)
+            admitted = await self._admit(peer, request, admit_standing)
         except RefusedError as error:
             await self.denials.of_submission(request, peer.name, error)
             raise
         decision = partial(self.outbox.append, request_id(JobSubmitted.TYPE, admitted.job_id), admitted.leaf.to_bytes())
-        async with aclosing(self.releases.of_key(admitted, decision, header=header, grant=grant)) as answers:
+        late = partial(self.denials.hear, admitted) if checked else None
+        async with aclosing(self.releases.of_key(admitted, decision, header=header, grant=grant, late=late)) as answers:
             async for shown, arrival in answers:
                 self.denials.hear(admitted, shown.leaf, arrival)
                 yield shown, arrival

@@ -193,8 +193,9 @@ class KeysService(rpc.KeysServicer):
         return await keys_page(self._job_requests.ceremonies, request.key_id, after, request.before_epoch)
 
     async def Derive(self, request: pb.DeriveRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
+        peer = peer_of(context)
         async with aclosing(
-            self._job_requests.derive(peer_of(context), request.request, request.header, request.grant)
+            self._job_requests.derive(peer, request.request, request.header, request.grant, checked=request.checked)
         ) as answers:
             async for event in _answer_events(answers, request.request_id):
                 yield event
@@ -414,13 +415,18 @@ async def _answer_events(
 ) -> AsyncIterator[pb.AnswerEvent]:
     """Answers with the caller's own request id. The first one also has the leaf and its ledger proof."""
     first = True
+    together: list[pb.AnswerEvent] = []
     async for shown, arrival in answers:
         event = pb.AnswerEvent(answer=arrival.answer, window_statement=arrival.window_statement)
         event.answer.request_id = request_id
         if first:
             event.leaf, event.leaf_proof = shown.leaf, shown.proof
             first = False
-        yield event
+        together.append(event)
+        if not arrival.followed:
+            together[0].more.extend(together[1:])
+            yield together[0]
+            together = []
 
 
 async def keys_page(ceremonies: Ceremonies, key_id: str, after_key: str, after_epoch: int) -> pb.ListKeysResponse:

@@ -74,8 +74,8 @@ class CeremonyProgress:
 
     ``done`` of ``total`` custodians have completed ``step``. ``custodian`` is the one that just completed it, or empty
     if the report is about the step itself. ``waiting`` has the custodians whose operators must approve. ``certificate``
-    is a DSSE envelope; it comes with step ``done`` of ceremonies that have one. ``note`` is for the operator, at the
-    end."""
+    is a DSSE envelope; it comes with step ``done`` of ceremonies that have one, and with ``activate`` once the
+    ledger has decided on it. ``note`` is for the operator, at the end."""
 
     ceremony_id: str
     step: Step
@@ -131,6 +131,8 @@ class Driver(ABC):
         """The certificate of a new epoch, once it is complete."""
         self.settled: tuple[str, ...] = ()
         """The custodians that take part, once they are fixed."""
+        self.acted_on: Callable[[], Awaitable[bool]] | None = None
+        """For :meth:`Changes.settle`."""
         self._stored: dict[Step, dict[str, bytes]] = {}
         self._unsaved: dict[tuple[Step, str], bytes] = {}
 
@@ -160,7 +162,7 @@ class Driver(ABC):
         """Have the ledger decide on a certificate or an erasure. Raises as :meth:`Changes.settle`, and ``STATE``."""
         if self._changes is None:
             raise UnavailableError(Reason.UNSUPPORTED, "this ceremony needs the ledger, and its driver has none")
-        if not await self._changes.settle(outcome):
+        if not await self._changes.settle(outcome, self.acted_on):
             raise _VoidError(
                 Reason.STATE,
                 f"the ceremony came too late: {why_void}",
@@ -176,13 +178,14 @@ class Driver(ABC):
         call: Call,
         *,
         enough: Callable[[Mapping[str, bytes]], bool] = lambda answers: False,
+        yields: bool = True,
     ) -> StepAnswers:
         """Ask custodians at the same time, except those whose answers are stored.
 
         If a custodian's admin must approve, the custodian is asked again until that happens, or until another
         custodian refuses. When the answers so far are ``enough``, the remaining custodians get :data:`GRACE` seconds,
         or three times the time so far if that is longer. Custodians that wait for their operators are not limited by
-        this.
+        this. A step that ``yields`` lets releases go first.
         """
         wanted = [name for name in names if name in self.links]
         stored = self._stored.get(step, {})
@@ -209,7 +212,7 @@ class Driver(ABC):
 
         missing = [self.links[name] for name in wanted if name not in answers]
         if missing:
-            async with self.precedence.step():
+            async with self.precedence.step() if yields else contextlib.nullcontext():
                 await self._gather({link.id: one(link) for link in missing}, answers, errors, waiting, enough)
         return StepAnswers(answers, errors)
 

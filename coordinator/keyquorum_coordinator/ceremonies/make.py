@@ -12,12 +12,24 @@ they read the decision, and *activate* only finds out which of them have.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+import contextlib
+from collections.abc import Collection, Mapping
 
+import grpc.aio
+from google.protobuf.message import Message
 from sqlalchemy import update
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.ceremonies.driver import CeremonyProgress, Driver, StepAnswers, blaming, parse, stopped
+from keyquorum_coordinator.ceremonies.driver import (
+    GRACE,
+    CeremonyProgress,
+    Driver,
+    StepAnswers,
+    blaming,
+    parse,
+    stopped,
+)
+from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.storage.database import KeyRow, StaleRow
 from keyquorum_core.ceremony.checks import check_certificate, check_commitments, check_present, check_signed
 from keyquorum_core.ceremony.make import (
@@ -48,15 +60,7 @@ class Making(Driver):
         else:
             certificate, found = await self._agree()
             await self.enter(Step.ACTIVATE, certificate=certificate)
-        if self.roster.cluster_id:
-            await self.decide(certificate, "the key has a newer epoch, or the cluster a newer roster")
-        request = pb.ActivateRequest(ceremony_id=self.plan.ceremony_id, certificate=certificate)
-        asked = await self.ask(
-            Step.ACTIVATE,
-            found.signers,
-            lambda link: link.ceremonies.Activate(request, timeout=self._attempt(Step.ACTIVATE)),
-            enough=self.plan.quorum.is_qualified,
-        )
+        asked = await self._activate(certificate, found.signers)
         late = self._late(asked)
         await self._finish(certificate, found, late)
         stale = sorted({*found.absent, *late})
@@ -64,6 +68,47 @@ class Making(Driver):
         total = len(found.signers)
         done = total - len(late)
         self.tell(CeremonyProgress(self.plan.ceremony_id, Step.DONE, "", done, total, certificate, note=note))
+
+    async def _activate(self, certificate: bytes, signers: Collection[str]) -> StepAnswers:
+        request = pb.ActivateRequest(ceremony_id=self.plan.ceremony_id, certificate=certificate)
+        first: dict[str, asyncio.Task[Message | None]] = {}
+
+        async def try_once(link: Link) -> Message | None:
+            with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):  # the next attempt finds the reason
+                return await link.ceremonies.Activate(request, timeout=self._attempt(Step.ACTIVATE))
+            return None
+
+        async def activated() -> bool:
+            """Custodians activate only a decided epoch."""
+            first.update(
+                {name: asyncio.create_task(try_once(self.links[name])) for name in signers if name in self.links}
+            )
+            waiting = set(first.values())
+            while waiting:
+                ended, waiting = await asyncio.wait(waiting, timeout=GRACE, return_when=asyncio.FIRST_COMPLETED)
+                active = [name for name, each in first.items() if each.done() and each.result() is not None]
+                if not ended or self.plan.quorum.is_qualified(active):
+                    return bool(ended)
+            return False
+
+        async def activate(link: Link) -> Message:
+            answer = await first.pop(link.id) if link.id in first else None
+            if answer is None:
+                answer = await link.ceremonies.Activate(request, timeout=self._attempt(Step.ACTIVATE))
+            return answer
+
+        try:
+            if self.roster.cluster_id:
+                self.acted_on = activated
+                await self.decide(certificate, "the key has a newer epoch, or the cluster a newer roster")
+                # The operator's client can ask the custodians while the slowest one is still activating.
+                self.tell(CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", 0, len(signers), certificate))
+            return await self.ask(
+                Step.ACTIVATE, signers, activate, enough=self.plan.quorum.is_qualified, yields=not first
+            )
+        finally:
+            for task in first.values():
+                task.cancel()
 
     def _attempt(self, step: Step) -> float:
         return phase(self.plan.kind, step).attempt

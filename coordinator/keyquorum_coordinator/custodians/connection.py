@@ -65,7 +65,7 @@ class Waiting(Protocol):
 
 
 class _Pending:
-    __slots__ = ("conflicts", "data", "hedged", "lane", "sent_at", "waiting")
+    __slots__ = ("conflicts", "data", "hedged", "held", "lane", "sent_at", "waiting")
 
     def __init__(self, waiting: Waiting, data: bytes, sent_at: float) -> None:
         self.waiting: Waiting | None = waiting
@@ -73,6 +73,7 @@ class _Pending:
         self.sent_at = sent_at
         self.lane: Lane | None = None
         self.hedged = False
+        self.held = False
         self.conflicts = 0
 
 
@@ -215,9 +216,9 @@ class Link:
 
     # -- releases -----------------------------------------------------------------------------------------------------
 
-    def ask(self, request_id: str, data: bytes, waiting: Waiting) -> None:
+    def ask(self, request_id: str, data: bytes, waiting: Waiting, *, spare: bool = False) -> None:
         """Send a serialised ReleaseRequest. ``waiting`` gets the answer or the failure once, possibly before this
-        returns."""
+        returns. A ``spare`` request waits a moment for others, or for :meth:`hurry`."""
         now = time.monotonic()
         if not self.circuit.admit(now):
             waiting.failed(self.id, self._resting())
@@ -233,10 +234,18 @@ class Link:
         lane = self._primary
         if lane is not None:
             pending.lane = lane
-            lane.send(data)
+            if spare:
+                pending.held = lane.hold(data)
+            else:
+                lane.send(data)
         # Without a stream, the request is sent or failed when the connection attempt ends.
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._hedge_after(), self._overdue)
+
+    def hurry(self) -> None:
+        """Send the spare requests now."""
+        if self._primary is not None:
+            self._primary.hurry()
 
     def release(self, request_id: str) -> None:
         """Forget the caller of a request. The answer is still awaited, for latency statistics only."""
@@ -249,8 +258,9 @@ class Link:
         if pending is None:
             return  # the second answer to a hedged request, or one that came too late
         elapsed = time.monotonic() - pending.sent_at
-        self.latency.add(elapsed)
-        self._on_latency(self.id, elapsed)
+        if not pending.held:
+            self.latency.add(elapsed)
+            self._on_latency(self.id, elapsed)
         self.circuit.succeeded()
         waiting = pending.waiting
         if waiting is None:
@@ -343,7 +353,7 @@ class Link:
                 break
             if age >= self._deadline:
                 late.append(request_id)
-            elif not pending.hedged and pending.lane is not None:
+            elif not (pending.hedged or pending.held) and pending.lane is not None:
                 pending.hedged = True
                 self._second_lane().send(pending.data)
         for request_id in late:

@@ -13,7 +13,7 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
 from typing import Self
@@ -37,7 +37,7 @@ from keyquorum_runtime.rpc.errors import from_status, to_status
 from keyquorum_runtime.tls.certificates import TlsSource, dns_name
 from keyquorum_runtime.tls.connections import open_channel
 
-__all__ = ["Again", "Arrival", "Fanout", "Release"]
+__all__ = ["Again", "Arrival", "Fanout", "Late", "Release"]
 
 Again = Callable[[str, int], Awaitable[bytes]]
 """(custodian, number of ledger leaves that it has seen) → a new request for this custodian."""
@@ -55,12 +55,29 @@ class Arrival:
     custodian: str
     answer: pb.ReleaseAnswer
     window_statement: bytes
+    followed: bool = False
+    """Whether the next arrival is already there, and may share a message with this one."""
+
+
+Late = Callable[[Arrival], None]
 
 
 class Release:
     """An asynchronous iterator over one :class:`Arrival` per custodian. Close it at the end, or use ``async with``."""
 
-    def __init__(self, fanout: Fanout, request_id: str, deadline: float, again: Again | None, quorum: Quorum) -> None:
+    def __init__(
+        self,
+        fanout: Fanout,
+        request_id: str,
+        deadline: float,
+        again: Again | None,
+        quorum: Quorum,
+        late: Late | None = None,
+    ) -> None:
+        self._late = late
+        self.troubled = False
+        """Whether a custodian has failed or refused. Only with ``late``."""
+        self._unheard: set[str] = set()
         self._again = again
         self._quorum = quorum
         self._fanout = fanout
@@ -81,12 +98,18 @@ class Release:
 
     async def __anext__(self) -> Arrival:
         """The next answer. :class:`StopAsyncIteration` when no more custodians can answer."""
-        while not self._arrived:
+        while not self._arrived or self._collecting:
             if not self._outstanding:
                 raise StopAsyncIteration
             self._wake = asyncio.get_running_loop().create_future()
             await self._wake
-        return self._arrived.popleft()
+        arrival = self._arrived.popleft()
+        return replace(arrival, followed=True) if self._late is not None and self._arrived else arrival
+
+    @property
+    def _collecting(self) -> bool:
+        """Whether answers wait for the rest of the quorum that was asked first."""
+        return self._late is not None and self._quorum_after is None and bool(self._outstanding) and not self.troubled
 
     async def __aenter__(self) -> Release:
         return self
@@ -100,9 +123,10 @@ class Release:
         """Stop waiting for answers. Idempotent."""
         self._timer.cancel()
         if self._outstanding:
-            for custodian in self._outstanding:
-                self._fanout.links[custodian].release(self._request_id)
-            self._outstanding = set()
+            if self._late is None:
+                for custodian in self._outstanding:
+                    self._fanout.links[custodian].release(self._request_id)
+            self._unheard, self._outstanding = self._outstanding, set()
             self._rouse()
         self._fanout.ended(self)
 
@@ -142,6 +166,8 @@ class Release:
 
     def answered(self, custodian: str, answer: pb.ReleaseAnswer, window_statement: bytes) -> None:
         if custodian not in self._outstanding:
+            if self._late is not None and custodian in self._unheard:
+                self._late(Arrival(custodian, answer, window_statement))
             return
         if window_statement:
             self._shares.add(custodian)
@@ -162,12 +188,17 @@ class Release:
     def _arrive(self, arrival: Arrival) -> None:
         self._outstanding.discard(arrival.custodian)
         self._arrived.append(arrival)
+        if self._late is not None and not arrival.window_statement:
+            self.troubled = True
+            for custodian in self._outstanding:
+                self._fanout.links[custodian].hurry()
         if self.span is not None:
             self.span.event("share" if arrival.window_statement else "no share", custodian=arrival.custodian)
         if not self._outstanding:
             self._timer.cancel()
             self._fanout.ended(self)
-        self._rouse()
+        if not self._collecting:
+            self._rouse()
 
     def _rouse(self) -> None:
         wake = self._wake
@@ -291,18 +322,23 @@ class Fanout:
         updates: Mapping[str, bytes] | None = None,
         again: Again | None = None,
         quorum: Quorum | None = None,
+        late: Late | None = None,
     ) -> Release:
         """Ask all custodians, fastest first. This sets the request id, which the answers repeat.
 
         ``updates`` has additional serialised fields of the request for each custodian. ``again`` makes a new request
         for a custodian that has seen a different size of the ledger. ``quorum`` is the epoch's own quorum rule; by
         default, the roster's is used. Raises as :meth:`require_room`.
+
+        ``late`` is for a caller that needs no more than a quorum. Only the fastest quorum is then asked at once. The
+        others get the request a moment later in a group, or as soon as one custodian fails or refuses. ``late`` gets
+        the answers that come after the release was closed.
         """
         self.require_room()
         self._count += 1
         request.request_id = request_id = f"{self._prefix}-{self._count}"
         data = request.SerializeToString()
-        release = Release(self, request_id, self._deadline, again, quorum or self.quorum)
+        release = Release(self, request_id, self._deadline, again, quorum or self.quorum, late)
         self._running.add(release)
         if self._traced:
             with contextlib.suppress(KeyquorumError):  # a request without a valid leaf names no job
@@ -310,8 +346,12 @@ class Fanout:
                 release.span = tracing.Span(
                     "coordinator", f"release to {leaf.recipient}", leaf.job_id, label=request_id
                 )
+        first: list[str] = []
         for link in self.ranked():
-            link.ask(request_id, data + (updates or {}).get(link.id, b""), release)
+            spare = late is not None and not release.troubled and (quorum or self.quorum).is_qualified(first)
+            link.ask(request_id, data + (updates or {}).get(link.id, b""), release, spare=spare)
+            if link.connected:
+                first.append(link.id)
         return release
 
     def ended(self, release: Release) -> None:

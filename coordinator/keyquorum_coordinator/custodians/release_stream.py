@@ -2,7 +2,7 @@
 
 A message costs both sides about as much as most of the checks, and a custodian commits once per message. So requests
 that arrive while another one is being written are sent together in the next message. A custodian's Describe says how
-many requests it accepts in one message. A single request is sent at once.
+many requests it accepts in one message. A single request is sent at once, unless it is held.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ __all__ = ["Lane", "framed"]
 _RELEASE: Final = "/keyquorum.v1.Custodian/Release"
 _MAX_GROUP: Final = 16
 """A larger group needs less processor time for each release, but its first request waits for its last."""
+HOLD: Final = 0.05
+"""Seconds for which a request that no caller waits for may wait for others."""
 _MAX_GROUP_BYTES: Final = 1 << 20
 _GROUP_TAG: Final = bytes([pb.ReleaseRequest.GROUP_FIELD_NUMBER << 3 | 2])
 
@@ -45,10 +47,28 @@ class Lane:
         self._group = max(1, min(group, _MAX_GROUP))
         self._queue: deque[bytes] = deque()
         self._wake: asyncio.Future[None] | None = None
+        self._holding: asyncio.TimerHandle | None = None
         self.started = time.monotonic()
 
     def send(self, data: bytes) -> None:
         self._queue.append(data)
+        self.hurry()
+
+    def hold(self, data: bytes) -> bool:
+        """Send this request with the next one, or after :data:`HOLD` seconds. Returns False if it does not wait."""
+        self._queue.append(data)
+        if len(self._queue) >= self._group:
+            self.hurry()
+            return False
+        if self._holding is None:
+            self._holding = asyncio.get_running_loop().call_later(HOLD, self.hurry)
+        return True
+
+    def hurry(self) -> None:
+        """Send all requests that wait."""
+        if self._holding is not None:
+            self._holding.cancel()
+            self._holding = None
         wake = self._wake
         if wake is not None and not wake.done():
             wake.set_result(None)

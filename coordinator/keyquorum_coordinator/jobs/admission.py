@@ -26,7 +26,7 @@ from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy import facts as policy_facts
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.release.clocks import compared
-from keyquorum_core.release.key_request import KeyRequest, open_key_request
+from keyquorum_core.release.key_request import KeyRequest
 
 __all__ = [
     "MAX_MANIFEST",
@@ -126,8 +126,7 @@ def admit_key_request(
 ) -> AdmittedRequest:
     """As :func:`admit`, for a key request: the owner wants a key for its own data."""
     _check_size(envelope)
-    claimed = KeyRequest.peek(envelope)
-    request = open_key_request(envelope, claimed.signer)
+    request = KeyRequest.verify_named(envelope, lambda claimed: claimed.signer)
     _check_caller(request.owner, caller)
     _check_window(request, now)
     _check_epoch(request, epochs)

@@ -31,6 +31,7 @@ from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.teams import Teams
 from keyquorum_coordinator.legacy.revocation_relay import RevocationRelay
 from keyquorum_coordinator.storage.database import BulletinRow, Database, OutboxRow, ReleaseRow
+from keyquorum_coordinator.storage.plain import look_up
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import Claimed
 from keyquorum_core.changes.delegations import STORE
@@ -188,13 +189,23 @@ class Withdrawals:
         """Check that the job, its owner (by fingerprint), the policy that admitted it and the roster are not revoked.
 
         Call this inside a transaction. Raises :class:`RefusedError` (``REVOKED``)."""
-        present = self.current(session)
+        self._require_asker(self.current(session), owner, leaf)
+
+    def _require_asker(self, present: Revocations, owner: str, leaf: JobSubmitted) -> None:
         present.require_asker(job_id=leaf.job_id, owner=owner, roster=self._roster.digest)
         present.require_standing("policy", leaf.policy_sha256)
 
     async def check_asker(self, owner: str, leaf: JobSubmitted) -> None:
         """As :meth:`require_asker`, in a transaction of its own."""
-        await self._database.read(lambda session: self.require_asker(session, owner, leaf))
+        await self._database.call(self.check_asker_now, owner, leaf)
+
+    def check_asker_now(self, owner: str, leaf: JobSubmitted) -> None:
+        """As :meth:`check_asker`, on the calling thread."""
+        present = self._kept.revocations
+        stored = look_up(self._database.engine, "SELECT digest FROM bulletins WHERE kind = ?", REVOCATIONS.name)
+        if present.digest != (stored[0][0] if stored else ""):
+            present = self._database.run_read(self.current)
+        self._require_asker(present, owner, leaf)
 
     async def check_owner(self, owner: PublicIdentity) -> None:
         """Raises :class:`RefusedError` (``REVOKED``) if this owner is revoked, or the heir that acts for it. Someone

@@ -1,6 +1,6 @@
 """The key epochs this coordinator knows. Each new job and key request is checked against them.
 
-A check reads one database row and no certificate. All epochs are only read for an error message.
+A check reads at most one database row and no certificate. All epochs are only read for an error message.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from sqlalchemy import select
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.storage.database import Database, KeyRow
+from keyquorum_coordinator.storage.plain import look_up
 
 __all__ = ["KnownEpochs"]
 
@@ -24,12 +25,12 @@ class KnownEpochs:
 
     def state(self, key_id: str, epoch: int) -> str | None:
         """The epoch's state. None for an unknown epoch."""
-        query = select(KeyRow.state).where(KeyRow.key_id == key_id, KeyRow.epoch == epoch)
-        state = self._database.run_read(lambda session: session.scalar(query))
-        for link in self._links.values():
-            if state != "active":  # an epoch stays active even if some custodians report an older state
-                state = link.keys.get((key_id, epoch), state)
-        return state
+        reported = [state for link in self._links.values() if (state := link.keys.get((key_id, epoch))) is not None]
+        if "active" in reported:  # an epoch stays active even if some custodians report an older state
+            return "active"
+        rows = look_up(self._database.engine, "SELECT state FROM keys WHERE key_id = ? AND epoch = ?", key_id, epoch)
+        stored: str | None = rows[0][0] if rows else None
+        return reported[-1] if reported and stored != "active" else stored
 
     def all(self) -> list[tuple[str, int]]:
         """All known pairs of key id and epoch, sorted."""

@@ -26,6 +26,7 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["SealingKeys"]
 
 _SECONDS = 5.0
+_SETTLE = 1.0  # seconds: the operator who ordered the ceremony still waits for the custodians' statements
 _log = logger()
 
 
@@ -85,6 +86,7 @@ class SealingKeys:
         """Get the endorsements of each epoch that was created in the last hour and has none."""
         while True:
             await self._wanted.wait()
+            await asyncio.sleep(_SETTLE)
             self._wanted.clear()
             with contextlib.suppress(KeyquorumError):  # the database is not available; an export asks again
                 for key_id, epoch in await self._database.read(self._new):

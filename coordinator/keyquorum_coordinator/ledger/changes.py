@@ -9,7 +9,7 @@ import asyncio
 import hashlib
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import grpc.aio
@@ -105,12 +105,15 @@ class Changes:
         await self._append_after_rosters(content)
         await (self._witnesses.show() if restricts else self._witnesses.decide())
 
-    async def settle(self, content: bytes) -> bool:
-        """Enter a change. Returns true if a quorum states that it is decided, and false if it is void.
+    async def settle(self, content: bytes, acted_on: Callable[[], Awaitable[bool]] | None = None) -> bool:
+        """Enter a change. Returns true if a quorum states that it is decided, and false if it is void. No statements
+        are needed if ``acted_on`` finds that a quorum has done what only the decided change allows.
 
         Raises :class:`UnavailableError` (``LEDGER_UNWITNESSED``) while neither is known. Then call it again.
         """
         await self._append_after_rosters(content)
+        if acted_on is not None and await self._witnesses.decide_soon() and await acted_on():
+            return True
         size, digest = self._sequencer.latest.checkpoint.size, (await asyncio.to_thread(name_of, content)).digest
         for pause in _SETTLE_PAUSES:  # another round of cosigning may still be on its way to the custodians
             await asyncio.sleep(pause)

@@ -2,6 +2,7 @@
 
 - ``database``: tables, and transactions for the event loop
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
+- ``plain``: the statements of a release, as plain SQL
 - ``collateral_table``: the vendors' files for workers and custodians
 - ``data_tables``: tables about owners' data
 - ``evidence_tables``: the table of workers' evidence

@@ -24,6 +24,8 @@ from keyquorum_core.times import duration
 __all__ = [
     "LONGEST_TRANSACTION",
     "database_file",
+    "failed",
+    "is_writing",
     "lock_key",
     "make_engine",
     "outcome_unknown",
@@ -76,6 +78,11 @@ def writing(engine: Engine, lock: int | None = None, *, patient: bool = False) -
         # Each statement must see what others committed before this transaction got the lock.
         options["isolation_level"] = "READ COMMITTED"
     return engine.execution_options(**options)
+
+
+def is_writing(engine: Engine) -> bool:
+    """Whether :func:`writing` made this engine."""
+    return bool(engine.get_execution_options().get(_WRITE, False))
 
 
 def lock_key(name: str) -> int:
@@ -201,12 +208,17 @@ def transaction(engine: Engine, work: Callable[[Session], T]) -> T:
                     raise
             return result
     except DBAPIError as error:
-        raise UnavailableError(
-            Reason.STORAGE,
-            "the coordinator's database failed; nothing was changed",
-            actual=str(error.orig)[:200],
-            next_step="Check the disk's free space and the database, then try again",
-        ) from None
+        raise failed(error) from None
+
+
+def failed(error: DBAPIError) -> UnavailableError:
+    """The error for a transaction that changed nothing."""
+    return UnavailableError(
+        Reason.STORAGE,
+        "the coordinator's database failed; nothing was changed",
+        actual=str(error.orig)[:200],
+        next_step="Check the disk's free space and the database, then try again",
+    )
 
 
 _Number = tuple[int, object]
@@ -214,7 +226,7 @@ _Number = tuple[int, object]
 
 def _number(session: Session, engine: Engine) -> _Number | None:
     """PostgreSQL's number of this transaction, if it has changed anything, and the time when the server started."""
-    if engine.dialect.name != "postgresql" or not engine.get_execution_options().get(_WRITE, False):
+    if engine.dialect.name != "postgresql" or not is_writing(engine):
         return None
     query = "SELECT txid_current_if_assigned(), pg_postmaster_start_time()"
     number, started = session.connection().exec_driver_sql(query).one()

@@ -70,6 +70,18 @@ _HPKE: Final = {
 _RAW_PUBLIC: Final = {Suite.MLKEM768_X25519: 1184 + 32, Suite.MLKEM1024_P384: 1568 + 97}
 _RAW_PRIVATE: Final = {Suite.MLKEM768_X25519: 32, Suite.MLKEM1024_P384: 64 + 48}
 
+_P25519: Final = 2**255 - 19
+# The u-coordinates of all points of order 2, 4 and 8 on Curve25519 and on its twist.
+_SMALL_ORDER_U: Final = frozenset(
+    {
+        0,
+        1,
+        _P25519 - 1,
+        0x00B8495F16056286FDB1329CEB8D09DA6AC49FF1FAE35616AEB8413B7C7AEBE0,
+        0x57119FD0DD4E22D8868E1C58C45C44045BEF839C55B1D0B1248C50A3BC959C5F,
+    }
+)
+
 _HybridPublic = hpke.MLKEM768X25519PublicKey | hpke.MLKEM1024P384PublicKey
 _HybridPrivate = hpke.MLKEM768X25519PrivateKey | hpke.MLKEM1024P384PrivateKey
 
@@ -151,8 +163,9 @@ def _parse_public(encoded: bytes, kems: OuterKEMs) -> _Public:
 def _public_768(raw: bytes) -> hpke.MLKEM768X25519PublicKey:
     try:
         x25519 = X25519PublicKey.from_public_bytes(raw[1184:])
-        # The exchange raises ValueError for a point of small order, which gives an all-zero secret (RFC 7748 §6.1).
-        X25519PrivateKey.from_private_bytes(b"\x01" * 32).exchange(x25519)
+        # A point of small order gives an all-zero secret (RFC 7748 §6.1).
+        if int.from_bytes(raw[1184:], "little") % (1 << 255) % _P25519 in _SMALL_ORDER_U:
+            raise ValueError("small order")
         return hpke.MLKEM768X25519PublicKey(MLKEM768PublicKey.from_public_bytes(raw[:1184]), x25519)
     except ValueError:
         raise MalformedError(Reason.MALFORMED, "not an ML-KEM-768 and X25519 public key") from None

@@ -49,9 +49,9 @@ class SignedRecord(ABC):
     @classmethod
     def verify(cls, envelope: bytes, signer: PublicIdentity, what: str = "") -> Self:
         """The record, if ``signer`` and no one else signed it. ``what`` replaces its name in errors."""
-        what = what or cls.NAME
-        label = cls._label(envelope)
-        return cls._labelled(signing.open_envelope(envelope, label, signer, what, cls.MAX_ENVELOPE), label)
+        unverified = Unverified(envelope, cls.PAYLOAD_TYPES, what or cls.NAME, cls.MAX_ENVELOPE)
+        unverified.open(signer, what or cls.NAME)
+        return cls.inside(unverified)
 
     @classmethod
     def verify_named(cls, envelope: bytes, signer_of: Callable[[Self], PublicIdentity]) -> Self:
@@ -59,30 +59,20 @@ class SignedRecord(ABC):
 
         If the identity comes from the record itself, the caller must still check whose identity that is.
         """
-        label = cls._label(envelope)
-        unverified = Unverified(envelope, label, cls.NAME, cls.MAX_ENVELOPE)
-        record = cls._labelled(unverified.payload, label)
+        unverified = Unverified(envelope, cls.PAYLOAD_TYPES, cls.NAME, cls.MAX_ENVELOPE)
+        record = cls.inside(unverified)
         unverified.open(signer_of(record), cls.NAME)
         return record
 
     @classmethod
     def peek(cls, envelope: bytes) -> Self:
         """The record, NOT VERIFIED."""
-        label = cls._label(envelope)
-        return cls._labelled(signing.peek_payload(envelope, label, cls.NAME, cls.MAX_ENVELOPE), label)
+        return cls.inside(Unverified(envelope, cls.PAYLOAD_TYPES, cls.NAME, cls.MAX_ENVELOPE))
 
     @classmethod
-    def _label(cls, envelope: bytes) -> str:
-        """The type under which to read the envelope. Reading refuses an envelope of any other type."""
-        if len(cls.PAYLOAD_TYPES) > 1:
-            found = signing.peek_type(envelope, cls.NAME, cls.MAX_ENVELOPE)
-            if found in cls.PAYLOAD_TYPES:
-                return found
-        return cls.PAYLOAD_TYPES[0]
-
-    @classmethod
-    def _labelled(cls, payload: bytes, label: str) -> Self:
-        record = cls.parse(payload)
+    def inside(cls, envelope: Unverified) -> Self:
+        """The record in a parsed envelope. This verifies no signature."""
+        record, label = cls.parse(envelope.payload), envelope.payload_type
         # Each record has one signed form, so that all releases agree on which version they were given.
         if record.payload_type != label:
             raise MalformedError(

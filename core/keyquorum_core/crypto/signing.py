@@ -50,6 +50,7 @@ ML_DSA_CONTEXT: Final = b"keyquorum/v1"
 PUBLIC_IDENTITY_SIZE: Final = 32 + 1952
 MAX_ENVELOPE: Final = 1 << 20
 MAX_SIGNERS: Final = 64
+_KEPT_BYTES: Final = 1 << 16
 
 _P25519: Final = 2**255 - 19
 # The y-coordinates of the eight points of small order. With such a "key", one signature is valid for many messages.
@@ -249,9 +250,17 @@ def _envelope(payload_type: str, payload: bytes, signatures: Iterable[tuple[str,
 
 
 def _parse(envelope: bytes, payload_type: str, what: str, max_bytes: int) -> tuple[bytes, list[tuple[str, bytes]]]:
+    return _parse_any(envelope, (payload_type,), what, max_bytes)[1:]
+
+
+def _parse_any(
+    envelope: bytes, payload_types: tuple[str, ...], what: str, max_bytes: int
+) -> tuple[str, bytes, list[tuple[str, bytes]]]:
     name = f"{what} envelope"
-    fields = Fields(loads(envelope, name, max_bytes=max_bytes, max_depth=4), name)
-    fields.literal("payloadType", payload_type)
+    document = loads(envelope, name, max_bytes=max_bytes, max_depth=4)
+    fields = Fields(document, name)
+    named = document.get("payloadType") if isinstance(document, dict) else None
+    payload_type = fields.literal("payloadType", named if named in payload_types else payload_types[0])
     payload = fields.base64("payload", max_bytes=max_bytes, min_bytes=0)
     signatures = []
     for item in fields.list("signatures", max_items=2 * MAX_SIGNERS):
@@ -260,7 +269,7 @@ def _parse(envelope: bytes, payload_type: str, what: str, max_bytes: int) -> tup
         signatures.append((keyid, entry.base64("sig", max_bytes=3309, min_bytes=0)))
         entry.done()
     fields.done()
-    return payload, signatures
+    return payload_type, payload, signatures
 
 
 def peek_type(envelope: bytes, what: str, max_bytes: int = MAX_ENVELOPE) -> str:
@@ -275,15 +284,17 @@ class Unverified:
     Use it if the payload itself names the signer: read ``payload`` to find the key, then call :meth:`open`.
     """
 
-    __slots__ = ("_payload_type", "_signatures", "payload")
+    __slots__ = ("_signatures", "payload", "payload_type")
 
     payload: bytes
     """UNVERIFIED until :meth:`open` or :meth:`open_multi` has returned."""
 
-    def __init__(self, envelope: bytes, payload_type: str, what: str, max_bytes: int = MAX_ENVELOPE) -> None:
-        """Raises :class:`MalformedError` unless this is a valid envelope of ``payload_type``."""
-        self.payload, self._signatures = _parse(envelope, payload_type, what, max_bytes)
-        self._payload_type = payload_type
+    def __init__(
+        self, envelope: bytes, payload_type: str | tuple[str, ...], what: str, max_bytes: int = MAX_ENVELOPE
+    ) -> None:
+        """Raises :class:`MalformedError` unless this is a valid envelope of ``payload_type``, or of one of several."""
+        types = (payload_type,) if isinstance(payload_type, str) else payload_type
+        self.payload_type, self.payload, self._signatures = _parse_any(envelope, types, what, max_bytes)
 
     def open(self, signer: PublicIdentity, what: str) -> bytes:
         """Verify the signatures and return the payload, like :func:`open_envelope`."""
@@ -296,7 +307,7 @@ class Unverified:
                 actual=f"{len(signatures)} signatures",
                 next_step="Sign it again with both keys of one identity.",
             )
-        failed = signer.verifies(pae(self._payload_type, self.payload), signatures[0][1], signatures[1][1])
+        failed = signer.verifies(pae(self.payload_type, self.payload), signatures[0][1], signatures[1][1])
         if failed:
             raise _bad_signature(what, failed, signer)
         return self.payload
@@ -304,7 +315,12 @@ class Unverified:
     def open_multi(self, signers: Mapping[str, PublicIdentity], threshold: int, what: str) -> tuple[str, ...]:
         """Verify the signatures and return the names of the signers, like :func:`open_multi`."""
         _check_trusted(signers, threshold, what)
-        return _verify_pairs(pae(self._payload_type, self.payload), self._signatures, signers, threshold, what)
+        message = pae(self.payload_type, self.payload)
+        if len(message) > _KEPT_BYTES:
+            return _verify_pairs(message, self._signatures, signers, threshold, what)
+        return _verify_pairs_once(message, tuple(self._signatures), tuple(signers.items()), threshold) or _verify_pairs(
+            message, self._signatures, signers, threshold, what
+        )
 
 
 def peek_payload(envelope: bytes, payload_type: str, what: str, max_bytes: int = MAX_ENVELOPE) -> bytes:
@@ -479,6 +495,20 @@ def _verify_pairs(
             next_step=f"Another signature is needed, from {' or '.join(sorted(set(signers) - set(signed)))}.",
         )
     return tuple(sorted(signed))
+
+
+@lru_cache(maxsize=8)
+def _verify_pairs_once(
+    message: bytes,
+    signatures: tuple[tuple[str, bytes], ...],
+    signers: tuple[tuple[str, PublicIdentity], ...],
+    threshold: int,
+) -> tuple[str, ...]:
+    """The signers, or nothing for an error. Several parts of a node verify each new certificate or roster."""
+    try:
+        return _verify_pairs(message, signatures, dict(signers), threshold, "")
+    except RefusedError:
+        return ()
 
 
 def _disjoint(identities: Iterable[PublicIdentity]) -> bool:

@@ -6,7 +6,6 @@ So two implementations cannot read the same bytes differently.
 
 from __future__ import annotations
 
-import base64
 import binascii
 import json
 import re
@@ -18,7 +17,7 @@ from typing import Any, NoReturn
 from keyquorum_core.encoding import jcs
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["Fields", "canonical", "loads"]
+__all__ = ["Fields", "canonical", "is_canonical_base64", "loads"]
 
 # The last quote is optional. Otherwise a string without an end is searched again from each quote in it, for hours.
 _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"?', re.DOTALL)
@@ -86,6 +85,14 @@ def _deeper_than(data: bytes, limit: int) -> bool:
         if depth > limit:
             return True
     return False
+
+
+def is_canonical_base64(text: str, decoded: bytes) -> bool:
+    """Whether ``text`` is the only encoding of ``decoded``, which a strict decoder has made from it.
+
+    Such a decoder takes nothing but the alphabet, and padding at the end. So only the end can differ."""
+    whole = len(decoded) // 3
+    return text[4 * whole :] == binascii.b2a_base64(decoded[3 * whole :], newline=False).decode()
 
 
 def _has_controls(text: str) -> bool:
@@ -178,10 +185,10 @@ class Fields:
         if not isinstance(value, str) or len(value) > 4 * (max_bytes // 3 + 1):
             self._fail(name, f"base64 of at most {max_bytes} bytes", value)
         try:
-            out = base64.b64decode(value.encode("ascii"), validate=True)
-        except (binascii.Error, ValueError):
+            out = binascii.a2b_base64(value, strict_mode=True)
+        except ValueError:
             self._fail(name, "standard base64", value)
-        if not min_bytes <= len(out) <= max_bytes or base64.b64encode(out).decode() != value:
+        if not min_bytes <= len(out) <= max_bytes or not is_canonical_base64(value, out):
             self._fail(name, f"canonical base64 of {min_bytes}…{max_bytes} bytes", value)
         return out
 

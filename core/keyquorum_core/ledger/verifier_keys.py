@@ -25,6 +25,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PublicKey
 
 from keyquorum_core.crypto.signing import ed25519_public
+from keyquorum_core.encoding.strict_json import is_canonical_base64
 from keyquorum_core.errors import MalformedError, Reason
 
 __all__ = ["MAX_NAME", "MAX_VKEY", "SignatureType", "VerifierKey", "check_key_name", "decode_base64", "key_id"]
@@ -77,10 +78,10 @@ def check_key_name(name: str, what: str) -> None:
 def decode_base64(text: str, what: str) -> bytes:
     """Decode standard base64 with padding (RFC 4648 §4). Raises :class:`MalformedError`, also for other encodings."""
     try:
-        out = binascii.a2b_base64(text)
+        out = binascii.a2b_base64(text, strict_mode=True)
     except ValueError:
         out = b""
-    if not out or base64.b64encode(out).decode() != text:
+    if not out or not is_canonical_base64(text, out):
         raise MalformedError(
             Reason.MALFORMED, f"{what} is not base64", expected="canonical, padded base64", actual=ascii(text[:40])
         )
@@ -161,14 +162,20 @@ class VerifierKey:
 
     def verifies(self, message: bytes, signature: bytes) -> bool:
         """Whether ``signature`` is this key's signature of ``message``. It has 64 or 2420 bytes and no timestamp."""
-        try:
-            if self.type is SignatureType.ML_DSA_44:
-                _ml_dsa_44(self.public).verify(signature, message)
-            else:
-                ed25519_public(self.public).verify(signature, message)
-        except InvalidSignature:
-            return False
-        return True
+        return _verifies(self.type, self.public, bytes(message), bytes(signature))
+
+
+@lru_cache(maxsize=32)
+def _verifies(kind: SignatureType, public: bytes, message: bytes, signature: bytes) -> bool:
+    """A witness gets each checkpoint three times: with a release, to cosign it, and with the cosignatures."""
+    try:
+        if kind is SignatureType.ML_DSA_44:
+            _ml_dsa_44(public).verify(signature, message)
+        else:
+            ed25519_public(public).verify(signature, message)
+    except InvalidSignature:
+        return False
+    return True
 
 
 @lru_cache(maxsize=1024)

@@ -23,7 +23,7 @@ from keyquorum_core.crypto.signing import (
     IDENTITY_MEMBER,
     Identity,
     PublicIdentity,
-    peek_payload,
+    Unverified,
     peek_type,
 )
 from keyquorum_core.derivation import context
@@ -218,12 +218,17 @@ class SignedRequest:
 def peek_request(envelope: bytes) -> SignedRequest:
     """The document in an envelope, NOT VERIFIED: only to find out which owner must have signed it. Raises
     :class:`MalformedError`."""
-    label = peek_type(envelope, "manifest")
-    if label in KeyRequest.PAYLOAD_TYPES:
-        request = KeyRequest.peek(envelope)
-        return SignedRequest(request, request.payload())
-    payload = peek_payload(envelope, manifests.MANIFEST_TYPE, "manifest")
-    return SignedRequest(manifests.parse(payload), payload)
+    return _read(envelope)[1]
+
+
+@lru_cache(maxsize=2)
+def _read(envelope: bytes) -> tuple[Unverified, SignedRequest]:
+    """Nodes first read the owner's name, and then verify the same envelope."""
+    found = Unverified(envelope, (manifests.MANIFEST_TYPE, *KeyRequest.PAYLOAD_TYPES), "manifest")
+    is_manifest = found.payload_type == manifests.MANIFEST_TYPE
+    return found, SignedRequest(
+        manifests.parse(found.payload) if is_manifest else KeyRequest.inside(found), found.payload
+    )
 
 
 def parse_request(payload: bytes) -> Manifest | KeyRequest:
@@ -248,15 +253,19 @@ def open_owned(envelope: bytes, owner: PublicIdentity) -> SignedRequest:
     """As :func:`open_request`, but a delegate that the document names may have signed in the place of ``owner``.
 
     Anyone can call itself a delegate. The caller must check the delegation, or that a quorum has done so."""
-    claimed = peek_request(envelope).document
-    if claimed.delegate is None:
-        return open_request(envelope, owner)
+    unverified, asked = _read(envelope)
+    claimed = asked.document
     # A delegate could name its own identity as the owner's, and so bring its own list of delegations.
-    if claimed.owner_identity != owner:
+    if claimed.delegate is not None and claimed.owner_identity != owner:
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
             f"the delegate names another identity as {claimed.owner}",
             expected=owner.fingerprint[:16],
             actual=claimed.owner_identity.fingerprint[:16],
         )
-    return open_request(envelope, claimed.signer)
+    signer = owner if claimed.delegate is None else claimed.signer
+    if not isinstance(claimed, KeyRequest):
+        return SignedRequest(*manifests.open_manifest(envelope, signer))
+    unverified.open(signer, KeyRequest.NAME)
+    _check_owner(claimed, signer)
+    return asked

@@ -8,8 +8,9 @@ different request for the same step is refused.
 from __future__ import annotations
 
 import hashlib
+from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Protocol, TypeVar
 
 from keyquorum_core.ceremony.make import EpochCertificate, Seed, refused
@@ -67,6 +68,8 @@ class CeremonySeat:
     require_current: Callable[[int], None]
     """:meth:`Reader.require_current`."""
     work: Work = on_the_spot
+    _signed: deque[bytes] = field(default_factory=lambda: deque(maxlen=16))
+    """The SHA-256 digests of the last envelopes that this custodian signed."""
 
     def now(self) -> int:
         return int(self.clock())
@@ -167,11 +170,16 @@ class CeremonySeat:
         unverified = Unverified(envelope, payload_type, what)
         statement = parse(unverified.payload)
         name = statement.custodian
-        unverified.open(self.roster.custodian(name).identity, f"the {what} of {name}")
+        signer = self.roster.custodian(name).identity
+        # The coordinator could put its own statement under any custodian's name.
+        if signer != self.identity.public or hashlib.sha256(envelope).digest() not in self._signed.copy():
+            unverified.open(signer, f"the {what} of {name}")
         return statement
 
     def sign(self, payload_type: str, payload: bytes) -> bytes:
-        return sign(self.identity, payload_type, payload)
+        envelope = sign(self.identity, payload_type, payload)
+        self._signed.append(hashlib.sha256(envelope).digest())
+        return envelope
 
     @staticmethod
     def digest(step: Step, items: Iterable[bytes]) -> bytes:

@@ -963,6 +963,7 @@ class DeriveRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     HEADER_FIELD_NUMBER: _builtins.int
     GRANT_FIELD_NUMBER: _builtins.int
+    CHECKED_FIELD_NUMBER: _builtins.int
     request: _builtins.bytes
     """DSSE envelope of the key request, signed by the owner."""
     request_id: _builtins.str
@@ -970,6 +971,8 @@ class DeriveRequest(_message.Message):
     """The header of the owner's data set, if the request opens one (docs/spec/data-set.md)."""
     grant: _builtins.bytes
     """The grant that lets the caller decrypt that data set, if it is another owner's."""
+    checked: _builtins.bool
+    """The caller can check the key, so the answers of any quorum are enough. It also reads AnswerEvent.more."""
     def __init__(
         self,
         *,
@@ -977,10 +980,11 @@ class DeriveRequest(_message.Message):
         request_id: _builtins.str = ...,
         header: _builtins.bytes = ...,
         grant: _builtins.bytes = ...,
+        checked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["grant", b"grant", "header", b"header", "request", b"request", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checked", b"checked", "grant", b"grant", "header", b"header", "request", b"request", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1310,6 +1314,7 @@ class AnswerEvent(_message.Message):
     WINDOW_STATEMENT_FIELD_NUMBER: _builtins.int
     LEAF_FIELD_NUMBER: _builtins.int
     LEAF_PROOF_FIELD_NUMBER: _builtins.int
+    MORE_FIELD_NUMBER: _builtins.int
     window_statement: _builtins.bytes
     """The statement of the window whose key signed the answer. Empty for a refusal."""
     leaf: _builtins.bytes
@@ -1318,6 +1323,10 @@ class AnswerEvent(_message.Message):
     """With the leaf: a C2SP tlog-proof that it is in the ledger, with a checkpoint of the log."""
     @_builtins.property
     def answer(self) -> _custodian_pb2.ReleaseAnswer: ...
+    @_builtins.property
+    def more(self) -> _containers.RepeatedCompositeFieldContainer[Global___AnswerEvent]:
+        """The events that follow this one. Only for DeriveRequest.checked."""
+
     def __init__(
         self,
         *,
@@ -1325,10 +1334,11 @@ class AnswerEvent(_message.Message):
         window_statement: _builtins.bytes = ...,
         leaf: _builtins.bytes = ...,
         leaf_proof: _builtins.bytes = ...,
+        more: _abc.Iterable[Global___AnswerEvent] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "leaf", b"leaf", "leaf_proof", b"leaf_proof", "window_statement", b"window_statement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["answer", b"answer", "leaf", b"leaf", "leaf_proof", b"leaf_proof", "more", b"more", "window_statement", b"window_statement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -9,8 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.custodians import release_stream
+from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
 from keyquorum_coordinator.custodians.release_stream import framed
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.fakes.fake_custodian import FakeCommittee
 
@@ -83,3 +85,47 @@ def test_framing_is_protobuf_s_own(manifests: list[bytes]) -> None:
     requests = [pb.ReleaseRequest(manifest=each) for each in manifests]
     wire = b"".join(part for each in requests for part in framed(each.SerializeToString()))
     assert wire == pb.ReleaseRequest(group=requests).SerializeToString()
+
+
+def first_asked(fanout: Fanout, late: list[Arrival]) -> tuple[Release, list[str]]:
+    """A release for a caller that needs only a quorum, and the custodians in the order in which it asks them."""
+    fanout.links["ch-1"].latency.add(-1)  # it accepts no groups, so its requests are never held
+    order = [link.id for link in fanout.ranked()]
+    return fanout.release(pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf"), late=late.append), order
+
+
+async def test_the_rest_is_asked_after_a_quorum_and_its_refusals_are_heard(
+    committee: FakeCommittee, fanout: Fanout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(release_stream, "HOLD", 3600)
+    late: list[Arrival] = []
+    release, order = first_asked(fanout, late)
+    async with release:
+        arrivals = [await anext(release)]
+        while arrivals[-1].followed:
+            arrivals.append(await anext(release))
+    assert fanout.quorum.is_qualified(each.custodian for each in arrivals), "a quorum comes together"
+    spare = order[len(arrivals) :]
+    assert spare
+    assert not any(committee.custodians[name].requests for name in spare)
+    committee.custodians[spare[0]].behaviour.refusal = RefusedError(Reason.POLICY, "no")
+    await ask(fanout, 1)
+    assert sorted(each.custodian for each in late) == sorted(spare)
+    assert [each.custodian for each in late if each.answer.HasField("refusal")] == spare[:1]
+    for custodian in committee.custodians.values():
+        assert [each.leaf for each in custodian.requests] == [b"leaf", b"leaf 0"], "every custodian counts it"
+
+
+async def test_the_rest_is_asked_at_once_if_one_of_the_quorum_refuses(
+    committee: FakeCommittee, fanout: Fanout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(release_stream, "HOLD", 3600)
+    committee.custodians["ch-1"].behaviour.refusal = RefusedError(Reason.POLICY, "no")
+    release, order = first_asked(fanout, [])
+    assert sorted([each.custodian async for each in release]) == sorted(order)
+    release.conclude()
+
+
+async def test_a_held_request_leaves_by_itself(fanout: Fanout) -> None:
+    release, order = first_asked(fanout, [])
+    assert sorted([each.custodian async for each in release if each.window_statement]) == sorted(order)

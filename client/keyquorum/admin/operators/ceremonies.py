@@ -8,9 +8,10 @@ epoch. A new epoch counts only when a quorum states that the ledger has decided 
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import re
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 
@@ -18,9 +19,10 @@ import grpc.aio
 
 from keyquorum.cluster.changes import Changes, in_words
 from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.keys import KeyRecord, get_key, open_certificate, record_of
+from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, open_certificate, record_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
 from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -155,6 +157,18 @@ class Ceremonies:
             )
         return await self.make(self._plan(Kind.GENERATE, key_id, 1, suite, policy, now), progress)
 
+    async def rotate(self, key_id: str, *, now: int, progress: ProgressCallback) -> KeyRecord:
+        """Rotate a key without any change. Custodians refuse a plan that does not name their newest epoch, so they
+        need not be asked for it first."""
+        claimed = await fetch_key(self._connection, self._profile, key_id)
+        try:
+            return await self.make(await self.plan_rotation(key_id, now=now, before=claimed), progress)
+        except (RefusedError, StateError):
+            # If the coordinator has named an older epoch, this error says so.
+            with suppress(UnavailableError):
+                await get_key(self._connection, self._profile, key_id)
+            raise
+
     async def plan_rotation(
         self,
         key_id: str,
@@ -164,10 +178,11 @@ class Ceremonies:
         renew: bool = False,
         epoch: int = 0,
         suite: str | None = None,
+        before: KeyRecord | None = None,
     ) -> CeremonyPlan:
         """The plan to create the key's next epoch from the current one. With ``renew``, the custodians generate it
         independently, with the roster's committee and quorum rule."""
-        before = await get_key(self._connection, self._profile, key_id)
+        before = before or await get_key(self._connection, self._profile, key_id)
         if suite not in (None, before.suite, *Suite):
             raise RefusedError(
                 Reason.UNSUPPORTED,
@@ -413,7 +428,7 @@ class Ceremonies:
             return
         what = str(plan.kind) if plan.kind in (Kind.DESTROY, Kind.REPLACE) else ""
         if plan.kind in MAKING and plan.certificate not in ("", NO_EPOCH):
-            before = await get_key(self._connection, self._profile, plan.key_id)
+            before = await fetch_key(self._connection, self._profile, plan.key_id)
             changed = needs_threshold(replace(plan, suite=before.suite, policy=before.policy), plan)
             what = f"weaken a key's policy or change its suite ({', '.join(changed)})" if changed else ""
         if what:
@@ -428,8 +443,38 @@ class Ceremonies:
 
     async def make(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> KeyRecord:
         """Run the ceremony for a new epoch, and verify the epoch's certificate."""
+        early: list[asyncio.Task[str]] = []
+
+        def ask_early(certificate: bytes) -> None:
+            if not early and self._profile.roster.cluster_id:
+                early.append(asyncio.create_task(self._in_force(certificate)))
+
         try:
-            event = await self._run(plan, progress, order)
+            return await self._make(plan, progress, order, ask_early, early)
+        finally:
+            for task in early:
+                task.cancel()
+                await asyncio.wait([task])
+
+    async def _in_force(self, certificate: bytes) -> str:
+        """The digest of this certificate if all custodians state that it is in force. Otherwise empty."""
+        with suppress(KeyquorumError):
+            digest = peek_certificate(certificate).digest
+            statements = (await Changes(self._connection, self._profile).ask(changes=[digest])).statements
+            if statements.confirmation(digest).outcome is Outcome.IN_FORCE:
+                return digest
+        return ""
+
+    async def _make(
+        self,
+        plan: CeremonyPlan,
+        progress: ProgressCallback,
+        order: bytes,
+        ask_early: Callable[[bytes], None],
+        early: Sequence[asyncio.Task[str]],
+    ) -> KeyRecord:
+        try:
+            event = await self._run(plan, progress, order, ask_early)
         except KeyquorumError as error:  # a cancelled ceremony may have used the epoch's number already
             again = renumbered(plan, error)
             if again is None:
@@ -438,7 +483,7 @@ class Ceremonies:
                 error.next_step = f"Make a new order with `keyquorum key rotate --epoch {again.epoch} --out FILE`."
                 raise
             plan = again
-            event = await self._run(plan, progress)
+            event = await self._run(plan, progress, b"", ask_early)
         certificate = to_verify(event).certificate
         made = open_certificate(certificate, self._profile)
         if made.plan != plan:
@@ -449,7 +494,7 @@ class Ceremonies:
                 actual=made.plan.digest,
             )
         # The coordinator could keep the complete certificate from the custodians.
-        if self._profile.roster.cluster_id:
+        if self._profile.roster.cluster_id and not (early and await early[0] == made.digest):
             await self._require_decided(made)
         message = pb.Key(key_id=plan.key_id, epoch=plan.epoch, state="active", certificate=certificate)
         message.stale.extend(made.absent)
@@ -481,22 +526,32 @@ class Ceremonies:
         )
 
     async def _run(
-        self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b""
+        self,
+        plan: CeremonyPlan,
+        progress: ProgressCallback,
+        order: bytes = b"",
+        decided: Callable[[bytes], None] = lambda certificate: None,
     ) -> Claimed[pb.CeremonyEvent]:
-        """Order the ceremony and follow it to its end. If the connection breaks, the same plan is sent again."""
+        """Order the ceremony and follow it to its end. If the connection breaks, the same plan is sent again.
+
+        ``decided`` is called with a certificate that the coordinator calls decided before the end."""
         request = pb.RunCeremonyRequest(plan=order or self.sign(plan))
         await self._check_signers(plan, request.plan)
         connection = self._connection
         backoff = connection.backoff(until=float("inf"))
         while True:
             try:
-                return await self._follow(plan, request, progress)
+                return await self._follow(plan, request, progress, decided)
             except grpc.aio.AioRpcError as error:
                 if not (connection.transient(error) and await backoff.wait()):
                     raise connection.error(error) from None
 
     async def _follow(
-        self, plan: CeremonyPlan, request: pb.RunCeremonyRequest, progress: ProgressCallback
+        self,
+        plan: CeremonyPlan,
+        request: pb.RunCeremonyRequest,
+        progress: ProgressCallback,
+        decided: Callable[[bytes], None],
     ) -> Claimed[pb.CeremonyEvent]:
         connection = self._connection
         stream = connection.stream(connection.keys.RunCeremony, request, timeout=_CEREMONY_SECONDS)
@@ -508,6 +563,8 @@ class Ceremonies:
                 progress(Progress(Stage.CEREMONY, event.done, event.total, detail, event.step[:16]))
                 if event.step == "done" and (event.certificate or plan.kind not in MAKING):
                     return claimed
+                if event.certificate:
+                    decided(to_verify(claimed).certificate)
         raise RefusedError(Reason.CEREMONY, "the ceremony ended, but the coordinator sent no outcome")
 
     async def _receipts(self, plan: CeremonyPlan) -> dict[str, bytes]:

@@ -12,11 +12,13 @@ import sqlite3
 from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.data_file import DataHeader, read_preamble
+from keyquorum_runtime.disk.file_stamps import Stamp, settled, stamp_of
 
 __all__ = ["KnownKeys", "OwnKey", "Unconfirmed"]
 
@@ -77,6 +79,13 @@ class KnownKeys:
 
     def confirmed(self, key: OwnKey) -> bytes | None:
         """The key check of a key that was confirmed before, else ``None``."""
+        try:
+            stamp = settled(stamp_of(self._path))
+        except OSError:
+            stamp = None
+        return self._read(key) if stamp is None else _read_once(self._path.parent, stamp, key)
+
+    def _read(self, key: OwnKey) -> bytes | None:
         where = "certificate = ? AND owner = ? AND purpose = ? AND name = ?"
         values = key.certificate, key.owner, key.purpose, key.name
         found = self._run(f"SELECT key_check FROM keys WHERE {where}", values)  # noqa: S608 - no values in it
@@ -100,6 +109,12 @@ class KnownKeys:
             if header is not None and not header.confirmed:
                 found.setdefault((header.key_id, header.epoch, header.name), []).append(path)
         return tuple(Unconfirmed(*key, tuple(paths)) for key, paths in sorted(found.items()))
+
+
+@lru_cache(maxsize=1024)
+def _read_once(state_dir: Path, stamp: Stamp, key: OwnKey) -> bytes | None:
+    """The database is opened again only when it has changed."""
+    return KnownKeys(state_dir)._read(key)
 
 
 def _header(path: str) -> DataHeader | None:

@@ -134,10 +134,18 @@ class Releases:
         release.conclude()
 
     async def of_key(
-        self, admitted: AdmittedRequest, *before: Callable[[], Awaitable[None]], header: bytes = b"", grant: bytes = b""
+        self,
+        admitted: AdmittedRequest,
+        *before: Callable[[], Awaitable[None]],
+        header: bytes = b"",
+        grant: bytes = b"",
+        late: Callable[[bytes, Arrival], None] | None = None,
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """As :meth:`to_owner`, for a key request. ``before`` append leaves that precede the release's leaf, and share
-        its durable write. With ``header``, the owner opens this data set, or with ``grant`` another's."""
+        its durable write. With ``header``, the owner opens this data set, or with ``grant`` another's.
+
+        With ``late``, a quorum is asked first (:meth:`Fanout.release`). It is called with the leaf and each answer that
+        comes after the caller has left."""
         data = [pb.DataInput(header=DataSetHeader.open(header).encoded, grant=grant)] if header else []
         recipient = hashlib.sha256(admitted.request.owner_hpke).hexdigest()
         granted = (admitted.request.name,) if header and grant else ()
@@ -146,7 +154,7 @@ class Releases:
         _, (entry, shown) = await asyncio.gather(earlier, self._enter(leaf))
         quorum = await self.rule(admitted.request.key_id, admitted.request.epoch)
         request = pb.ReleaseRequest(manifest=admitted.envelope, leaf=leaf, data=data)
-        release = await self._witnesses.release(entry, request, quorum)
+        release = await self._witnesses.release(entry, request, quorum, None if late is None else partial(late, leaf))
         try:
             async with release:
                 async for arrival in release:

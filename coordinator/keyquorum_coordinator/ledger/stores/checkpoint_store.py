@@ -7,11 +7,12 @@ because a new checkpoint could fork the log.
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, Integer, LargeBinary, String, insert, select, update
+from sqlalchemy import BigInteger, Integer, LargeBinary, String, insert, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from keyquorum_coordinator.ledger.stores.sql_store import SqlStore
+from keyquorum_coordinator.storage.plain import plain_transaction
 from keyquorum_core.errors import Reason, StateError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 
@@ -98,28 +99,20 @@ class CheckpointStore(SqlStore):
     def swap(self, old: bytes, new: SignedCheckpoint) -> bool:
         """Replace the note ``old`` by ``new``, durably. Returns False, and changes nothing, if the stored note is not
         ``old``."""
-        change = (
-            update(CheckpointRow)
-            .where(CheckpointRow.origin == self._origin, CheckpointRow.note == old)
-            .values(size=new.checkpoint.size, note=new.encode())
-        )
-        with self._errors(), self._write_engine.begin() as connection:
-            return connection.execute(change).rowcount == 1
+        change = "UPDATE ledger_checkpoint SET size = ?, note = ? WHERE origin = ? AND note = ?"
+        with self._errors(), plain_transaction(self._write_engine) as connection:
+            return connection.execute(change, (new.checkpoint.size, new.encode(), self._origin, old)).rowcount == 1
 
     def set_witnessed(self, old: bytes, new: SignedCheckpoint) -> bool:
         """Replace the witnessed note ``old`` by ``new``. Returns False, and changes nothing, if the stored one is not
         ``old``."""
         change = (
-            update(CheckpointRow)
-            .where(
-                CheckpointRow.origin == self._origin,
-                CheckpointRow.witnessed == old,
-                CheckpointRow.size >= new.checkpoint.size,
-            )
-            .values(witnessed_size=new.checkpoint.size, witnessed=new.encode())
+            "UPDATE ledger_checkpoint SET witnessed_size = ?, witnessed = ?"
+            " WHERE origin = ? AND witnessed = ? AND size >= ?"
         )
-        with self._errors(), self._write_engine.begin() as connection:
-            return connection.execute(change).rowcount == 1
+        size = new.checkpoint.size
+        with self._errors(), plain_transaction(self._write_engine) as connection:
+            return connection.execute(change, (size, new.encode(), self._origin, old, size)).rowcount == 1
 
     @staticmethod
     def _absent() -> StateError:

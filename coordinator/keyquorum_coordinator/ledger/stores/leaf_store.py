@@ -23,6 +23,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 from keyquorum_coordinator.ledger.stores.sql_store import SqlStore
 from keyquorum_coordinator.storage.engine import lock_key
+from keyquorum_coordinator.storage.plain import Statements, marks, plain_transaction
 from keyquorum_core.errors import Reason, StateError
 
 __all__ = ["FORMAT", "LeafStore", "MovedError", "Stored"]
@@ -31,6 +32,10 @@ FORMAT = 1
 _IDS_PER_QUERY = 500
 _LOCK_WAIT_MS = 2000
 _SERVER = "pg_postmaster_start_time()::text"
+_ADD_LEAF = "INSERT INTO ledger_leaves (number, leaf) VALUES (?, ?)"
+_ADD_REQUEST = "INSERT INTO ledger_requests (request_id, number) VALUES (?, ?)"
+_FIND = "SELECT request_id, number FROM ledger_requests WHERE request_id IN ({})"
+_END = "SELECT coalesce((SELECT max(number) + 1 FROM ledger_leaves), (SELECT min(tiled) FROM ledger_log))"
 
 
 class LedgerBase(DeclarativeBase):
@@ -155,13 +160,13 @@ class LeafStore(SqlStore):
 
     def leaves(self, first: int, last: int) -> list[bytes]:
         """Leaves ``first`` … ``last`` - 1. Leaves that are already in tiles, or not written yet, are left out."""
-        query = select(LeafRow.leaf).where(LeafRow.number >= first, LeafRow.number < last).order_by(LeafRow.number)
-        with self._errors(), self._engine.begin() as connection:
-            return [bytes(leaf) for leaf in connection.scalars(query)]
+        query = "SELECT leaf FROM ledger_leaves WHERE number >= ? AND number < ? ORDER BY number"
+        with self._errors(), plain_transaction(self._engine) as connection:
+            return [bytes(leaf) for (leaf,) in connection.execute(query, (first, last)).fetchall()]
 
     def number_of(self, request_id: bytes) -> int | None:
         """The number of the leaf with this request id. None if there is none."""
-        with self._errors(), self._engine.begin() as connection:
+        with self._errors(), plain_transaction(self._engine) as connection:
             return self._find(connection, [request_id]).get(request_id)
 
     # -- writing ------------------------------------------------------------------------------------------------------
@@ -198,16 +203,14 @@ class LeafStore(SqlStore):
         """Store leaves that were lost, in one transaction, with their request ids as far as they are known. Raises
         :class:`MovedError` unless the log ends at ``head``."""
         try:
-            with self._errors(), self._write_engine.begin() as connection:
+            with self._errors(), plain_transaction(self._write_engine) as connection:
                 self._check_head(connection, head)
-                rows = [{"number": number, "leaf": leaf} for number, leaf in enumerate(leaves, head)]
                 numbers = {name: number for number, name in enumerate(request_ids, head) if name is not None}
                 for known in self._find(connection, list(numbers)):
                     del numbers[known]
-                connection.execute(insert(LeafRow), rows)
+                connection.executemany(_ADD_LEAF, list(enumerate(leaves, head)))
                 if numbers:
-                    ids = [{"request_id": name, "number": number} for name, number in numbers.items()]
-                    connection.execute(insert(RequestRow), ids)
+                    connection.executemany(_ADD_REQUEST, list(numbers.items()))
         except IntegrityError:  # another coordinator adopts the same leaves
             raise MovedError from None
 
@@ -219,7 +222,7 @@ class LeafStore(SqlStore):
         log ends at ``head``.
         """
         try:
-            with self._errors(), self._write_engine.begin() as connection:
+            with self._errors(), plain_transaction(self._write_engine) as connection:
                 known = self._find(connection, [request_id for request_id, _ in requests])
                 if any(number >= head for number in known.values()):
                     raise MovedError
@@ -229,11 +232,9 @@ class LeafStore(SqlStore):
                         new[request_id] = (head + len(new), leaf)
                 if new:
                     self._check_head(connection, head)
-                    leaves = [{"number": number, "leaf": leaf} for number, leaf in new.values()]
-                    ids = [{"request_id": request_id, "number": number} for request_id, (number, _) in new.items()]
-                    connection.execute(insert(LeafRow), leaves)
-                    connection.execute(insert(RequestRow), ids)
-                    connection.execute(update(LogRow).values(checkpointed=checkpointed))
+                    connection.executemany(_ADD_LEAF, list(new.values()))
+                    connection.executemany(_ADD_REQUEST, [(name, number) for name, (number, _) in new.items()])
+                    connection.execute("UPDATE ledger_log SET checkpointed = ?", (checkpointed,))
         except IntegrityError:  # another sequencer wrote at the same time, and was faster
             raise MovedError from None
         return [known[request_id] if request_id in known else new[request_id][0] for request_id, _ in requests]
@@ -254,19 +255,18 @@ class LeafStore(SqlStore):
 
     # -- inside -------------------------------------------------------------------------------------------------------
 
-    def _check_head(self, connection: Connection, head: int) -> None:
+    def _check_head(self, connection: Statements, head: int) -> None:
         # On PostgreSQL, another coordinator can write too, for example one that has lost its lock.
-        last = connection.scalar(select(func.max(LeafRow.number)))
-        end = connection.scalar(select(LogRow.tiled)) if last is None else last + 1
+        ((end,),) = connection.execute(_END).fetchall()
         if end != head:
             raise MovedError
 
-    def _find(self, connection: Connection, request_ids: Sequence[bytes]) -> dict[bytes, int]:
+    def _find(self, connection: Statements, request_ids: Sequence[bytes]) -> dict[bytes, int]:
         found: dict[bytes, int] = {}
         for start in range(0, len(request_ids), _IDS_PER_QUERY):
             some = request_ids[start : start + _IDS_PER_QUERY]
-            query = select(RequestRow.request_id, RequestRow.number).where(RequestRow.request_id.in_(some))
-            found.update({bytes(request_id): number for request_id, number in connection.execute(query)})
+            rows = connection.execute(_FIND.format(marks(len(some))), tuple(some)).fetchall()
+            found.update({bytes(request_id): number for request_id, number in rows})
         return found
 
     def _log(self, connection: Connection) -> _LogRow | None:

@@ -27,7 +27,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.custodians.fanout import Fanout, Release
+from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.copies import Copies
@@ -105,6 +105,7 @@ class _Round:
         self.refusals: dict[str, KeyquorumError] = {}
         self._outstanding = set(expected)
         self.done = asyncio.Event()
+        self._answered = asyncio.Event()
         if not self._outstanding:
             self.done.set()
 
@@ -134,7 +135,16 @@ class _Round:
             async with asyncio.timeout(_ROUND_SECONDS):
                 await self.done.wait()
 
+    async def wait_for(self, enough: Callable[[Iterable[str]], bool]) -> None:
+        """As :meth:`wait`, but only until the custodians that have answered are ``enough``."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_ROUND_SECONDS):
+                while self._outstanding and not enough(self.lines):
+                    self._answered.clear()
+                    await self._answered.wait()
+
     def _end(self, custodian: str) -> None:
+        self._answered.set()
         self._outstanding.discard(custodian)
         if not self._outstanding:
             self.done.set()
@@ -200,9 +210,11 @@ class Witnesses:
 
     # -- releases -----------------------------------------------------------------------------------------------------
 
-    async def release(self, entry: Entry, request: pb.ReleaseRequest, quorum: Quorum | None = None) -> Release:
+    async def release(
+        self, entry: Entry, request: pb.ReleaseRequest, quorum: Quorum | None = None, late: Late | None = None
+    ) -> Release:
         """Send ``request`` to all custodians, each with the ledger updates that it needs. ``entry`` is the place of the
-        request's leaf. ``quorum`` is as for :meth:`Fanout.release`.
+        request's leaf. ``quorum`` and ``late`` are as for :meth:`Fanout.release`.
 
         Raises as :meth:`Fanout.release`, and :class:`UnavailableError` if the ledger's stores fail.
         """
@@ -217,7 +229,7 @@ class Witnesses:
             async def again(custodian: str, ledger_size: int) -> bytes:
                 return await self._anew(self._fanout.links[custodian], ledger_size, entry, request)
 
-            release = self._fanout.release(request, data, again, quorum)
+            release = self._fanout.release(request, data, again, quorum, late)
             for link in self._fanout.links.values():
                 self._sent(link, updates[link.id])
             return release
@@ -407,6 +419,26 @@ class Witnesses:
         for place in self._places.values():
             place.heard.clear()  # every cosignature counts now, however recent the one before it is
         await self.show()
+
+    async def decide_soon(self) -> bool:
+        """As :meth:`decide`, but only the fastest custodians that can decide are waited for. The others get the same
+        messages. Returns False if these are not enough."""
+        trust = self._fanout.roster.log_trust()
+        if trust is None:
+            return False
+        decides = trust.decides
+        target, asked = await self._tell(cosign=True)
+        await asked.wait_for(decides)
+        await self._look_at(asked.refusals)
+        lines = self._verified(target, asked.lines)
+        if not (decides(lines) and self._fanout.quorum.is_qualified(lines)):
+            return False
+        await self._sequencer.add_cosignatures(target, [line for name in self._chosen(lines) for line in lines[name]])
+        for place in self._places.values():
+            place.heard.clear()
+        _, shown = await self._tell(cosign=False, always=True)
+        await shown.wait_for(decides)
+        return True
 
     async def run(self) -> None:
         """Have the log cosigned regularly, and pass copies of its leaves on. Runs until it is cancelled."""

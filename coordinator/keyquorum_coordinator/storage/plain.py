@@ -1,0 +1,75 @@
+"""Runs the few SQL statements that every release needs, as plain text.
+
+SQLAlchemy needs about ten times as long to build and run a short statement as SQLite needs for it. Everything that is
+not on the path of a release uses SQLAlchemy. Statements mark their values with ``?``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from collections.abc import Iterator, Sequence
+from typing import Any, Protocol
+
+from sqlalchemy import Connection, Engine
+from sqlalchemy.exc import DBAPIError
+
+from keyquorum_coordinator.storage.engine import failed, is_writing
+
+__all__ = ["Statements", "look_up", "marks", "plain_transaction"]
+
+
+class Result(Protocol):
+    @property
+    def rowcount(self) -> int: ...
+    def fetchall(self) -> Sequence[Any]: ...
+
+
+class Statements(Protocol):
+    """An open transaction."""
+
+    def execute(self, statement: str, values: tuple[Any, ...] = ..., /) -> Result: ...
+    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> object: ...
+
+
+class _Postgres:
+    def __init__(self, connection: Connection) -> None:
+        self._connection = connection
+
+    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> Result:
+        return self._connection.exec_driver_sql(statement.replace("?", "%s"), values)
+
+    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> object:
+        return self._connection.exec_driver_sql(statement.replace("?", "%s"), rows)
+
+
+def marks(count: int) -> str:
+    """The marks for a list of ``count`` values."""
+    return ", ".join("?" * count)
+
+
+@contextlib.contextmanager
+def plain_transaction(engine: Engine) -> Iterator[Statements]:
+    """As ``engine.begin()``, and with the same errors. Blocking."""
+    if engine.dialect.name != "sqlite":
+        with engine.begin() as connection:
+            yield _Postgres(connection)
+        return
+    try:
+        # The pool rolls back what is not committed.
+        with contextlib.closing(engine.raw_connection()) as pooled:
+            driver: Any = pooled.dbapi_connection
+            driver.execute("BEGIN IMMEDIATE" if is_writing(engine) else "BEGIN")
+            yield driver
+            driver.commit()
+    except sqlite3.Error as error:
+        raise DBAPIError.instance(None, None, error, sqlite3.Error) from None
+
+
+def look_up(engine: Engine, query: str, *values: object) -> Sequence[Any]:
+    """The rows of one query. Blocking. Raises :class:`UnavailableError` (``STORAGE``)."""
+    try:
+        with plain_transaction(engine) as database:
+            return database.execute(query, values).fetchall()
+    except DBAPIError as error:
+        raise failed(error) from None
