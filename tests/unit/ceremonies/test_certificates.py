@@ -38,6 +38,7 @@ def counted(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         return verifies(self, message, signature)
 
     monkeypatch.setattr(PublicIdentity, "_ml_dsa_verifies", count)
+    monkeypatch.setattr("keyquorum_core.crypto.signing._KEPT_BYTES", 0)  # as for a large certificate
     return found
 
 
