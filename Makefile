@@ -74,7 +74,12 @@ explore: $(STAMP)
 rehearse-install: dist
 	$(BIN)/python scripts/rehearse_install.py
 
-lint: $(STAMP)
+# The manual as a site with search. It needs no server and no network: open build/site/index.html.
+.PHONY: docs
+docs: $(STAMP)
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
+
+lint: $(STAMP) docs
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy $(MEMBERS) deploy/guest deploy/images distribution examples benchmarks scripts

@@ -119,6 +119,12 @@ def up(
     start_names: Annotated[
         list[str] | None, typer.Option("--start", metavar="NAME", help="In another terminal: start it again.")
     ] = None,
+    new_owners: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--add-owner", metavar="NAME", help="In another terminal: add an owner, with the profile DIR/NAME.toml."
+        ),
+    ] = None,
 ) -> None:
     """Run a cluster on this machine until you press Ctrl-C.
 
@@ -131,6 +137,11 @@ def up(
         from keyquorum_local.control import LOOK_SECONDS, Supervisor, supervising
         from keyquorum_local.layout import create, open_layout
 
+    if new_owners and (stop_names or start_names):
+        raise typer.BadParameter("it cannot be used with --stop or --start", param_hint="--add-owner")
+    if new_owners:
+        _add_owners(directory, new_owners, as_json)
+        return
     if stop_names or start_names:
         _stop_and_start(directory, stop_names or [], start_names or [], as_json)
         return
@@ -174,6 +185,18 @@ def up(
         supervisor = Supervisor(cluster, lambda text: console.print(_plain(text), soft_wrap=True))
         while not stop.wait(LOOK_SECONDS):
             supervisor.look()
+
+
+def _add_owners(directory: Path, names: list[str], as_json: bool) -> None:
+    from keyquorum_local.layout import admit_owner, open_layout
+
+    layout, profiles = open_layout(directory), {}
+    for name in names:
+        profiles[name] = str(admit_owner(layout, name))
+        if not as_json:
+            typer.echo(f"Added the owner {name}. To act as {name}, use --profile {directory / name}.toml")
+    if as_json:
+        typer.echo(json.dumps({"profiles": profiles}))
 
 
 def _stop_and_start(directory: Path, stop: list[str], start: list[str], as_json: bool) -> None:

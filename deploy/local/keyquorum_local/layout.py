@@ -15,6 +15,7 @@ import shutil
 import subprocess
 import sys
 import time
+import tomllib
 from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -40,7 +41,7 @@ from keyquorum_runtime.listeners.ports import choose_port
 from keyquorum_runtime.system.children import child_environment
 from keyquorum_runtime.tls.connections import CertificateAuthority, TlsIdentity
 
-__all__ = ["CUSTODIANS", "QUORUM", "Layout", "Spawn", "create", "open_layout", "program"]
+__all__ = ["CUSTODIANS", "QUORUM", "Layout", "Spawn", "admit_owner", "create", "open_layout", "program"]
 
 CUSTODIANS: tuple[tuple[str, str], ...] = (
     ("ch-1", "CH"),
@@ -325,17 +326,40 @@ def _hand_out(layout: Layout, vendor: DevelopmentVendor, operator: Identity, lin
         (where / "owners").mkdir(mode=0o700, exist_ok=True)
         add_owner(where / "owners", public)
         add_owner(where / "owners", drill, canary=True)
+    callers = [("owner", "alice", layout.root), ("operator", "ops", layout.root), ("worker", WORKER, layout.worker)]
+    for role, name, place in callers:
+        _issue_certificate(layout, role, name, place, now)
+
+
+def _issue_certificate(layout: Layout, role: str, name: str, place: Path, now: int) -> None:
     authority = CertificateAuthority(
         TlsIdentity(
             (layout.coordinator / "clients-ca.pem").read_bytes(),
             (layout.coordinator / "clients-ca-key.pem").read_bytes(),
         )
     )
-    callers = [("owner", "alice", layout.root), ("operator", "ops", layout.root), ("worker", WORKER, layout.worker)]
-    for role, name, place in callers:
-        identity = authority.issue(CLUSTER, role, name, now=now)
-        _write(place / f"{name}-cert.pem", identity.certificate)
-        _write(place / f"{name}-key.pem", identity.key)
+    identity = authority.issue(CLUSTER, role, name, now=now)
+    _write(place / f"{name}-cert.pem", identity.certificate)
+    _write(place / f"{name}-key.pem", identity.key)
+
+
+def admit_owner(layout: Layout, name: str) -> Path:
+    """Creates another owner with Alice's passphrase, and makes all custodians accept it. Returns its profile.
+
+    Raises :class:`StateError` (``EXISTS``) if the name is taken.
+    """
+    profile = layout.root / f"{name}.toml"
+    if profile.exists() or (layout.root / f"{name}.key.json").exists():
+        raise StateError(Reason.EXISTS, f"the name {name} is taken in this cluster", next_step="Choose another name")
+    create_keys(layout.root, name, "owner", layout.owner_passphrase.read_text())
+    _issue_certificate(layout, "owner", name, layout.root, int(time.time()))
+    for custodian, _ in layout.custodians:
+        add_owner(layout.custodian(custodian) / "owners", (layout.root / f"{name}.pub.json").read_bytes())
+    alice = tomllib.loads(layout.profile.read_text())
+    shared = ("cluster", "coordinator", "coordinator_name", "roster", "roster_sha256", "operators")
+    text = "".join(f"{member} = {json.dumps(alice[member])}\n" for member in shared)
+    _write(profile, f'{text}state_dir = "state-{name}"\n{_person("owner", name)}'.encode())
+    return profile
 
 
 def _configure_worker(layout: Layout, worker: str, port: int) -> None:
@@ -347,17 +371,18 @@ def _configure_worker(layout: Layout, worker: str, port: int) -> None:
     _write(layout.worker / "worker.toml", text.encode())
 
 
-def _write_profile(layout: Layout, roster_digest: str, port: int) -> None:
-    def person(role: str, name: str) -> str:
-        return (
-            f'\n[{role}]\nname = "{name}"\nkey = "{name}.key.json"\n'
-            f'tls_certificate = "{name}-cert.pem"\ntls_key = "{name}-key.pem"\n'
-        )
+def _person(role: str, name: str) -> str:
+    return (
+        f'\n[{role}]\nname = "{name}"\nkey = "{name}.key.json"\n'
+        f'tls_certificate = "{name}-cert.pem"\ntls_key = "{name}-key.pem"\n'
+    )
 
+
+def _write_profile(layout: Layout, roster_digest: str, port: int) -> None:
     profile = (
         "# Profile of the local cluster. It is for both owner and operator: use separate profiles in a real cluster.\n"
         f'cluster = "{CLUSTER}"\ncoordinator = "127.0.0.1:{port}"\ncoordinator_name = "main"\n'
         f'roster = "roster.json"\nroster_sha256 = "{roster_digest}"\noperators = "operators.json"\n'
         'state_dir = "state"\ndrill = "drill.pub.json"\n'
     )
-    _write(layout.profile, (profile + person("owner", "alice") + person("operator", "ops")).encode())
+    _write(layout.profile, (profile + _person("owner", "alice") + _person("operator", "ops")).encode())

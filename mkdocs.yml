@@ -1,0 +1,51 @@
+# The manual as a site: `make docs` writes it to build/site. scripts/site/hooks.py keeps the repository's paths.
+site_name: keyquorum
+site_dir: build/site
+strict: true
+use_directory_urls: false
+hooks: [scripts/site/hooks.py]
+
+# A folder stands for its README.md and the pages that it links, in that order. So list a new page in that file.
+nav:
+  - Home: README.md
+  - Tutorials: docs/tutorials/
+  - Concepts: docs/concepts/
+  - Guides: docs/guides/
+  - Reference: docs/reference/
+  - Specifications: docs/spec/
+  - Project:
+      - CHANGELOG.md
+      - SECURITY.md
+      - CONTRIBUTING.md
+      - docs/architecture.md
+      - docs/releasing.md
+      - Decisions: docs/adr/
+
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+theme:
+  name: material
+  font: false
+  icon: {logo: material/key-chain-variant}
+  features: [navigation.tabs, navigation.indexes, navigation.prune, navigation.footer, search.highlight, content.code.copy]
+  palette:
+    - {media: "(prefers-color-scheme: light)", scheme: default, primary: blue grey, accent: indigo}
+    - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: blue grey, accent: indigo}
+
+plugins: [search, offline]
+extra:
+  generator: false
+  polyfills: [assets/iframe-worker.js]  # the offline plugin would otherwise load such a script from another site
+extra_css: [assets/manual.css]
+
+markdown_extensions:
+  - tables
+  - pymdownx.superfences
+  - pymdownx.highlight
+  - toc:
+      permalink: true
+      toc_depth: 3
