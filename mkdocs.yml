@@ -5,13 +5,31 @@ strict: true
 use_directory_urls: false
 hooks: [scripts/site/hooks.py]
 
-# A folder stands for its README.md and the pages that it links, in that order. So list a new page in that file.
+# A folder stands for its pages, in the order in which docs/index.md and the folders' README.md link them.
+# So a new page needs only a link there.
 nav:
-  - Home: README.md
+  - Home:
+      - README.md
+      - All pages: docs/index.md
   - Tutorials: docs/tutorials/
-  - Concepts: docs/concepts/
-  - Guides: docs/guides/
-  - Reference: docs/reference/
+  - Concepts:
+      - docs/concepts/
+      - docs/threat-model.md
+  - Guides:
+      - Setting up: docs/guides/setup/
+      - Owners: docs/guides/owner/
+      - Cluster operators: docs/guides/operator/
+      - Custodians: docs/guides/custodian/
+      - Coordinators: docs/guides/coordinator/
+      - Workers: docs/guides/worker/
+      - Auditors: docs/guides/auditor/
+      - Incidents: docs/guides/incidents/
+      - docs/guides/
+  - Reference:
+      - Commands: docs/reference/commands/
+      - Python API: docs/reference/api/
+      - docs/reference/
+      - docs/performance.md
   - Specifications: docs/spec/
   - Project:
       - CHANGELOG.md

@@ -175,7 +175,7 @@ def render_config(config: CustodianConfig) -> str:
     escaping."""
     connect_to = f"connect_to = {json.dumps(config.connect_to)}\n" if config.connect_to else ""
     return (
-        "# A keyquorum custodian. Every member is described in docs/spec/configuration.md.\n"
+        "# A keyquorum custodian. Every member is described in docs/reference/configuration.md.\n"
         f'id = "{config.id}"\n'
         f'jurisdiction = "{config.jurisdiction}"\n'
         f'cluster = "{config.cluster}"\n'

@@ -20,7 +20,7 @@ Unknown members are refused. Paths are relative to the file's folder::
     endorsements = "gpu"               RIMs (.xml, .swidtag) and OCSP responses (.der, .ocsp)
 
 Each kind of evidence has a section. At least one other than ``[nvidia-gpu]`` and ``[service-tokens]`` is required.
-docs/spec/configuration.md lists all members.
+docs/reference/configuration.md lists all members.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ _UNSEARCHED = ("docs/adr/",)
 
 def on_config(config: MkDocsConfig) -> None:
     config.mdx_configs["toc"]["slugify"] = _anchor
-    config.nav = _expanded(config.nav, _root(config))
+    config.nav = _expanded(config.nav or [], list(_listed("docs/index.md", _root(config), {})))
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -87,33 +87,27 @@ def _listing(folder: Path, root: Path) -> str:
     return f"# {folder.relative_to(root).as_posix()}\n\n" + "".join(f"- [`{name}`]({name})\n" for name in names)
 
 
-def _expanded(entry: Any, root: Path) -> Any:
-    """The navigation of mkdocs.yml, with its pages in place of each folder."""
-    if isinstance(entry, list):
-        return [_expanded(each, root) for each in entry]
-    if isinstance(entry, dict):
-        return {title: _expanded(each, root) for title, each in entry.items()}
-    return _folder(entry, root, set()) if entry.endswith("/") else entry
+def _listed(index: str, root: Path, found: dict[str, None]) -> dict[str, None]:
+    """Adds the pages that an index links, in its order. A README.md in ``docs/`` is an index too."""
+    for path in _links((root / index).read_text("utf-8"), index):
+        if path.endswith(".md") and path not in found and (root / path).exists():
+            found[path] = None
+            if path.startswith("docs/") and path.endswith(_INDEX):
+                _listed(path, root, found)
+    return found
 
 
-def _folder(folder: str, root: Path, seen: set[str]) -> list[Any]:
-    """The index of a folder, and the pages in it that the index links. Each ``##`` heading begins a group."""
-    index = folder + _INDEX
-    seen.add(index)
-    entries: list[Any] = [index]
-    for number, part in enumerate((root / index).read_text("utf-8").split("\n## ")):
-        pages: list[Any] = []
-        for path in _links(part, index):
-            if path in seen or not path.startswith(folder) or not path.endswith(".md") or not (root / path).exists():
-                continue
-            seen.add(path)
-            if path.endswith("/" + _INDEX):
-                title = (root / path).read_text("utf-8").partition("\n")[0].removeprefix("# ")
-                pages.append({title: _folder(path.removesuffix(_INDEX), root, seen)})
-            else:
-                pages.append(path)
-        if number == 0:
-            entries += pages
-        elif pages:
-            entries.append({part.partition("\n")[0]: pages})
-    return entries
+def _expanded(entries: list[Any], unplaced: list[str]) -> list[Any]:
+    """The navigation of mkdocs.yml, with the ``unplaced`` pages of each folder in its place."""
+    result: list[Any] = []
+    for entry in entries:
+        if isinstance(entry, dict):
+            ((title, inner),) = entry.items()
+            pages = _expanded(inner if isinstance(inner, list) else [inner], unplaced)
+            if pages:
+                result.append({title: pages[0] if pages == [inner] else pages})
+            continue
+        pages = [path for path in unplaced if path.startswith(entry)] if entry.endswith("/") else [entry]
+        unplaced[:] = [path for path in unplaced if path not in pages]
+        result += sorted(pages, key=lambda path: path != entry + _INDEX)
+    return result

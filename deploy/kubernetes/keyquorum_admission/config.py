@@ -1,7 +1,7 @@
 """Reads admission.toml: the confidential runtime classes, nodes and images, and the worker that is added to pods.
 
 Unknown members are refused, so that a misspelt rule is not ignored. Paths are relative to the file's folder.
-docs/spec/configuration.md shows a complete file.
+docs/reference/configuration.md shows a complete file.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-# Replace the runtime classes, node labels, image and digests with your own. Members: docs/spec/configuration.md.
+# Replace the runtime classes, node labels, image and digests with your own. Members: docs/reference/configuration.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -1,4 +1,4 @@
-"""The one rule for proxies (docs/spec/configuration.md#proxies).
+"""The one rule for proxies (docs/reference/configuration.md#proxies).
 
 ``https_proxy``, ``http_proxy`` and ``no_proxy`` count in both spellings, and lower case wins. This machine's own
 address and link-local addresses never go to a proxy.

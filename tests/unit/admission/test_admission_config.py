@@ -60,7 +60,7 @@ def test_a_bad_member_is_named(old: str, new: str, named: str) -> None:
 
 
 def test_the_documented_file_is_one_that_is_read() -> None:
-    text = (Path(__file__).resolve().parents[3] / "docs/spec/configuration.md").read_text()
+    text = (Path(__file__).resolve().parents[3] / "docs/reference/configuration.md").read_text()
     example = text.partition("## admission.toml")[2].partition("```toml\n")[2].partition("```")[0]
     assert "[worker]" in example
     digest = iter(["00" * 32, "00" * 32, "11" * 32])

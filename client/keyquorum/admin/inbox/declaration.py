@@ -1,4 +1,4 @@
-"""Reads ``cluster.yaml``, in which operators describe the cluster that they want (docs/spec/configuration.md)."""
+"""Reads ``cluster.yaml``, in which operators describe the cluster that they want (docs/reference/configuration.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Reads the section ``[workload]`` of a profile (docs/spec/configuration.md)."""
+"""Reads the section ``[workload]`` of a profile (docs/reference/configuration.md)."""
 
 from __future__ import annotations
 
