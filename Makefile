@@ -43,7 +43,14 @@ mutants: $(STAMP)
 	$(BIN)/python -m tests.mutants $(MUTANTS)
 
 bench: $(STAMP)
+	scripts/interop_programs.sh vault age
 	$(BIN)/python -m benchmarks
+
+# The headline figures, in five minutes.
+.PHONY: bench-quick
+bench-quick: $(STAMP)
+	scripts/interop_programs.sh vault age
+	$(BIN)/python -m benchmarks peers
 
 # Coverage-guided, each parser for FUZZ_SECONDS; FUZZ_TARGETS picks some. Findings and corpus: build/fuzz.
 FUZZ_SECONDS ?= 30

@@ -37,9 +37,11 @@ from benchmarks import (
     small_secrets,
     tunnel,
 )
+from benchmarks.peers import table as peers
 from benchmarks.scale import audit, changes, gate, growth, ledger, status
 
 PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
+    "peers": peers.measure,
     "release": release.measure,
     "key": client.measure_keys,
     "tunnel": tunnel.measure,
