@@ -1,4 +1,4 @@
-"""Reads gateway.toml: the keys that a gateway serves, and who may use them (docs/spec/gateway.md)."""
+"""Reads gateway.toml: the keys that a gateway serves, and who may use them (docs/reference/gateway.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The KMS v2 plugin, with which a Kubernetes API server encrypts what it stores in etcd (docs/spec/gateway.md).
+"""The KMS v2 plugin, with which a Kubernetes API server encrypts what it stores in etcd (docs/reference/gateway.md).
 
 The protocol has no authentication. So only the gateway's own user, and root, can open the socket.
 """

@@ -1,4 +1,4 @@
-"""Vault's transit API: who may call which route, and the answers (docs/spec/gateway.md)."""
+"""Vault's transit API: who may call which route, and the answers (docs/reference/gateway.md)."""
 
 from __future__ import annotations
 

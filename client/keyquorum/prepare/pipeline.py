@@ -1,5 +1,5 @@
 """Reads a pipeline: a TOML file that says what happens to each column, or which aggregates to compute
-(docs/spec/pipeline.md).
+(docs/reference/pipeline.md).
 
 A pipeline writes rows or aggregates, never both. It must declare every column of the input, even those that it drops,
 so that no column is released by mistake. Unknown members and wrong values are refused, with their place in the file. A

@@ -1,4 +1,4 @@
-"""Reads the hardware identities in an evidence document, without verifying it (docs/spec/audit.md).
+"""Reads the hardware identities in an evidence document, without verifying it (docs/reference/audit.md).
 
 It reads the same fields as an appraisal, with the same parsers. So if any custodian accepted the document, these are
 the identities by which it found the machine.

@@ -1,6 +1,6 @@
 # For clusters with cert-manager. It creates a CA for the webhook and the server's certificate, and renews them.
 # 60-webhooks.yaml tells cert-manager to write the CA into the webhook configurations.
-# Without cert-manager, do not apply this file. See "A certificate of your own" in docs/spec/admission.md.
+# Without cert-manager, do not apply this file. See "A certificate of your own" in docs/reference/admission.md.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:

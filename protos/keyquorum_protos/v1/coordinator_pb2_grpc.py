@@ -95,7 +95,7 @@ class ClusterServicer:
         raise NotImplementedError('Method not implemented!')
 
     def GetEvidence(self, request, context):
-        """The evidence that a release in the ledger names by its digest (docs/spec/audit.md). Caller roles: owner, operator.
+        """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -42,7 +42,7 @@ class ClusterStub:
     CheckClassification: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.CheckClassificationRequest, _coordinator_pb2.CheckClassificationResponse]
     """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Caller role: owner."""
     GetEvidence: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetEvidenceRequest, _coordinator_pb2.GetEvidenceResponse]
-    """The evidence that a release in the ledger names by its digest (docs/spec/audit.md). Caller roles: owner, operator."""
+    """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator."""
 
 @_typing.type_check_only
 class ClusterAsyncStub(ClusterStub):
@@ -58,7 +58,7 @@ class ClusterAsyncStub(ClusterStub):
     CheckClassification: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.CheckClassificationRequest, _coordinator_pb2.CheckClassificationResponse]  # type: ignore[assignment]
     """Fails with POLICY, and the valid choices, if no quorum of custodians knows the classification. Caller role: owner."""
     GetEvidence: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetEvidenceRequest, _coordinator_pb2.GetEvidenceResponse]  # type: ignore[assignment]
-    """The evidence that a release in the ledger names by its digest (docs/spec/audit.md). Caller roles: owner, operator."""
+    """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator."""
 
 class ClusterServicer(metaclass=_abc_1.ABCMeta):
     """Information about the cluster."""
@@ -101,7 +101,7 @@ class ClusterServicer(metaclass=_abc_1.ABCMeta):
         request: _coordinator_pb2.GetEvidenceRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.GetEvidenceResponse, _abc.Awaitable[_coordinator_pb2.GetEvidenceResponse]]:
-        """The evidence that a release in the ledger names by its digest (docs/spec/audit.md). Caller roles: owner, operator."""
+        """The evidence that a release in the ledger names by its digest (docs/reference/audit.md). Caller roles: owner, operator."""
 
 def add_ClusterServicer_to_server(servicer: ClusterServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

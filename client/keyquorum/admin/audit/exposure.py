@@ -1,4 +1,4 @@
-"""Lists the jobs, services and data sets that were released to one machine (docs/spec/audit.md).
+"""Lists the jobs, services and data sets that were released to one machine (docs/reference/audit.md).
 
 Custodians release only what the verified ledger shows, and each release there names its evidence by a digest. The
 coordinator supplies the evidence, and the digest proves it. A release is left out only if its evidence is from other

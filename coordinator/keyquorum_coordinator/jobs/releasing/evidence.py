@@ -1,4 +1,4 @@
-"""Keeps the evidence of every release, so that an auditor can tell to which machine it went (docs/spec/audit.md).
+"""Keeps the evidence of every release, so that an auditor can tell to which machine it went (docs/reference/audit.md).
 
 A worker sends the same keys and certificates at each renewal. So a document's long values are stored apart, each once.
 Each function is one transaction.

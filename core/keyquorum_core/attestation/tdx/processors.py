@@ -1,4 +1,4 @@
-"""The generations of processors that evidence can prove (docs/spec/controls.md).
+"""The generations of processors that evidence can prove (docs/reference/controls.md).
 
 A generation always comes from a certificate that the vendor signed, never from the report. An attacker who extracts a
 chip's key can sign any report, but cannot get a certificate that gives this key another generation.

@@ -1,6 +1,6 @@
 """The controls matrix: a table of the legal and contractual requirements for each classification.
 
-``controls.yaml`` (docs/spec/controls.md) says where a classification's jobs may run, with which providers, on what
+``controls.yaml`` (docs/reference/controls.md) says where a classification's jobs may run, with which providers, on what
 evidence, under how strong a quorum and for how long. A control that is missing is not checked, and the printed table
 says ``any``. :mod:`~keyquorum_core.offline.policy.controls_cedar` compiles the matrix to policies.
 :mod:`~keyquorum_core.offline.policy.controls_table` prints it for the people who are responsible for it.

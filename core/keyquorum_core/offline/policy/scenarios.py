@@ -1,4 +1,4 @@
-"""Tests policies with a table of scenarios: requests and their expected decisions (docs/spec/controls.md).
+"""Tests policies with a table of scenarios: requests and their expected decisions (docs/reference/controls.md).
 
 For example::
 
