@@ -182,7 +182,8 @@ def connect(
     gets the newest roster.
 
     ``passphrase`` opens the key files. It is a text, or a function that gets the path of a key file and returns its
-    passphrase, or ``None`` to use the environment variable ``KEYQUORUM_PASSPHRASE``.
+    passphrase, or ``None`` to use the environment variable ``KEYQUORUM_PASSPHRASE``. Without either,
+    the client uses what ``keyquorum unlock`` has unlocked.
 
     ``confirm_grace``: when there are enough answers to use a new key but not to confirm it, the client waits this many
     seconds for more answers.

@@ -5,6 +5,7 @@ import tempfile
 from functools import cache
 from pathlib import Path
 
+from keyquorum.cluster.files.keeper import wire
 from keyquorum.data.age import bech32
 from keyquorum.data.age.plugin import Conversation, identity_of, unwrap
 from keyquorum.data.age.recipient import FILE_TYPE, RecipientFile
@@ -45,6 +46,7 @@ def _stock(data):
 
 
 SMALL_SECRETS = (
+    Target("keeper-message", wire.decode, lambda: [wire.encode(b"open", b"suite", b"", b"info")]),
     Target("small-ciphertext", Header.parse, lambda: [bytes.fromhex(each["ciphertext"]) for each in ciphertexts()]),
     Target("slot-request", lambda data: KeyRequest.parse(data).slot_ids(), lambda: [REQUEST.payload()]),
     Target("slot-share", lambda data: decode_columns(data, (0, 2), 2), lambda: [bytes(128)]),

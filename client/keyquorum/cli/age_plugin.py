@@ -17,6 +17,7 @@ __all__ = ["main"]
 
 def _open(age: Conversation, profile: str, stanza: Stanza) -> bytes | None:
     from keyquorum.cli.ui import output
+    from keyquorum.cluster.files.keyfiles import Prompt
     from keyquorum.sync import connect
 
     output.take_process()
@@ -25,7 +26,7 @@ def _open(age: Conversation, profile: str, stanza: Stanza) -> bytes | None:
     def passphrase(key_file: Path) -> str:
         return os.environ.get(output.PASSPHRASE) or age.secret(f"Passphrase for {key_file.name}:")
 
-    with connect(profile or None, passphrase=passphrase) as client:
+    with connect(profile or None, passphrase=Prompt(passphrase)) as client:
         return client.age_file_key(stanza.arguments, stanza.body)
 
 

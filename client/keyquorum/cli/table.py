@@ -333,6 +333,10 @@ PROGRAM = Program(
                 "team": _TEAM,
                 "approval": _APPROVAL,
                 "gateway": _GATEWAY,
+                "unlock": Command(
+                    "keyquorum.cli.owners.identity:unlock", "Give your passphrase once, for a limited time."
+                ),
+                "lock": Command("keyquorum.cli.owners.identity:lock", "Lock what `keyquorum unlock` has unlocked."),
             },
             folded=True,
         ),

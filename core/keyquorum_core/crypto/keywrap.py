@@ -36,6 +36,7 @@ __all__ = [
     "MAX_OPSLIMIT",
     "MIN_MEMLIMIT",
     "LoadedKeys",
+    "keys_from",
     "load_keys",
     "save_keys",
     "unwrap",
@@ -229,7 +230,12 @@ def save_keys(
 
 def load_keys(blob: bytes, passphrase: str, *, kems: OuterKEMs = liboqs_kem) -> LoadedKeys:
     """Read a key file. Raises the errors of :func:`unwrap` and of :meth:`RecipientKey.from_seed_bytes`."""
-    fields = Fields(loads(unwrap(blob, passphrase, KEYS_PURPOSE), "key file", max_depth=1), "key file")
+    return keys_from(unwrap(blob, passphrase, KEYS_PURPOSE), kems=kems)
+
+
+def keys_from(secret: bytes, *, kems: OuterKEMs = liboqs_kem) -> LoadedKeys:
+    """Read the decrypted content of a key file. Raises the errors of :meth:`RecipientKey.from_seed_bytes`."""
+    fields = Fields(loads(secret, "key file", max_depth=1), "key file")
     keys = LoadedKeys(
         name=fields.text("name"),
         role=fields.text("role"),

@@ -10,6 +10,7 @@ formats: docs/spec/signatures.md.
 from __future__ import annotations
 
 import base64
+import hmac
 import json
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
@@ -21,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey, M
 
 from keyquorum_core.encoding.members import Kind
 from keyquorum_core.encoding.strict_json import Fields, loads
-from keyquorum_core.encoding.transcript import H
+from keyquorum_core.encoding.transcript import H, transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 __all__ = [
@@ -200,6 +201,14 @@ class Identity:
     def sign_pair(self, message: bytes) -> tuple[bytes, bytes]:
         """Ed25519 (64 bytes) and ML-DSA-65 (3309 bytes) signatures of ``message``."""
         return self._ed25519.sign(message), self._ml_dsa.sign(message, ML_DSA_CONTEXT)
+
+    def job_name_key(self, job_id: bytes) -> bytes:
+        """The key that encrypts the name of one job. SECRET."""
+        return H("keyquorum/v1/job-name", *self.seeds(), job_id)
+
+    def resume_key(self, state: bytes) -> bytes:
+        """The key of one data set's body, by the state that lets its sealing continue. SECRET."""
+        return hmac.digest(b"".join(self.seeds()), transcript("keyquorum/v1/data-set-resume", state), "sha256")
 
     def __repr__(self) -> str:
         return f"Identity({self.public.fingerprint[:16]})"

@@ -14,7 +14,6 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 __all__ = ["MAX_NAME", "SEALED_SIZE", "check_name", "open_name", "seal_name"]
@@ -59,4 +58,4 @@ def open_name(sealed: bytes, identity: Identity, job_id: str) -> str:
 
 
 def _cipher(identity: Identity, job_id: str) -> AESGCM:
-    return AESGCM(H("keyquorum/v1/job-name", *identity.seeds(), job_id.encode(errors="replace")))
+    return AESGCM(identity.job_name_key(job_id.encode(errors="replace")))

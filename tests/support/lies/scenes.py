@@ -843,7 +843,8 @@ NO_SCENE = {
     ),
     "It works on local files.": (
         "age identity,"
-        " close, data show, job pack, job unpack, prepare budget, roster change, roster follow, roster show, seal"
+        " close, data show, job pack, job unpack, prepare budget, roster change, roster follow, roster show, seal,"
+        " unlock"
     ),
 }
 """The methods and commands without a scene, by reason."""

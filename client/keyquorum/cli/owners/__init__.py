@@ -14,7 +14,7 @@
 - ``service``: creates and revokes services
 - ``approval``: asks for the approval of releases, and gives it
 - ``prepare``: runs pipelines that prepare data
-- ``identity``: creates key files
+- ``identity``: creates key files; ``unlock`` and ``lock``
 - ``console``: serves the web console
 - ``gateway``: serves keys to programs for Vault and Kubernetes
 - ``worker``: shows the cluster's workers

@@ -1,15 +1,19 @@
-"""``keyquorum identity``: creates key files for owners and operators, and requests for TLS certificates."""
+"""``keyquorum identity``: creates key files and requests for TLS certificates. Also ``unlock`` and ``lock``."""
 
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from keyquorum.cli.ui import output
+from keyquorum.cli.ui.durations import duration
 
-__all__ = ["create", "request"]
+if TYPE_CHECKING:
+    from keyquorum.cluster.files.keeper.calls import Unlocked
+
+__all__ = ["create", "lock", "request", "unlock"]
 
 
 def create(
@@ -74,3 +78,77 @@ def request(
         f"keyquorum-coordinator issue-cert --dir DIR --role {role} --name {name} --request {name}.csr --out answer"
     )
     output.line(f"Save the answer next to {made['key']}, and name both files in your profile.")
+
+
+def unlock(
+    files: Annotated[
+        list[Path] | None,
+        typer.Argument(metavar="KEY_FILE...", help="Default: that of the profile's owner, or else of its operator."),
+    ] = None,
+    period: Annotated[str, typer.Option("--for", help="How long it stays unlocked: 1s to 24h.")] = "1h",
+    show: Annotated[bool, typer.Option("--list", help="Only list what is unlocked now.")] = False,
+    profile: output.ProfileOption = None,
+    passphrase_file: output.PassphraseFileOption = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Give your passphrase once, for a limited time.
+
+    Until then, your commands and programs on this machine need no passphrase. A process in the background signs and
+    opens for them, and for any other program of your user. It never gives out the keys. Only on Linux.
+    """
+    from keyquorum.cluster.files.keeper import calls
+    from keyquorum.cluster.files.keyfiles import passphrase_for
+    from keyquorum_runtime.disk.files import read_bytes
+
+    calls.require_linux()
+    if show:
+        if files:
+            raise typer.BadParameter("takes no KEY_FILE", param_hint="--list")
+        _show(calls.listed(), as_json)
+        return
+    if not 1 <= (seconds := duration(period)) <= calls.MAX_SECONDS:
+        raise typer.BadParameter("must be 1s to 24h", param_hint="--for")
+    contents = {path: read_bytes(path, "key file") for path in files or [_own_key_file(profile)]}
+    ask = output.passphrase_source(passphrase_file)
+    _show([calls.start(path, data, passphrase_for(path, ask), seconds) for path, data in contents.items()], as_json)
+
+
+def _own_key_file(profile: Path | None) -> Path:
+    from keyquorum.cluster.profile import load_profile
+
+    if profile is None:
+        raise typer.BadParameter("give a key file, or a profile", param_hint="KEY_FILE")
+    loaded = load_profile(profile, expired=True)
+    return loaded.principal("owner" if loaded.owner else "operator").stored_key()
+
+
+def _show(unlocked: list[Unlocked], as_json: bool) -> None:
+    if as_json:
+        output.emit({"unlocked": [each._asdict() for each in unlocked]})
+        return
+    for each in unlocked:
+        output.line(f"{each.role} {each.name} is unlocked until {output.when(each.until)}: {each.key_file}")
+    if not unlocked:
+        output.line("nothing is unlocked")
+
+
+def lock(
+    files: Annotated[list[Path] | None, typer.Argument(metavar="KEY_FILE...", help="Default: all of them.")] = None,
+    as_json: output.JsonOption = False,
+) -> None:
+    """Lock what `keyquorum unlock` has unlocked.
+
+    Programs that are still running can then no longer sign or open with these keys.
+    """
+    from keyquorum.cluster.files.keeper import calls
+    from keyquorum_runtime.disk.files import read_bytes
+
+    calls.require_linux()
+    locked = calls.lock([read_bytes(path, "key file") for path in files] if files else None)
+    if as_json:
+        output.emit({"locked": [{"name": each.name, "role": each.role, "key_file": each.key_file} for each in locked]})
+        return
+    for each in locked:
+        output.line(f"{each.role} {each.name} is locked: {each.key_file}")
+    if not locked:
+        output.line("nothing was unlocked")

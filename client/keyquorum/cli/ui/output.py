@@ -142,12 +142,14 @@ def _harden() -> None:
 
 def passphrase_source(file: Path | None) -> PassphraseSource:
     """Returns a function that finds a key file's passphrase: in the given file, in the environment, or by a prompt."""
+    from keyquorum.cluster.files.keyfiles import Prompt
+
     _harden()
 
     def ask(key_file: Path) -> str:
         return _given_passphrase(file) or _prompt(f"Passphrase for {key_file.name}: ")
 
-    return ask
+    return Prompt(ask) if file is None else ask
 
 
 def new_passphrase(file: Path | None, what: str) -> str:

@@ -7,5 +7,6 @@
 - ``documents``: reads documents that people write, in YAML or JSON
 - ``streams``: reads and writes a path or an open file
 - ``keyfiles``: key files of owners and operators
+- ``keeper``: holds an unlocked key file for a limited time
 - ``known_keys``: remembers the owner's confirmed keys and unconfirmed data files
 """

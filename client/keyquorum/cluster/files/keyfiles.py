@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import os
+import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 __all__ = [
     "PASSPHRASE_ENVIRONMENT",
     "PassphraseSource",
+    "Prompt",
     "PublicKeys",
     "create_keys",
     "passphrase_for",
@@ -41,7 +43,17 @@ ROLES = ("owner", "operator")
 
 PassphraseSource = str | Callable[[Path], str] | None
 """A passphrase, or a function that returns the passphrase for a key file's path, or ``None`` for the environment
-variable ``KEYQUORUM_PASSPHRASE``."""
+variable ``KEYQUORUM_PASSPHRASE``, and then for what ``keyquorum unlock`` has unlocked."""
+
+
+class Prompt:
+    """A source of passphrases that asks a person. It is not asked for a key file that is unlocked."""
+
+    def __init__(self, ask: Callable[[Path], str]) -> None:
+        self._ask = ask
+
+    def __call__(self, key_file: Path) -> str:
+        return self._ask(key_file)
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,13 +144,25 @@ def passphrase_for(path: Path, passphrase: PassphraseSource) -> str:
         raise RefusedError(
             Reason.PASSPHRASE,
             f"{path.name} needs its passphrase",
-            next_step=f"Set {PASSPHRASE_ENVIRONMENT}, or pass the passphrase.",
+            next_step=f"Set {PASSPHRASE_ENVIRONMENT}, pass the passphrase, or run `keyquorum unlock`.",
         )
     return secret
 
 
+def _kept(blob: bytes, passphrase: PassphraseSource) -> LoadedKeys | None:
+    # A passphrase that is given comes first, so that a server does not stop when someone's keeper ends.
+    is_given = not (passphrase is None or isinstance(passphrase, Prompt)) or os.environ.get(PASSPHRASE_ENVIRONMENT)
+    if is_given or sys.platform != "linux":
+        return None
+    from keyquorum.cluster.files.keeper.calls import kept
+
+    return kept(blob)
+
+
 def unlock(path: Path, role: str, name: str | None, passphrase: PassphraseSource) -> LoadedKeys:
     """Open a private key file. This takes about a second, because of Argon2id.
+
+    If no passphrase is given and `keyquorum unlock` has unlocked the file, its keeper signs and opens instead.
 
     Raises :class:`RefusedError` (``PASSPHRASE``) for a wrong or missing passphrase, :class:`UnavailableError`
     (``NOT_FOUND``) for a missing file, and :class:`RefusedError` (``ROLE``) if the keys have another role or name.
@@ -154,7 +178,7 @@ def unlock(path: Path, role: str, name: str | None, passphrase: PassphraseSource
                 "`keyquorum identity create` makes new keys for new jobs."
             )
         raise
-    keys = load_keys(blob, passphrase_for(path, passphrase))
+    keys = _kept(blob, passphrase) or load_keys(blob, passphrase_for(path, passphrase))
     if keys.role != role or (name is not None and keys.name != name):
         raise RefusedError(
             Reason.ROLE,

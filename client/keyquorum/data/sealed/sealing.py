@@ -9,7 +9,6 @@ salt is deleted at the end; from then on, only a quorum gives the key.
 from __future__ import annotations
 
 import hashlib
-import hmac
 import logging
 import os
 import secrets
@@ -35,7 +34,6 @@ from keyquorum_core.datasets.header import DataSetHeader, Description, make_head
 from keyquorum_core.datasets.sealing_key import MAX_KEY_FILE, SealingKey
 from keyquorum_core.encoding.names import read_aloud
 from keyquorum_core.encoding.streams import Sink, Source, write_all
-from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES, plaintext_size
 from keyquorum_runtime.disk.atomic import publish, replace_file
@@ -185,8 +183,7 @@ class Sealer:
                     os.fsync(file.fileno())
                     replace_file(state, saved[:64] + b"".join(blocks), mode=0o600)
 
-                secret = b"".join(self._owner.seeds())
-                key = hmac.digest(secret, transcript("keyquorum/v1/data-set-resume", saved[:64]), "sha256")
+                key = self._owner.resume_key(saved[:64])
                 header = self._write(key, plain, file, blocks, save)
                 os.fsync(file.fileno())
             if os.path.lexists(target):
