@@ -5,11 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tempfile
 import time
 
 import pytest
 
 import keyquorum
+from keyquorum.cli import run
 
 FORKING = """
 import multiprocessing, keyquorum
@@ -77,3 +79,26 @@ async def test_errors_name_the_valid_keys_and_the_clock_that_differs(running, jo
             await client.submit(job, key=running.key, regions=running.region)
     assert "the owner's clock is 1 h" in refused.value.next_step
     assert " ahead of the coordinator's" in refused.value.next_step
+
+
+def test_commands_and_the_library_work_with_an_unlocked_identity(running, job, tmp_path, monkeypatch):
+    def command(line):
+        return run([*line.split(), "--profile", str(running.layout.profile)])
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("KEYQUORUM_PASSPHRASE", raising=False)
+    with tempfile.TemporaryDirectory(dir="/tmp") as sockets:  # their paths must be short
+        monkeypatch.setenv("XDG_RUNTIME_DIR", sockets)
+        assert command(f"unlock --for 10m --passphrase-file {running.layout.owner_passphrase}") == 0
+        assert command(f"key export {running.key} --out key.kqpub") == 0
+        assert command("seal job/input.json --to key.kqpub --out sealed --name a --classification research") == 0
+        assert command("data decrypt sealed back") == 0
+        assert (tmp_path / "back").read_bytes() == (job / "input.json").read_bytes()
+        with keyquorum.connect(running.layout.profile) as client:
+            submitted = client.submit(job, key=running.key, regions=running.region, name="while unlocked")
+            with client.result(submitted, timeout="90s") as result:
+                assert "result.json" in result.files
+            assert client.job(submitted).name == "while unlocked"
+            assert run(["lock"]) == 0
+            with pytest.raises(keyquorum.RefusedError, match="locked again"):
+                client.decrypt("sealed", "again")

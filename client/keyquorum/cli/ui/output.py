@@ -183,6 +183,7 @@ def _prompt(text: str) -> str:
             "a passphrase is needed",
             expected=f"{PASSPHRASE}, --passphrase-file, or a terminal for the prompt",
             actual="none of them",
+            next_step="On Linux, `keyquorum unlock` in a terminal lets commands run without one for a time.",
         )
     return typed
 
