@@ -38,7 +38,7 @@ from benchmarks import (
     tunnel,
 )
 from benchmarks.peers import table as peers
-from benchmarks.scale import audit, changes, gate, growth, ledger, status
+from benchmarks.scale import audit, capacity, changes, gate, growth, ledger, status
 
 PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "peers": peers.measure,
@@ -63,6 +63,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "policy": policy.measure,
     "prepare": prepare.measure,
     "ceremonies": ceremonies.measure,
+    "capacity": capacity.measure,
     "growth": growth.measure,
     "first-status": growth.measure_first_status,
     "status": status.measure,

@@ -482,19 +482,22 @@ class JobRequests:
 
     async def report(
         self, peer: Peer, job_id: str, state: str, detail: str, *, draining: bool, keeps_output: bool
-    ) -> StoredJob | None:
-        """Store a worker's report. Returns the job, or None if the worker must give it up."""
+    ) -> tuple[bool, bool]:
+        """Store a worker's report. Returns whether the worker still has the job, and whether it is being cancelled."""
         workers = self.dispatcher.workers
         if state == "returned":
             await self.dispatcher.stopped(peer.name, job_id, detail)
-            return None
-        job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output)
-        if job is None:
+            return False, False
+        held, cancelling = True, False
+        if not await self.jobs.repeats(job_id, peer.name, state, detail, keeps_output):
+            job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output)
+            held, cancelling = job is not None, job is not None and job.cancelling
+        if not held:
             workers.end(peer.name, job_id)
         else:
             workers.hear(peer.name).jobs.setdefault(job_id, {})
         workers.hear(peer.name).draining |= draining
-        return job
+        return held, cancelling
 
     # -- waiting ------------------------------------------------------------------------------------------------------
 

@@ -383,7 +383,7 @@ class WorkersService(rpc.WorkersServicer):
                 yield event
 
     async def Report(self, request: pb.ReportRequest, context: Context) -> pb.ReportResponse:
-        job = await self._job_requests.report(
+        proceed, cancelled = await self._job_requests.report(
             peer_of(context),
             request.job_id,
             request.state,
@@ -391,7 +391,7 @@ class WorkersService(rpc.WorkersServicer):
             draining=request.draining,
             keeps_output=request.keeps_output,
         )
-        return pb.ReportResponse(proceed=job is not None, cancelled=job is not None and job.cancelling)
+        return pb.ReportResponse(proceed=proceed, cancelled=cancelled)
 
     async def AppendLog(self, request: pb.AppendLogRequest, context: Context) -> pb.AppendLogResponse:
         piece = LogPiece(request.piece.signer, request.piece.offset, request.piece.content)

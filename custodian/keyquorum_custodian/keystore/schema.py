@@ -463,7 +463,12 @@ CREATE TABLE kept_changes (
 ) STRICT, WITHOUT ROWID;
 """
 
-_MIGRATIONS = (_V1, _V2, _V3, _V4, _V5, _V6, _V7, _V8, _V9, _V10, _V11, _V12)
+_V13 = """
+-- 0 for the renewal of a lease that was due. It does not count for the owner's quota.
+ALTER TABLE releases ADD COLUMN counted INTEGER NOT NULL DEFAULT 1;
+"""
+
+_MIGRATIONS = (_V1, _V2, _V3, _V4, _V5, _V6, _V7, _V8, _V9, _V10, _V11, _V12, _V13)
 VERSION = len(_MIGRATIONS)
 
 

@@ -282,13 +282,13 @@ class Keystore(SeedRecords):
 
     # -- releases and appraisals -----------------------------------------------------------------------------------
 
-    def record_release(self, record: ReleaseRecord) -> bool:
+    def record_release(self, record: ReleaseRecord, *, counted: bool = True) -> bool:
         """Store a release before it is answered. Returns False if this leaf was already answered."""
         with storage(self.path):
             self._synchronise("NORMAL")
             cursor = self._db.execute(
                 "INSERT OR IGNORE INTO releases (leaf_hash, leaf, owner, released_at, window, development,"
-                " policy_sha256, policy_version, decision_sha256) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                " policy_sha256, policy_version, decision_sha256, counted) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
                 (
                     record.leaf_hash,
                     record.leaf,
@@ -299,6 +299,7 @@ class Keystore(SeedRecords):
                     record.policy_sha256,
                     record.policy_version,
                     record.decision_sha256,
+                    counted,
                 ),
             )
             return cursor.rowcount == 1
@@ -317,14 +318,15 @@ class Keystore(SeedRecords):
         return bool(rows) and number(rows[0][0]) <= by
 
     def releases_since(self, since: int) -> list[tuple[str, int, int]]:
-        """``(owner, unix time, number of keys)`` of the releases at or after ``since``, oldest first."""
+        """``(owner, unix time, number of keys)`` of the counted releases at or after ``since``, oldest first."""
         out: list[tuple[str, int, int]] = []
-        query = "SELECT owner, released_at, leaf FROM releases ORDER BY number DESC"
+        query = "SELECT owner, released_at, leaf, counted FROM releases ORDER BY number DESC"
         with storage(self.path):
-            for owner, time, leaf in self._db.execute(query):
+            for owner, time, leaf, counted in self._db.execute(query):
                 if time < since:
                     break
-                out.append((str(owner), number(time), Leaf.parse(leaf).slots if b'"slots":' in leaf else 1))
+                if counted:
+                    out.append((str(owner), number(time), Leaf.parse(leaf).slots if b'"slots":' in leaf else 1))
         return out[::-1]
 
     def save_appraisals(

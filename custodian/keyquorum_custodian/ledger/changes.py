@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from functools import cached_property, partial
 from typing import Final
 
+from keyquorum_core.cache import Cache
 from keyquorum_core.changes.rules import NO_HISTORY, judge, next_history
 from keyquorum_core.changes.state import Effect, InForce
 from keyquorum_core.changes.statement import TopicState
@@ -69,6 +70,8 @@ class Changes:
         self.restricted: Callable[[str, InForce | None], InForce | None] | None = None
         """Given a topic's tag and its newest change, returns what this custodian keeps from a lost log instead."""
         self._watch: set[str] | None = None
+        self._unused: Cache[str, None] = Cache(4096)
+        """Tags of topics without any change. Each release asks whether its owner was transferred, and few are."""
         self.load()
 
     @property
@@ -96,8 +99,12 @@ class Changes:
         """The change that was in force in the first ``size`` leaves."""
         if self._watch is not None:
             self._watch.add(tag)
+        if tag in self._unused:
+            return None
         for digest, means, index, sha256 in self._keystore.select(_TOPIC, self._log, tag, size):
             return InForce(str(digest), str(means), number(index), partial(self.content, str(sha256)))
+        if size == MAX_INTEGER:
+            self._unused[tag] = None
         return None
 
     @contextmanager
@@ -212,6 +219,7 @@ class Changes:
         if effect is None:
             return
         for topic, means in {**effect.marks, effect.topic: effect.means}.items():
+            self._unused.pop(topic.tag, None)
             self._keystore.change("INSERT INTO change_topics VALUES (?, ?, ?, ?)", self._log, topic.tag, index, means)
         if effect.topic == ROSTER:
             self.roster = peek_roster(content)

@@ -123,6 +123,7 @@ class _Case:
 
     __slots__ = (
         "appraisal",
+        "counted",
         "data",
         "decision",
         "delegation",
@@ -143,6 +144,7 @@ class _Case:
         self.request = request
         self.now = now
         self.development = False
+        self.counted = True
         self.falsify: Falsify | None = None
         self.verified: _Verified
         self.leaf: Leaf
@@ -583,7 +585,13 @@ class Gate:
                 worker.require_image(grant.images, f"grant {grant.id}")
 
     def _check_quota(self, case: _Case) -> None:
-        """The owner has not reached the hourly limit. A leaf that was already answered is not counted again."""
+        """The owner has not reached the hourly limit. A leaf that was already answered is not counted again. Nor is
+        a renewal that is due: its worker already has the key."""
+        if case.appraisal is not None:
+            lease = case.verified.job_id, case.leaf.recipient_sha256
+            case.counted = not self._leases.is_due(*lease, case.appraisal, case.epoch.policy, case.now)
+        if not case.counted:
+            return
         try:
             # A thief of an owner's key could fetch the keys of all its jobs at once.
             self._quota.check(case.verified.manifest.owner, case.now, case.leaf.slots or 1)
@@ -637,8 +645,8 @@ class Gate:
         return encode_share(contributions, terms) + self._data_sets.open(case.data, computed)
 
     def _record(self, case: _Case, answer: Answer) -> tuple[Group, bool]:
-        """Add the release, and a worker's lease, to the keystore's next commit. The second value is False if this leaf
-        was answered before."""
+        """Add the release, and a worker's lease, to the keystore's next commit. The second value is whether it counts
+        for the quota."""
         record = ReleaseRecord(
             leaf_hash=case.leaf_hash,
             leaf=case.request.leaf,
@@ -651,7 +659,7 @@ class Gate:
             decision_sha256=case.decision.digest.hex(),
         )
         with self._keystore.joined() as group:
-            new = self._keystore.record_release(record)
+            new = self._keystore.record_release(record, counted=case.counted)
             if new and case.appraisal is not None:
                 leaf, policy = case.leaf, case.epoch.policy
                 start = case.now
@@ -670,7 +678,7 @@ class Gate:
                     revoked="",
                 )
                 self._leases.grant(lease, case.appraisal)
-        return group, new
+        return group, new and case.counted
 
 
 def _is_service(signed: Manifest | KeyRequest) -> bool:

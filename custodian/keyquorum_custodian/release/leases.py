@@ -172,6 +172,15 @@ class Leases:
         revocations.require_worker(appraisal, recipient_sha256)
         return appraisal
 
+    def is_due(self, job_id: str, recipient_sha256: str, appraisal: Appraisal, policy: KeyPolicy, now: int) -> bool:
+        """Whether this renews a lease in force, with new evidence, at a time when the key's policy asks for that."""
+        held = self._held(job_id, recipient_sha256)
+        if held is None or now >= held[0].until or appraisal.attested_at <= held[1].attested_at:
+            return False
+        # Workers renew after three quarters of this interval, or later.
+        interval = min(policy.reattest_seconds, policy.lease_seconds * 2 / 3)
+        return now - (held[0].until - policy.lease_seconds) >= interval / 2
+
     def grant(self, lease: Lease, appraisal: Appraisal) -> None:
         """Start or renew a lease with this appraisal. Call this inside a keystore group."""
         key = (lease.job_id, lease.recipient_sha256)

@@ -10,7 +10,10 @@ from pathlib import Path
 
 import grpc.aio
 import pytest
+from sqlalchemy import select, update
 
+from keyquorum_coordinator.jobs.stored import heartbeats
+from keyquorum_coordinator.storage.database import JobRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -192,3 +195,34 @@ async def test_a_worker_gets_a_newer_roster_before_its_job(
     for known in (0, 2):  # release 0.1 does not say which it has
         answer = await worker.workers.Claim(pb.ClaimRequest(roster_version=known))
         assert (answer.roster, answer.job.job_id) == (b"", job)
+
+
+async def test_repeated_reports_share_a_transaction_and_still_bring_every_change(
+    running: Running, owner: Owner, alice: Caller, worker: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    jobs, store = [await run_job(owner, alice) for _ in range(4)], running.server.jobs
+    for job in jobs:
+        await claim(worker, job)
+        assert not await store.repeats(job, "w1", "attesting", "", True)
+        assert await store.report(job, "w1", "attesting", "", True)
+        assert await store.report(job, "w1", "running", "", True)
+    batches, write = [], heartbeats._store
+    monkeypatch.setattr(heartbeats, "_store", lambda beats, *more: batches.append(len(beats)) or write(beats, *more))
+    await store.database.write(
+        lambda session: session.execute(update(JobRow).values(heartbeat_at=int(time.time()) - 5))
+    )
+    before = int(time.time())
+    assert all(await asyncio.gather(*(store.repeats(job, "w1", "running", "", True) for job in jobs)))
+    assert batches == [4]
+    stored = await store.database.read(lambda session: session.scalars(select(JobRow.heartbeat_at)).all())
+    assert min(stored) >= before, "other coordinators see the sign of life"
+    assert not await store.repeats(jobs[0], "w2", "running", "", True)
+    assert not await store.repeats(jobs[0], "w1", "running", "step 2", True)
+
+    await store.cancel(jobs[1], "enough")
+    await store.give_back(jobs[2], "w1", "taken away")
+    answers = [
+        await worker.workers.Report(pb.ReportRequest(job_id=job, state="running", keeps_output=True))
+        for job in jobs[:3]
+    ]
+    assert [(each.proceed, each.cancelled) for each in answers] == [(True, False), (True, True), (False, False)]

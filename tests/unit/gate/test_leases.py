@@ -360,3 +360,32 @@ def test_a_custodian_says_what_its_gate_would_say_after_its_documents_end(holder
     with pytest.raises(KeyquorumError) as caught:
         node.gate.release(holder.request())
     assert caught.value.message in outlook.obstacle(node)
+
+
+def test_only_a_renewal_that_is_due_is_free_of_the_quota(tmp_path: Path, clock: Clock) -> None:
+    committee = build_committee(tmp_path, clock=clock, inventory=MACHINES, quota=2)
+    committee.open_all()
+    committee.generate(policy=KeyPolicy(lease_seconds=LEASE, reattest_seconds=REATTEST))
+    first, second = Holder(committee), Holder(committee)
+
+    def outcome(request: ReleaseRequest) -> Reason | None:
+        (found,) = committee.nodes["ch-1"].gate.release_together([request])
+        return found.reason if isinstance(found, KeyquorumError) else None
+
+    for _ in range(4):
+        assert outcome(first.request()) is None
+        clock.now += REATTEST * 3 // 4
+    committee.nodes.pop("ch-1").close()
+    committee.open("ch-1")
+    assert outcome(second.request()) is None, "a restart does not count them either"
+    renewal = first.request()
+    assert outcome(renewal) is None, "the quota is used up, and running jobs go on"
+    assert outcome(Holder(committee).request()) is Reason.QUOTA, "a new job"
+    clock.now += REATTEST // 2 - 1
+    assert outcome(first.request()) is Reason.QUOTA, "too early"
+    clock.now += 1
+    assert outcome(committee.worker_request(renewal.evidence, first.envelope, first.identity)) is Reason.QUOTA
+    assert outcome(first.request()) is None
+    clock.now += LEASE
+    assert outcome(first.request()) is Reason.QUOTA, "the lease has ended"
+    committee.close()

@@ -33,6 +33,8 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["Dispatcher"]
 
 _MAX_REASONS = 5
+_MANY = 100
+_PAUSE_EACH = 30e-6  # seconds between two rounds, for each waiting worker
 _LOOK_SECONDS = 5.0  # another coordinator on the same database can't wake this one
 
 _log = logger()
@@ -110,6 +112,8 @@ class Dispatcher:
                     _log.error("dispatch.failed", reason=str(error.reason), message=error.message)
                 finally:
                     matched.set()
+                if len(self._waiting) > _MANY:  # otherwise each arrival would start a round that looks at all of them
+                    await asyncio.wait([stopping], timeout=len(self._waiting) * _PAUSE_EACH)
                 woken = asyncio.create_task(self._woken.wait())
                 await asyncio.wait([woken, stopping], timeout=_LOOK_SECONDS, return_when=asyncio.FIRST_COMPLETED)
                 woken.cancel()

@@ -5,6 +5,7 @@
 - ``states``: the states of a job, and the allowed moves
 - ``moves``: changes to a job's row inside a transaction
 - ``deadlines``: jobs whose time is up
+- ``heartbeats``: reports that say nothing new
 - ``uncommitted``: uncommitted jobs, and the limit of unfinished jobs
 - ``leaves``: the ledger's leaves about jobs
 - ``artifacts``: encrypted uploads and results

@@ -19,6 +19,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import moves, uncommitted
 from keyquorum_coordinator.jobs.stored.deadlines import Deadlines
+from keyquorum_coordinator.jobs.stored.heartbeats import Heartbeats
 from keyquorum_coordinator.jobs.stored.interim import drop_pieces
 from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, event_of, job_of
 from keyquorum_coordinator.jobs.stored.states import (
@@ -82,6 +83,7 @@ class JobStore:
         self.database = database
         self._clock = clock
         self._deadlines = Deadlines(database, clock, worker_timeout)
+        self._heartbeats = Heartbeats(database, clock)
         self._max_open = max_open_jobs_per_owner
         self._on_leaf = on_leaf
         # Weak references: an event disappears with its last waiter, also for a job that never changes again.
@@ -415,7 +417,14 @@ class JobStore:
         job, changed = await self.database.write(work)
         if changed:
             self.notify(job_id)
+        if job is not None:
+            self._heartbeats.stored(job, (state, detail, keeps_output))
         return job
+
+    async def repeats(self, job_id: str, worker: str, state: str, detail: str, keeps_output: bool = False) -> bool:
+        """The cheap way to store a report that says nothing new: see :meth:`Heartbeats.repeats`."""
+        self.touch(job_id, worker)  # also if the database does not answer
+        return await self._heartbeats.repeats(job_id, worker, (state, detail, keeps_output))
 
     async def finish(
         self,
