@@ -4,7 +4,8 @@ set -u
 cd "$(dirname "$0")/.."
 missing=()
 # Arguments are more pairs of PROGRAM:PACKAGE.
-for pair in "$@" bwrap:bubblewrap swtpm:swtpm swtpm_setup:swtpm-tools tpm2_quote:tpm2-tools softhsm2-util:softhsm2; do
+for pair in "$@" bwrap:bubblewrap swtpm:swtpm swtpm_setup:swtpm-tools tpm2_quote:tpm2-tools softhsm2-util:softhsm2 \
+    ip:iproute2 wireguard-go:wireguard-go mpirun.openmpi:openmpi-bin; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || missing+=("${pair##*:}")
 done
 command -v chromium >/dev/null 2>&1 || missing+=(chromium)

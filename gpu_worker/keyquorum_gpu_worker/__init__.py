@@ -17,6 +17,7 @@ results with a signed statement.
 - ``coordinator``: everything that the worker exchanges with the coordinator
 - ``plaintext``: decrypts a job's bundle, and encrypts its results
 - ``config``: reads worker.toml
+- ``network``: the private network of a job on several machines
 - ``evidence``: collects attestation evidence
 - ``jail``: confines a job, and holds its private folder
 - ``keys``: the worker's keys for one job

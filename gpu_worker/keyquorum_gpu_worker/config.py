@@ -27,7 +27,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from importlib import import_module
 from ipaddress import IPv4Network, IPv6Network, ip_network
 from pathlib import Path
@@ -41,6 +41,7 @@ from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, par
 from keyquorum_gpu_worker.evidence import Collection, EvidenceSource
 from keyquorum_gpu_worker.evidence.development import DevelopmentPlatform
 from keyquorum_gpu_worker.evidence.service_tokens import ServiceTokens
+from keyquorum_gpu_worker.network.settings import NetworkSettings
 from keyquorum_runtime.disk.files import parse_toml, read_bytes
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.tls.tls_files import TlsFiles
@@ -73,6 +74,8 @@ class WorkerConfig:
     """Where this machine is. The coordinator uses it to choose jobs; custodians use their own inventory."""
     egress_networks: tuple[IPv4Network | IPv6Network, ...] = ()
     """Private networks in which the destinations of jobs may be."""
+    nodes: NetworkSettings = field(default_factory=NetworkSettings)
+    """How the ranks of a job on several machines reach this one."""
 
 
 def load_config(directory: Path) -> WorkerConfig:
@@ -107,6 +110,7 @@ def load_config(directory: Path) -> WorkerConfig:
         sources=tuple(_source(name, fields.object(name), base) for name in sections),
         region=fields.text("region", max_length=32) if "region" in fields else "",
         egress_networks=_networks(fields, "egress_networks"),
+        nodes=NetworkSettings.read(fields.object("nodes") if "nodes" in fields else None, fields.text("coordinator")),
     )
     fields.done()
     names.check(names.PRINCIPAL, config.name, "worker name")

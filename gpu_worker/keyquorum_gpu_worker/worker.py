@@ -18,7 +18,7 @@ from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.data_download import cache_of
 from keyquorum_gpu_worker.coordinator.key_release import too_slow
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
-from keyquorum_gpu_worker.environment.checks import Check, check_gpu, check_installers, check_jail
+from keyquorum_gpu_worker.environment.checks import Check, check_gpu, check_installers, check_jail, check_network
 from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.jail.scratch import choose_base, protection_of, sweep
@@ -44,6 +44,8 @@ def check_machine(config: WorkerConfig) -> tuple[dict[str, object], list[Check]]
     scratch = choose_base(config.scratch)
     layers, checks = check_jail(scratch)
     checks = check_installers(scratch, checks)
+    if (nodes := check_network(config.nodes, layers)).ok or config.nodes.wanted:
+        checks.append(nodes)
     checks += [check_gpu(scratch, gpu) for gpu in whole_machine().gpus]
     try:
         checks.append(_check_evidence(load_sources(config)))
@@ -78,7 +80,7 @@ class Worker:
         self._warnings = DailyWarnings(self._log.warning)
         self.share = whole_machine()
         self._machine = describe(self.share, config.region, self._sources.types, ALWAYS)
-        self._provider = Provider(self._scratch, str(config.tls_key), config.egress_networks)
+        self._provider = Provider(self._scratch, str(config.tls_key), config.egress_networks, network=config.nodes)
         self._link: Link | None = None
         self._job_id = ""
         self._draining = False
@@ -103,9 +105,9 @@ class Worker:
         evidence = _check_evidence(self._sources)
         self._provider.try_installers()
         layers = self._provider.layers
-        for check in (*self._provider.checks, *self._keep_working_gpus(), evidence):
+        for check in (*self._provider.checks, self._provider.nodes, *self._keep_working_gpus(), evidence):
             self._machine.provides[f"check {check.name}"] = str(check)
-            if not check.ok:
+            if not check.ok and (check.name != "nodes" or self._config.nodes.wanted):
                 self._log.warning("a check failed", check=check.name, cause=check.detail, next_step=check.setting)
         self._machine.features[:] = sorted(self._provider.features)
         self._provider.shelf.tend()

@@ -17,6 +17,7 @@ import tarfile
 import threading
 import zipfile
 from collections.abc import Iterable
+from contextlib import closing
 from dataclasses import dataclass
 from importlib.resources import files
 from pathlib import Path
@@ -30,8 +31,10 @@ from keyquorum_gpu_worker.jail.runner import CHECK_SECONDS, JobRun, probe, run_j
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user, interpreter_folders
 from keyquorum_gpu_worker.machine.gpus import Gpu
+from keyquorum_gpu_worker.network.private import Network
+from keyquorum_gpu_worker.network.settings import NetworkSettings
 
-__all__ = ["Check", "check_gpu", "check_installers", "check_jail"]
+__all__ = ["Check", "check_gpu", "check_installers", "check_jail", "check_network"]
 
 _NAMESPACES = (
     "Allow user namespaces: `worker.namespaces` in the chart, `namespaces` in admission.toml, RestrictNamespaces in "
@@ -118,6 +121,17 @@ def check_gpu(scratch: Path, gpu: Gpu) -> Check:
     with ScratchFolder(scratch, user) as folder:
         said = _causes(_run_probes(names, folder, user, _WITH_GPU, Setup(gpus={gpu.minor: gpu.name})), names)
     return _first_failure(f"gpu {gpu.minor}", [(said["gpu_start"], _SUPERVISOR), (said["gpu"], _DRIVER)], gpu.model)
+
+
+def check_network(settings: NetworkSettings, layers: dict[str, object]) -> Check:
+    """Make the private network of a job on several machines. No packet is sent."""
+    if not layers.get("namespaces") or not layers.get("sockets"):
+        return Check("nodes", False, "this worker may not create namespaces", _NAMESPACES)
+    try:
+        with closing(Network(settings, 0, 1)) as network:
+            return Check("nodes", True, f"{network.implementation} at {network.endpoint}")
+    except RefusedError as error:
+        return Check("nodes", False, str(error.actual), error.next_step or "")
 
 
 def check_installers(scratch: Path, checks: Iterable[Check]) -> list[Check]:

@@ -17,13 +17,14 @@ from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.attachments import IMAGE_CONFIG, MAX_DOCUMENT, SECRETS, SOFTWARE, ImageConfig, read_secrets
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.options import MANIFEST_FORMATS
-from keyquorum_gpu_worker.environment.checks import Check, check_installers, check_jail
+from keyquorum_gpu_worker.environment.checks import Check, check_installers, check_jail, check_network
 from keyquorum_gpu_worker.environment.driver import CDI_FOLDERS, PROGRAMS, Driver, find_driver
 from keyquorum_gpu_worker.environment.egress import Networks, Note, Relay
 from keyquorum_gpu_worker.environment.software import install
 from keyquorum_gpu_worker.environment.software_cache import Shelf
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, remove_tree
 from keyquorum_gpu_worker.jail.specification import PATH, Setup
+from keyquorum_gpu_worker.network.settings import NetworkSettings
 from keyquorum_gpu_worker.plaintext import FileWriter, room_for_files
 from keyquorum_runtime.disk.files import read_bytes
 
@@ -43,7 +44,15 @@ _GROWTH = 5  # how much larger than its bundle a job's software can be, while it
 class Provider:
     """The features that one worker offers to its jobs. The properties block when they are first read."""
 
-    def __init__(self, scratch: Path, worker: str, networks: Networks = (), cdi: Sequence[Path] = CDI_FOLDERS) -> None:
+    def __init__(
+        self,
+        scratch: Path,
+        worker: str,
+        networks: Networks = (),
+        cdi: Sequence[Path] = CDI_FOLDERS,
+        network: NetworkSettings | None = None,
+    ) -> None:
+        self.network = network or NetworkSettings()
         self.scratch = scratch
         self.networks = networks
         self.shelf = Shelf(scratch, worker)
@@ -57,7 +66,7 @@ class Provider:
         """Offer packages and images only if a sample of each is installed and runs. This blocks."""
         layers, checks = self._checked
         self._checked = layers, check_installers(self.scratch, checks)
-        vars(self).pop("features", None)
+        vars(self).pop("_on_one_machine", None)
 
     @property
     def layers(self) -> dict[str, object]:
@@ -69,18 +78,29 @@ class Provider:
         return self._checked[1]
 
     @cached_property
+    def nodes(self) -> Check:
+        """Whether this machine can be one of several of a job."""
+        return check_network(self.network, self.layers)
+
+    @cached_property
     def driver(self) -> Driver | None:
         return find_driver(self._cdi)
 
     @cached_property
-    def features(self) -> frozenset[str]:
-        """The words of ``Manifest.needs`` that this machine supports."""
+    def _on_one_machine(self) -> frozenset[str]:
         proved = {check.name for check in self.checks if check.ok} & _CHECKED
         return frozenset({*ALWAYS, *proved, *(["cdi"] if self.driver else [])})
 
+    @property
+    def features(self) -> frozenset[str]:
+        """The words of ``Manifest.needs`` that this machine supports."""
+        return self._on_one_machine | ({"nodes"} if self.nodes.ok else set())
+
     def require(self, manifest: Manifest) -> None:
         """Raise :class:`RefusedError` (``UNSUPPORTED``) unless the job can run here. This blocks."""
-        if manifest.needs - ALWAYS and (missing := manifest.needs - self.features):
+        if manifest.needs <= ALWAYS or manifest.needs <= self._on_one_machine:  # each check takes time
+            return
+        if missing := manifest.needs - self.features:
             raise RefusedError(
                 Reason.UNSUPPORTED,
                 f"this worker does not support {' and '.join(sorted(missing))}",

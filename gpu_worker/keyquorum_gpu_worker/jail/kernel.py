@@ -27,6 +27,7 @@ __all__ = [
     "connect",
     "die_with_parent",
     "drop_capabilities",
+    "enter_namespace",
     "has_capabilities",
     "landlock_abi",
     "landlock_allow",
@@ -150,6 +151,11 @@ def has_capabilities(*numbers: int) -> bool:
 
 def unshare(flags: int) -> None:
     _checked(_libc.unshare(ctypes.c_int(flags)), f"unshare({flags:#x})")
+
+
+def enter_namespace(descriptor: int, kind: int) -> None:
+    """``kind`` is one of the CLONE_NEW… flags."""
+    _checked(_libc.setns(ctypes.c_int(descriptor), ctypes.c_int(kind)), f"setns({kind:#x})")
 
 
 def _mount(source: str, target: str, kind: str, flags: int, data: str = "") -> None:

@@ -70,7 +70,7 @@ class JailSpec:
     gpu: bool
     devices: Sequence[str] = landlock.DEVICES
     texts: dict[str, str] = field(default_factory=dict)
-    """Files in /etc that replace the machine's."""
+    """Small files by their paths. Those in /etc replace the machine's."""
     mounts: dict[str, str] = field(default_factory=dict)
     """Read-only paths in the job, with their sources."""
     sources: dict[str, str] = field(default_factory=dict)
@@ -80,6 +80,8 @@ class JailSpec:
     """Addresses on the job's loopback. Their listening sockets are sent to the worker with the report."""
     served: str = ""
     """An empty place for the files that the supervisor serves to a job without namespaces."""
+    network: tuple[int | None, int, str] | None = None
+    """For a job on several machines: the descriptors of its user and network namespaces, and its host name."""
 
     def to_json(self) -> bytes:
         return json.dumps(asdict(self)).encode()
@@ -141,7 +143,7 @@ class _Launcher:
     def _enter_namespaces(self) -> None:
         spec = self._spec
         self._proc = os.open("/proc", os.O_PATH)  # stays writable; the job never gets it
-        made = namespaces.enter()
+        made = namespaces.enter_with_network(*spec.network) if spec.network else namespaces.enter()
         self._layers["namespaces"] = self._layers["own_root"] = made.entered
         self._layers["user_namespace"] = made.within_user_namespace
         self._layers["sockets"] = False
@@ -157,6 +159,8 @@ class _Launcher:
         sys.meta_path.clear()  # a later import would load a file of the image, with this process's privileges
         hidden = own_root.replace_root(view, hide_sockets=landlock.landlock_abi() < landlock.SOCKETS_ABI)
         self._layers["sockets"] = hidden and namespaces.start_loopback()
+        if spec.network and not self._layers["sockets"]:
+            raise OSError(errno.EPERM, "this worker cannot give a job a network of its own")
 
     def _serve_without_namespaces(self) -> None:
         spec = self._spec

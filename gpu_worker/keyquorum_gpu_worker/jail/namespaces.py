@@ -3,8 +3,9 @@
 Root can create the namespaces directly. Other users create them inside a user namespace. Many containers allow neither.
 The job is then confined only by seccomp and by Landlock or another user, and the caller decides whether that is enough.
 
-In its namespaces, the job has only a loopback interface of its own, and cannot see or signal other processes. If its
-first process ends, all of its processes end. :mod:`~keyquorum_gpu_worker.jail.own_root` arranges its files.
+In its namespaces, the job has only a loopback interface of its own, and on several machines the tunnel to its other
+ranks. It cannot see or signal other processes. If its first process ends, all of its processes end.
+:mod:`~keyquorum_gpu_worker.jail.own_root` arranges its files.
 """
 
 from __future__ import annotations
@@ -24,7 +25,17 @@ from pathlib import Path
 from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.own_root import PRIVATE
 
-__all__ = ["HOST_NAME", "Namespaces", "allowed", "closed_ancestors", "enter", "private_bytes_used", "start_loopback"]
+__all__ = [
+    "HOST_NAME",
+    "Namespaces",
+    "allowed",
+    "closed_ancestors",
+    "enter",
+    "enter_with_network",
+    "private_bytes_used",
+    "start_loopback",
+    "unshare",
+]
 
 HOST_NAME = "job"
 _SIOCSIFFLAGS, _SIOCSIFADDR, _IFF_UP = 0x8914, 0x8916, 1
@@ -51,7 +62,7 @@ def enter() -> Namespaces:
     child = os.fork()
     if child == 0:
         try:
-            if _enter(kernel.CLONE_NEWNS).entered:
+            if unshare(kernel.CLONE_NEWNS).entered:
                 kernel.make_mounts_private()
                 kernel.mount_tmpfs("/dev", mode=0o755, size=4096)
                 kernel.move_root("/dev")
@@ -60,13 +71,27 @@ def enter() -> Namespaces:
             os._exit(1)
     if os.waitpid(child, 0)[1] != 0:
         return Namespaces(False, False)
-    made = _enter(FLAGS)
+    made = unshare(FLAGS)
     if made.entered:
         socket.sethostname(HOST_NAME)
     return made
 
 
-def _enter(flags: int) -> Namespaces:
+def enter_with_network(user: int | None, network: int, host_name: str) -> Namespaces:
+    """Like :func:`enter`, but the network namespace exists already, and perhaps the user namespace that owns it. This
+    closes both descriptors. Raises :class:`OSError`."""
+    if user is not None:
+        kernel.enter_namespace(user, kernel.CLONE_NEWUSER)
+        os.close(user)
+    kernel.enter_namespace(network, kernel.CLONE_NEWNET)
+    os.close(network)
+    kernel.unshare(FLAGS & ~kernel.CLONE_NEWNET)
+    socket.sethostname(host_name)
+    return Namespaces(True, user is not None)
+
+
+def unshare(flags: int) -> Namespaces:
+    """Create these namespaces, inside a new user namespace if only that permits it."""
     uid, gid = os.geteuid(), os.getegid()
     within_user_namespace = False
     try:

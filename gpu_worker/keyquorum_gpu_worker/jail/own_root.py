@@ -43,7 +43,7 @@ class View:
     readable: Mapping[str, str]
     writable: Mapping[str, str]
     texts: Mapping[str, str]
-    """Small files with their contents."""
+    """Small files with their contents. Scripts are executable."""
     image: str
     """A folder that becomes the root, or empty."""
     private_bytes: int
@@ -96,8 +96,10 @@ def _mount_root(view: View, handles: Mapping[str, int], links: Mapping[str, str]
     for target in _outermost(handles):
         _make_place(_SKELETON + target, handles[target])
     for path, text in view.texts.items():
+        os.makedirs(os.path.dirname(_SKELETON + path), exist_ok=True)
         with open(_SKELETON + path, "wb") as file:
             file.write(text.encode())
+            os.fchmod(file.fileno(), 0o755 if text.startswith("#!") else 0o644)
     _make_links(_SKELETON, links)
     handle = _handle(_SKELETON) if image is None else image
     if image is None:

@@ -108,7 +108,7 @@ def run_job(
             stderr=subprocess.STDOUT,
             env={"PATH": PATH, "LANG": "C.UTF-8"},
             cwd="/",
-            pass_fds=(report_start.fileno(),),
+            pass_fds=(report_start.fileno(), *(setup.network.descriptors if setup.network else ())),
             start_new_session=True,
         )
         report_start.close()

@@ -33,6 +33,7 @@ __all__ = [
     "architecture",
     "install",
     "program",
+    "skip_ioctls",
     "supervised_number",
 ]
 
@@ -420,3 +421,17 @@ def install(
         return system_call("seccomp", number, _SET_MODE_FILTER, _NEW_LISTENER, ctypes.addressof(wrapped))
     prctl(_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, ctypes.addressof(wrapped))
     return -1
+
+
+def skip_ioctls(*requests: int) -> None:
+    """Install a filter under which these requests report success and do nothing. Raises :class:`OSError`."""
+    steps = [
+        _instruction(_LOAD, _NUMBER),
+        _instruction(_EQUAL, _IOCTL[_ARCHITECTURES[architecture()][1]], 1, 0),
+        _return(_ALLOW),
+        _instruction(_LOAD, _low(1)),
+        *(step for request in requests for step in (_instruction(_EQUAL, request, 0, 1), _return(_ERRNO))),
+        _return(_ALLOW),
+    ]
+    wrapped = _SockFprog(len(steps), b"".join(steps))
+    prctl(_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, ctypes.addressof(wrapped))

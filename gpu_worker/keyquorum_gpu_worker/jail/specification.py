@@ -20,7 +20,9 @@ from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
 from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, ScratchFolder
 
 __all__ = [
+    "NETWORK_PROGRAMS",
     "PATH",
+    "JobNetwork",
     "Setup",
     "choose_user",
     "device_groups",
@@ -31,12 +33,33 @@ __all__ = [
 ]
 
 PATH = "/usr/local/bin:/usr/bin:/bin"
+NETWORK_PROGRAMS = f"{OWN_FOLDERS}/network"
+_PACKAGES = f"{OWN_FOLDERS}/packages"
 _OPEN_FILES = 8192
 _THREADS_PER_PROCESS = 4
 _NO_MOUNTS = (*landlock.SYSTEM, "/dev", "/etc", "/sys", OWN_FOLDERS)
 _GPU = re.compile(r"nvidia[0-9]+")
 _NEEDED_FOR_ANOTHER_USER = (0, 1, 3, 5, 6, 7)  # chown, dac_override, fowner, kill, setgid, setuid
 _JOB_USERS = (61184, 65519)  # systemd's range for dynamic users
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class JobNetwork:
+    """The network of a job on several machines. The namespaces are descriptors, which stay the caller's."""
+
+    user_namespace: int | None
+    namespace: int
+    host_name: str
+    hosts: Mapping[str, str]
+    """The address of each rank's name."""
+    programs: Mapping[str, str]
+    """Scripts by their paths in :data:`NETWORK_PROGRAMS`, which comes first in the job's PATH."""
+    command: Callable[[tuple[str, ...]], tuple[str, ...]]
+    """Returns what to run for an entrypoint."""
+
+    @property
+    def descriptors(self) -> tuple[int, ...]:
+        return tuple(each for each in (self.user_namespace, self.namespace) if each is not None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,6 +82,7 @@ class Setup:
     egress: Mapping[str, Callable[[socket.socket], None]] = field(default_factory=dict)
     """For each ``name:port``, a function that takes over the socket at which the job's connections arrive."""
     most_files: int = MAX_ENTRIES
+    network: JobNetwork | None = None
 
 
 def choose_user(scratch: Path) -> int | None:
@@ -233,11 +257,29 @@ def specify(
         listeners=[(addresses[name], int(port)) for name, port in destinations],
         served=str(folder.served),
     )
-    return _apart_from_image(spec, str(folder.path)) if setup.image else spec
+    if setup.network:
+        spec = _on_network(spec, setup, setup.network)
+    return _at_fixed_place(spec, str(folder.path)) if setup.image or setup.network else spec
 
 
-def _apart_from_image(spec: JailSpec, folder: str) -> JailSpec:
-    """Move the job's folders to a fixed place. At the worker's own path, they could hide a part of the image."""
+def _on_network(spec: JailSpec, setup: Setup, network: JobNetwork) -> JailSpec:
+    path, mounts = spec.environment["PATH"], spec.mounts
+    if (packages := setup.python.parents[1]) in setup.readable:  # mpirun expects its programs at one path everywhere
+        path, mounts = f"{_PACKAGES}/bin:{path}", {**mounts, _PACKAGES: str(packages)}
+    hosts = "".join(f"{address} {name}\n" for name, address in network.hosts.items())
+    return replace(
+        spec,
+        arguments=network.command(spec.arguments),
+        environment={**spec.environment, "PATH": f"{NETWORK_PROGRAMS}:{path}"},
+        texts={**spec.texts, **network.programs, "/etc/hosts": hosts + spec.texts["/etc/hosts"]},
+        mounts=mounts,
+        network=(network.user_namespace, network.namespace, network.host_name),
+    )
+
+
+def _at_fixed_place(spec: JailSpec, folder: str) -> JailSpec:
+    """Move the job's folders to a fixed place. At the worker's own path, they could hide a part of an image, and
+    would differ between the ranks of a job."""
 
     def moved(text: str) -> str:
         return text.replace(folder, OWN_FOLDERS)  # the folder's name is random, so nothing else contains it
