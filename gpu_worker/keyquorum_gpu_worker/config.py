@@ -98,7 +98,7 @@ def load_config(directory: Path) -> WorkerConfig:
     config = WorkerConfig(
         name=fields.text("name", max_length=64),
         cluster=fields.text("cluster", max_length=64),
-        coordinator=fields.text("coordinator"),
+        coordinator=(coordinator := fields.text("coordinator")),
         coordinator_name=fields.text("coordinator_name", max_length=64),
         roster=path(fields, "roster"),
         operators=path(fields, "operators"),
@@ -110,7 +110,7 @@ def load_config(directory: Path) -> WorkerConfig:
         sources=tuple(_source(name, fields.object(name), base) for name in sections),
         region=fields.text("region", max_length=32) if "region" in fields else "",
         egress_networks=_networks(fields, "egress_networks"),
-        nodes=NetworkSettings.read(fields.object("nodes") if "nodes" in fields else None, fields.text("coordinator")),
+        nodes=NetworkSettings.read(fields.object("nodes") if "nodes" in fields else None, coordinator),
     )
     fields.done()
     names.check(names.PRINCIPAL, config.name, "worker name")
