@@ -1,0 +1,90 @@
+// Changes that operators and custodians sign (bulletin.md, revocations.md, changes.md, ledger.md).
+import * as is from "../encoding/shapes.js";
+import { parseIdentity, signedBy, signers } from "../encoding/signatures.js";
+import { need } from "../refusal.js";
+import { mark } from "./state.js";
+
+export function signedByOperators(change, { roster }) {
+  signers(change.envelope, roster.operators, roster.fields.operator_threshold);
+}
+
+function document(change, state) {
+  signedByOperators(change, state);
+  return { marks: [mark(change.kind, "", null, change.version)] };
+}
+
+function policy(change, state) {
+  signedByOperators(change, state);
+  const name = change.body.seat === "coordinator" ? "coordinator" : "";
+  return { marks: [mark(change.kind, name, null, change.version)] };
+}
+
+function revocations(change, state) {
+  const { marks } = document(change, state);
+  const entry = is.object({ at: is.count, reason: is.printable(1, 400), subject: is.text, target: is.word });
+  const entries = is.list(entry, 0, 65536);
+  const body = is.members("a list of revocations", change.body, { lifted: entries, revoked: entries });
+  for (const means of ["revoked", "lifted"]) {
+    for (const { target, subject } of body[means]) {
+      if (target !== "owner" || state.isRevoked(subject) === (means === "revoked")) continue;
+      marks.push(mark("revoked-owner", subject, null, means));
+    }
+  }
+  return { marks };
+}
+
+function members(change, state) {
+  const { marks } = document(change, state);
+  for (const [member, request] of Object.entries(change.body)) {
+    const [role, name] = member.split(" ");
+    if (role !== "owner") continue;
+    const holder = state.get("renamed", name) ?? state.get("named", name);
+    if (holder?.means !== request) marks.push(mark(holder ? "renamed" : "named", name, null, request));
+  }
+  return { marks };
+}
+
+function handover(change) {
+  const body = is.members("a handover", change.body, { old: is.identity, new: is.identity });
+  const old = parseIdentity(body.old);
+  signedBy(change.envelope, old);
+  return { free: true, marks: [mark("handover", parseIdentity(body.new).fingerprint, old)] };
+}
+
+function oldRevocations(change, state) {
+  const required = { custodian: is.custodianId, since: is.count, revoked: is.sorted(is.text, 0, 50_000) };
+  const body = is.members("a custodian's list", change.body, required, { operators_covered: is.oneOf(true) });
+  const { custodians, quorum } = state.roster;
+  const signer = custodians.get(body.custodian);
+  need(signer, "ROSTER", "the list is of no custodian of the roster");
+  signedBy(change.envelope, signer);
+  const own = { ...body, fingerprint: signer.fingerprint };
+  const marks = [mark(change.kind, body.custodian, null, body.since, own)];
+  for (const entry of body.revoked) marks.push(mark("revoked", entry));
+
+  // A list counts only while the roster names its signer's identity.
+  const lists = quorum.ids
+    .map((id) => (id === body.custodian ? own : state.get(change.kind, id)?.kept))
+    .filter((list) => list && list.fingerprint === custodians.get(list.custodian).fingerprint);
+  const quorumHas = (test) => quorum.qualifies(lists.filter(test).map((list) => list.custodian));
+  const begun = (time) => quorumHas((list) => list.since > 0 && list.since <= time);
+  const earliest = Math.min(...lists.map((list) => list.since).filter(begun));
+  if (earliest < Number(state.get("covered", "old-revocations")?.means ?? Infinity)) {
+    marks.push(mark("covered", "old-revocations", null, earliest));
+  }
+  if (quorumHas((list) => list.operators_covered)) marks.push(mark("covered", "revocations"));
+  return { marks };
+}
+
+export const CLUSTER_RULES = {
+  "reference-values": document,
+  inventory: document,
+  issuers: document,
+  "export-list": policy,
+  "sanctions-list": policy,
+  policy,
+  revocations,
+  members,
+  handover,
+  "old-revocations": oldRevocations,
+};

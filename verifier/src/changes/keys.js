@@ -1,0 +1,124 @@
+// Changes of a key's epochs (ceremony.md, "The ledger", and data-notice.md).
+import { sha256 } from "../encoding/bytes.js";
+import { canonical, canonicalJson } from "../encoding/json.js";
+import * as is from "../encoding/shapes.js";
+import { KiB, MiB, signers } from "../encoding/signatures.js";
+import { need } from "../refusal.js";
+import { delegation, ownerOf } from "./owners.js";
+import { mark } from "./state.js";
+
+const SLOTS = Buffer.from("kq-slots").toString("hex");
+const orderedBy = is.oneOf("operators", "policy");
+const PLAN = {
+  ceremony_id: is.hex(16), certificate: is.orEmpty(is.digest), cluster: is.clusterName, created_at: is.count,
+  custodians: Array.isArray, epoch: is.positive, key_id: is.keyId, kind: is.oneOf("generate", "rotate"),
+  ordered_by: orderedBy, policy: (policy) => is.count(policy?.absent_at_most), quorum: is.isObject,
+  roster_digest: is.digest, suite: is.text, target: is.oneOf(""),
+};
+
+function completion(state, id) {
+  need(!state.get("cancellation", id), "STATE", "the ceremony was cancelled or has ended");
+  return mark("cancellation", id, null, "completed");
+}
+
+export function certificate(envelope, state) {
+  const { plan, absent, commitments, plan_digest: planDigest } = is.members(
+    "a certificate",
+    canonicalJson(envelope.payload, 16 * MiB),
+    { absent: is.sorted(is.custodianId, 0, 64), commitments: is.list(is.digest, 1, Infinity), plan: is.object(PLAN),
+      plan_digest: is.digest },
+  );
+  const { digest, fields, custodians, quorum } = state.roster;
+  need(sha256(canonical(plan)) === planDigest, "CEREMONY", "the certificate names another plan");
+  // The custodians of an earlier roster could invent an epoch.
+  need(plan.roster_digest === digest, "CEREMONY", "the plan is not for the ledger's newest roster");
+  const committee = fields.custodians.map(({ id, jurisdiction }) => ({ id, jurisdiction }));
+  need(canonical(plan.custodians).equals(canonical(committee)), "CEREMONY", "the plan has another committee");
+  need(canonical(plan.quorum).equals(canonical(fields.quorum)), "CEREMONY", "the plan has another quorum rule");
+  need(commitments.length === quorum.holders.length, "CEREMONY", "the certificate has not one commitment for each seed");
+  need(absent.every((id) => custodians.has(id)), "CEREMONY", "an absent custodian is not in the roster");
+  const mayMiss = plan.kind === "rotate" ? plan.policy.absent_at_most : 0;
+  need(absent.length <= mayMiss, "CEREMONY", "too many custodians were absent");
+  const present = new Map([...custodians].filter(([id]) => !absent.includes(id)));
+  // Two sets that cannot decide could each certify the same number.
+  need(quorum.decides([...present.keys()]), "CEREMONY", "the signers are no deciding set");
+  signers(envelope, present, present.size);
+
+  const before = state.get("key", plan.key_id);
+  const [first, last] = before ? before.means.split("-").map(Number) : [plan.epoch, 0];
+  need(!before || plan.certificate === before.digest, "ROLLBACK", "the plan does not name the newest certificate");
+  need(plan.epoch > last, "ROLLBACK", "the epoch's number does not rise");
+  return { marks: [mark("key", plan.key_id, null, `${first}-${plan.epoch}`), completion(state, plan.ceremony_id)] };
+}
+
+function erasure(change, state) {
+  const body = is.members("an erasure", change.body, {
+    ceremony_id: is.hex(16), epoch: is.positive, key_id: is.keyId, ordered_by: orderedBy, plan: is.digest,
+  });
+  const { custodians } = state.roster;
+  signers(change.envelope, custodians, custodians.size);
+  need(!state.get("cancellation", `${body.ceremony_id}/consent`), "STATE", "a custodian took its consent back");
+  return {
+    // A data notice after the consents stops the key's policy, but not the operators.
+    free: body.ordered_by === "operators",
+    marks: [mark("epoch", `${body.key_id}/${body.epoch}`, null, "erased"), completion(state, body.ceremony_id)],
+  };
+}
+
+function cancellation(change, state) {
+  need(change.size <= 16 * KiB, "TOO_LARGE", "a cancellation is too large");
+  const { ceremony_id: id, consent } = is.members("a cancellation", change.body, {
+    ceremony_id: is.hex(16), consent: is.boolean,
+  });
+  signers(change.envelope, consent ? state.roster.custodians : state.roster.operators, 1);
+  need(state.get("cancellation", id)?.means !== "completed", "STATE", "the ceremony has ended");
+  return { free: true, marks: [mark("cancellation", consent ? `${id}/consent` : id, null, "cancelled")] };
+}
+
+function dataNotice(change, state) {
+  const shape = is.object({
+    cluster: is.clusterName, key_id: is.keyId, epoch: is.positive, owner: is.name, number: is.positive,
+    change: is.oneOf("register", "deregister", "postpone"), files: is.sorted(is.digest, 0, 1000), until: is.count,
+  });
+  const { body, owner, signer } = ownerOf(change, state, { notice: shape }, { delegable: true });
+  const { notice } = body;
+  need(notice.owner === body.owner, "MALFORMED", "the notice is of another owner");
+  if (body.delegate) checkDelegatedNotice(state, body, owner, signer);
+  const epoch = `${notice.key_id}/${notice.epoch}`;
+  need(state.get("epoch", epoch)?.means !== "erased", "KEY_STATE", "the epoch is erased");
+  const marks = [mark("epoch", epoch)];
+  for (const id of notice.files.filter((file) => file.startsWith(SLOTS))) {
+    marks.push(...slotMarks(change, state, `${epoch}/${id}`, owner, signer));
+  }
+  return { free: true, marks };
+}
+
+function checkDelegatedNotice(state, { notice, delegate }, owner, signer) {
+  const allowed = delegation(state, owner, delegate);
+  need(!allowed.keys.length || allowed.keys.includes(notice.key_id), "DELEGATION", "the delegate lacks this key");
+  if (notice.change === "register") return;
+  need(allowed.fingerprint === signer.fingerprint, "DELEGATION", "the signer is not this delegate");
+  need(allowed.actions.includes("store"), "DELEGATION", "the delegate may not store");
+  const unlimited = allowed.names.length === 0 && allowed.classifications.length === 0;
+  need(notice.files.length > 0 || unlimited, "DELEGATION", "the delegate may not speak for all files");
+}
+
+/** The marks of a notice about small ciphertexts (small-ciphertext.md, "Epochs"). */
+function slotMarks({ body, digest }, state, name, owner, signer) {
+  const { number, change } = body.notice;
+  need(body.delegate || number <= 1000 * (state.time + 300), "NOT_YET_VALID", "the notice's number is too high");
+  const marks = [];
+  const releasing = state.get("releasing", name);
+  if (releasing && state.get("waiting", releasing.digest)?.means.startsWith("waiting")) {
+    marks.push(mark("waiting", releasing.digest, null, "cancelled"));
+  }
+  if (change === "register") {
+    const highest = Number(state.get("kept", name, owner)?.means.split("/")[0] ?? 0);
+    if (number >= highest) marks.push(mark("kept", name, owner, `${number}/register`));
+    return marks;
+  }
+  need(signer.fingerprint === owner.fingerprint, "DELEGATION", "only the owner can release small ciphertexts");
+  return [...marks, mark("releasing", name), mark("waiting", digest, null, `waiting ${owner.fingerprint}`)];
+}
+
+export const KEY_RULES = { erasure, cancellation, "data-notice": dataNotice };

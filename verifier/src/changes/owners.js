@@ -1,0 +1,133 @@
+// Changes that owners sign (changes.md, approval.md, delegations.md).
+import { H, sha256 } from "../encoding/bytes.js";
+import { canonical } from "../encoding/json.js";
+import * as is from "../encoding/shapes.js";
+import { KiB, MiB, parseIdentity, signedBy } from "../encoding/signatures.js";
+import { need } from "../refusal.js";
+import { mark } from "./state.js";
+
+const id = is.hex(16);
+const sentence = is.printable(1, 200);
+
+/** Checks the body, which has `shape` beside the members of every owner, and that its signer may act for the owner. */
+export function ownerOf(change, state, shape, { delegable = false } = {}) {
+  need(change.size <= MiB, "TOO_LARGE", "an owner's change is too large");
+  const optional = { signer: is.identity };
+  if (delegable) optional.delegate = is.object({ name: is.name, identity: is.identity }, { issuer: is.text });
+  const body = is.members("an owner's change", change.body, { owner: is.name, identity: is.identity, ...shape }, optional);
+  const owner = parseIdentity(body.identity);
+  const controller = body.signer ? parseIdentity(body.signer) : owner;
+  const signer = delegable && body.delegate ? parseIdentity(body.delegate.identity) : controller;
+  signedBy(change.envelope, signer);
+  // A stolen key must not act after its revocation, nor after its name has passed on.
+  need(!state.isRevoked(controller.fingerprint), "REVOKED", "the owner is revoked");
+  need(!state.isRevoked(signer.fingerprint), "REVOKED", "the signer is revoked");
+  const last = state.line(owner.fingerprint).at(-1);
+  need(last === controller.fingerprint, "UNKNOWN_OWNER", "the signer does not control this identity's name");
+  return { body, owner, signer };
+}
+
+/** The entry for this delegate in the owner's newest list. */
+export function delegation(state, owner, delegate) {
+  const found = state.get("delegations", "", owner)?.kept.find((each) => each.name === delegate.name);
+  need(found, "DELEGATION", "the owner's list lacks the delegate");
+  need(!state.get("ended", found.id, owner), "DELEGATION", "the delegation has ended");
+  return found;
+}
+
+/** The marks for the ids that the value before had, and this one lacks. */
+function dropped(before, entries, owner) {
+  const ids = new Set(entries.map((each) => each.id));
+  return (before?.kept ?? []).filter((each) => !ids.has(each.id)).map((each) => mark("ended", each.id, owner));
+}
+
+const highest = (state, kind, name, owner, ...times) =>
+  mark(kind, name, owner, Math.max(Number(state.get(kind, name, owner)?.means ?? 0), ...times));
+
+function dataSet(change, state) {
+  const grant = is.object({
+    id, to: is.name, issued_at: is.count, not_after: is.count, entrypoint_sha256: is.text,
+    regions: is.list(is.region, 0, 64),
+  });
+  const shape = { name: is.keyId, digest: is.orEmpty(is.digest), grants: is.list(grant, 0, 1024) };
+  const { body, owner, signer } = ownerOf(change, state, shape, { delegable: true });
+  if (body.delegate) {
+    const allowed = delegation(state, owner, body.delegate);
+    need(allowed.fingerprint === signer.fingerprint, "DELEGATION", "the signer is not this delegate");
+    need(allowed.actions.includes("store"), "DELEGATION", "the delegate may not store");
+    need(!allowed.names.length || allowed.names.includes(body.name), "DELEGATION", "the delegate lacks this name");
+    need(state.time < allowed.not_after, "DELEGATION", "the delegation has ended");
+    need(body.grants.length === 0, "DELEGATION", "a delegate cannot grant");
+  }
+  const before = state.get("data-set", body.name, owner);
+  const marks = [mark("data-set", body.name, owner, body.digest, body.grants), ...dropped(before, body.grants, owner)];
+  for (const { to } of body.grants) {
+    const times = body.grants.filter((each) => each.to === to).map((each) => each.issued_at);
+    marks.push(highest(state, "granted", `${body.digest}/${to}`, owner, ...times));
+  }
+  if (body.digest === "" || (before && before.means !== body.digest)) marks.push(mark("replaced", body.name, owner));
+  return { marks };
+}
+
+function service(change, state) {
+  const services = is.list(is.object({ id, issued_at: is.count, not_after: is.count }), 0, 1024);
+  const { body, owner } = ownerOf(change, state, { name: is.name, services });
+  const ended = dropped(state.get("service", body.name, owner), body.services, owner);
+  return { marks: [mark("service", body.name, owner, "", body.services), ...ended] };
+}
+
+function withdrawal(change, state) {
+  const { body, owner } = ownerOf(change, state, { ends: is.sorted(id, 0, 1024), service: is.orEmpty(is.name) });
+  const marks = [mark("withdrawal", "", owner), ...body.ends.map((each) => mark("ended", each, owner))];
+  if (body.service) marks.push(highest(state, "withdrawn", body.service, owner, change.issued_at));
+  return { free: true, marks };
+}
+
+function delegations(change, state) {
+  const limits = is.sorted(is.text, 0, 64);
+  const entry = is.object({
+    name: is.name, fingerprint: is.orEmpty(is.digest), issuer: is.text, claims: is.isObject,
+    actions: is.sorted(is.word, 1, 64), keys: limits, classifications: limits, names: limits, not_after: is.count,
+    nonce: id,
+  });
+  const { body, owner } = ownerOf(change, state, { delegations: is.sorted(entry, 0, 512, (each) => each.name) });
+  const list = body.delegations.map((each) => ({ ...each, id: sha256(canonical(each)).slice(0, 32) }));
+  const marks = [mark("delegations", "", owner, "", list), ...dropped(state.get("delegations", "", owner), list, owner)];
+  for (const { name, issuer, fingerprint, actions } of list) {
+    marks.push(mark("delegated", H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint), owner));
+    if (actions.includes("store")) marks.push(mark("sealer", fingerprint, owner));
+  }
+  return { marks };
+}
+
+function cipher(change, state) {
+  const { body, owner } = ownerOf(change, state, { key_id: is.keyId, name: is.keyId, oldest: is.count });
+  return { marks: [mark("cipher", `${body.owner}/${body.key_id}/${body.name}`, owner, body.oldest)] };
+}
+
+function approvalRequest(change, state) {
+  const { body, owner } = ownerOf(change, state, {
+    delegate: is.orEmpty(is.name), to: is.sorted(is.name, 1, 32), reason: sentence, not_after: is.count,
+    document: is.base64(0, 512 * KiB), key_id: is.orEmpty(is.keyId), classification: is.orEmpty(is.classification),
+  });
+  const fits = [body.key_id, body.classification].every((value) => (value === "") !== (body.document === ""));
+  need(fits, "MALFORMED", "a request needs either a document, or a key and a classification");
+  return { free: true, marks: [mark("approval-request", "", owner)] };
+}
+
+function approval(change, state) {
+  const { body, owner } = ownerOf(change, state, {
+    request: is.digest, scope: is.orEmpty(is.digest), reason: is.orEmpty(sentence), not_after: is.count,
+    refusal: is.orEmpty(sentence),
+  });
+  const name = `${body.request}/${owner.fingerprint}`;
+  if (body.refusal) return { free: true, marks: [mark("approval", name, null, `refused: ${body.refusal}`)] };
+  need(body.scope && body.reason && body.not_after, "MALFORMED", "an approval lacks its scope, reason or end");
+  // The coordinator could hold an approval back until its signer has changed its mind.
+  need(!state.get("approval", name)?.means.startsWith("refused"), "REVOKED", "the approver has refused");
+  return { free: true, marks: [mark("approval", name, null, "approved"), mark("approved", body.scope, owner)] };
+}
+
+export const OWNER_RULES = {
+  "data-set": dataSet, service, withdrawal, delegations, cipher, "approval-request": approvalRequest, approval,
+};

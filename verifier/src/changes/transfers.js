@@ -1,0 +1,73 @@
+// How an owner's name passes to an heir (transfer.md).
+import * as is from "../encoding/shapes.js";
+import { KiB, parseIdentity, signedBy } from "../encoding/signatures.js";
+import { need } from "../refusal.js";
+import { signedByOperators } from "./cluster.js";
+import { ownerOf } from "./owners.js";
+import { mark } from "./state.js";
+
+/** Whether a change still waits: no one has cancelled it, and none of its owners was revoked since. */
+export function waits(state, digest) {
+  const waiting = state.get("waiting", digest);
+  const [word, ...owners] = waiting?.means.split(" ") ?? [];
+  return word === "waiting" && !owners.some((each) => state.get("revoked-owner", each)?.position > waiting.position);
+}
+
+function transfer(change, state) {
+  const body = is.members("a transfer", change.body, {
+    owner: is.name, identity: is.identity, heir: is.orEmpty(is.name), heir_fingerprint: is.orEmpty(is.digest),
+    by_operators: is.boolean,
+  });
+  const heir = body.heir_fingerprint;
+  need((body.heir === "") === (heir === ""), "MALFORMED", "a transfer names half an heir");
+  const identity = parseIdentity(body.identity);
+  const { fingerprint } = identity;
+  need(heir !== fingerprint, "MALFORMED", "an identity is its own heir");
+  if (body.by_operators) signedByOperators(change, state);
+  else signedBy(change.envelope, identity);
+  // A thief must not pass on a name whose key is revoked.
+  need(body.by_operators || !state.isRevoked(fingerprint), "REVOKED", "the owner is revoked");
+  need(!state.heirOf(fingerprint), "UNKNOWN_OWNER", "the identity is retired");
+
+  const marks = [mark("transfer", fingerprint)];
+  const before = state.get("transfer", fingerprint);
+  if (before && waits(state, before.digest)) {
+    marks.push(mark("waiting", before.digest, null, "cancelled"));
+  }
+  if (heir === "") return { free: true, marks };
+  need(!state.isRevoked(heir), "REVOKED", "the heir is revoked");
+  need(!state.heirOf(heir), "UNKNOWN_OWNER", "the heir is retired");
+  const owners = body.by_operators ? [heir] : [heir, fingerprint];
+  marks.push(mark("waiting", change.digest, null, `waiting ${owners.join(" ")}`, { ...body, fingerprint }));
+  return { marks };
+}
+
+function acceptance(change, state) {
+  need(change.size <= 32 * KiB, "TOO_LARGE", "an acceptance is too large");
+  const { body, signer } = ownerOf(change, state, { transfer: is.digest });
+  const offered = state.get("waiting", body.transfer)?.kept;
+  need(offered && waits(state, body.transfer), "STATE", "no such transfer waits");
+  need(offered.heir_fingerprint === signer.fingerprint, "UNKNOWN_OWNER", "the transfer names another identity");
+  need(offered.heir === body.owner, "UNKNOWN_OWNER", "the transfer names another heir");
+  return { free: true, marks: [mark("acceptance", body.transfer)] };
+}
+
+/** The marks that a transfer sets when a quorum has counted its waiting period. */
+export function endOfTransfer(state, digest) {
+  const { kept: step, position } = state.get("waiting", digest);
+  // No one gets a name, and its duties, against its will.
+  need(state.get("acceptance", digest), "STATE", "the heir has not accepted");
+  const passedOn = ["named", "renamed"].some((kind) => state.get(kind, step.owner)?.position > position);
+  if (state.heirOf(step.heir_fingerprint) || (step.heir !== step.owner && passedOn)) {
+    return [mark("waiting", digest, null, "cancelled")];
+  }
+  const means = [step.owner, step.heir, step.heir_fingerprint, step.by_operators ? "operators" : "owner"].join(" ");
+  const marks = [mark("waiting", digest, null, "over"), mark("retired", step.fingerprint, null, means)];
+  if (!state.line(state.get("transferred", step.owner)?.means).includes(step.fingerprint)) {
+    marks.push(mark("transferred", step.owner, null, step.fingerprint));
+  }
+  if (step.by_operators) marks.push(mark("recovered", step.owner));
+  return marks;
+}
+
+export const TRANSFER_RULES = { transfer, acceptance };
