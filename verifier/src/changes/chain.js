@@ -1,15 +1,16 @@
 // Reads the changes of a ledger in order, and says which are valid (changes.md, "Valid or void").
 //
 // A rule for one kind takes the change and the state. It checks signers and body, changes nothing, and returns
-// `marks`, the first of which is the change's own topic. It adds `free: true` if the change needs no predecessor.
-import { openSuccessor, ROSTER_TYPES, rosterIn } from "../cluster/roster.js";
+// `marks`, the first of which is the change's own topic. It adds `free` if the change needs no predecessor, and
+// `timeless` if its last moment does not count.
+import { openSuccessor, rosterIn } from "../cluster/roster.js";
 import { fromHex, H, sha256 } from "../encoding/bytes.js";
 import { canonicalJson } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
 import { MiB, parseEnvelope, payloadType } from "../encoding/signatures.js";
 import { parseLeaf } from "../ledger/leaves.js";
 import { need, Refusal } from "../refusal.js";
-import { CLUSTER_RULES } from "./cluster.js";
+import { CLUSTER_RULES, document } from "./cluster.js";
 import { certificate, KEY_RULES } from "./keys.js";
 import { OWNER_RULES } from "./owners.js";
 import { mark, State } from "./state.js";
@@ -18,7 +19,9 @@ import { waited } from "./waiting.js";
 
 const HISTORY = "keyquorum/v1/change-history";
 const CERTIFICATE = payloadType("epoch-certificate");
+const ROSTER = payloadType("roster", 3);
 const RULES = { ...CLUSTER_RULES, ...KEY_RULES, ...OWNER_RULES, ...TRANSFER_RULES, waited };
+const NEED_NO_ROSTER = [...Object.keys(OWNER_RULES), "data-notice", "handover"];
 
 export class ChangeChain {
   /** The running hash that custodians put into their statements. */
@@ -50,17 +53,18 @@ export class ChangeChain {
   }
 
   #judge(leaf, content) {
-    const envelope = parseEnvelope(content, [payloadType("change"), CERTIFICATE, ...ROSTER_TYPES], 16 * MiB);
+    const envelope = parseEnvelope(content, [payloadType("change"), CERTIFICATE, ROSTER], 12 * MiB);
     const digest = sha256(envelope.payload);
     // The coordinator could enter an old change again.
     need(!this.state.has(digest), "ROLLBACK", "the ledger already has this change");
     let effect;
-    if (ROSTER_TYPES.includes(envelope.type)) {
+    if (envelope.type === ROSTER) {
       effect = this.#roster(envelope);
-    } else {
+    } else if (envelope.type === CERTIFICATE) {
       need(this.state.roster, "ROSTER", "the ledger has no roster yet");
-      if (envelope.type === CERTIFICATE) effect = certificate(envelope, this.state);
-      else effect = this.#bulletin(envelope, digest, content.length);
+      effect = certificate(envelope, this.state);
+    } else {
+      effect = this.#bulletin(envelope, digest, content.length);
     }
     // Readers of the leaves alone must see which topic changes.
     need(effect.marks[0].kind === leaf.kind, "LEAF", "the leaf names another kind");
@@ -83,7 +87,7 @@ export class ChangeChain {
 
   #bulletin(envelope, digest, size) {
     const required = {
-      cluster: is.clusterName, cluster_id: is.digest, kind: is.word, version: is.positive, issued_at: is.count,
+      cluster: is.clusterName, cluster_id: is.digest, kind: is.matching("[a-z0-9]([a-z0-9-]{0,30}[a-z0-9])?"), version: is.positive, issued_at: is.count,
       expires_at: is.count, body: is.isObject,
     };
     const optional = { replaces: is.digest, last_moment: is.positive };
@@ -91,12 +95,18 @@ export class ChangeChain {
     need(fields.issued_at < fields.expires_at, "MALFORMED", "the change ends before it begins");
     // The same people may sign in two clusters of one name.
     need(fields.cluster_id === this.#clusterId, "BULLETIN", "the change is of another cluster");
-    need(Object.hasOwn(RULES, fields.kind), "BULLETIN", `no change has the kind ${fields.kind}`);
-    const effect = RULES[fields.kind]({ ...fields, envelope, digest, size }, this.state);
+    need(!["roster", "key", "epoch"].includes(fields.kind), "BULLETIN", `a ${fields.kind} is no bulletin`);
+    if (!NEED_NO_ROSTER.includes(fields.kind)) {
+      need(this.state.roster, "ROSTER", "the ledger has no roster yet");
+      need(fields.cluster === this.state.roster.fields.cluster, "BULLETIN", "the change names another cluster");
+    }
+    const rule = Object.hasOwn(RULES, fields.kind) ? RULES[fields.kind] : document;
+    const effect = rule({ ...fields, envelope, digest, size }, this.state);
     // The coordinator could hold a change back, and enter it after a newer one.
     const follows = (fields.replaces ?? "") === this.state.newest(effect.marks[0].tag);
     need(effect.free || follows, "ROLLBACK", "the change does not replace the newest one of its topic");
-    need(this.state.time <= (fields.last_moment ?? Infinity), "EXPIRED", "the change came after its last moment");
+    const inTime = this.state.time <= (fields.last_moment ?? Infinity);
+    need(effect.timeless || inTime, "EXPIRED", "the change came after its last moment");
     return effect;
   }
 }

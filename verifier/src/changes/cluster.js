@@ -8,7 +8,8 @@ export function signedByOperators(change, { roster }) {
   signers(change.envelope, roster.operators, roster.fields.operator_threshold);
 }
 
-function document(change, state) {
+/** The rule for every kind that has no other. The ledger does not judge the body. */
+export function document(change, state) {
   signedByOperators(change, state);
   return { marks: [mark(change.kind, "", null, change.version)] };
 }
@@ -19,11 +20,24 @@ function policy(change, state) {
   return { marks: [mark(change.kind, name, null, change.version)] };
 }
 
+const SUBJECTS = {
+  job: is.jobId, owner: is.digest, worker: is.digest, policy: is.digest, roster: is.digest,
+  hardware: is.matching("[^:]+:.+"), measurement: is.matching("[^:]+:[0-9a-f]+"),
+};
+
+function isRevocations(body) {
+  const target = is.oneOf(...Object.keys(SUBJECTS));
+  const entries = is.list(is.object({ at: is.count, reason: is.printable(1, 400), subject: is.text, target }), 0, 65536);
+  if (!is.object({ lifted: entries, revoked: entries })(body)) return false;
+  const all = [...body.lifted, ...body.revoked];
+  const once = new Set(all.map((each) => `${each.target} ${each.subject}`)).size === all.length;
+  return once && all.every((each) => SUBJECTS[each.target](each.subject));
+}
+
 function revocations(change, state) {
   const { marks } = document(change, state);
-  const entry = is.object({ at: is.count, reason: is.printable(1, 400), subject: is.text, target: is.word });
-  const entries = is.list(entry, 0, 65536);
-  const body = is.members("a list of revocations", change.body, { lifted: entries, revoked: entries });
+  const { body } = change;
+  if (!isRevocations(body)) return { marks };
   for (const means of ["revoked", "lifted"]) {
     for (const { target, subject } of body[means]) {
       if (target !== "owner" || state.isRevoked(subject) === (means === "revoked")) continue;
@@ -48,7 +62,7 @@ function handover(change) {
   const body = is.members("a handover", change.body, { old: is.identity, new: is.identity });
   const old = parseIdentity(body.old);
   signedBy(change.envelope, old);
-  return { free: true, marks: [mark("handover", parseIdentity(body.new).fingerprint, old)] };
+  return { free: true, timeless: true, marks: [mark("handover", parseIdentity(body.new).fingerprint, old)] };
 }
 
 function oldRevocations(change, state) {
@@ -73,15 +87,10 @@ function oldRevocations(change, state) {
     marks.push(mark("covered", "old-revocations", null, earliest));
   }
   if (quorumHas((list) => list.operators_covered)) marks.push(mark("covered", "revocations"));
-  return { marks };
+  return { timeless: true, marks };
 }
 
 export const CLUSTER_RULES = {
-  "reference-values": document,
-  inventory: document,
-  issuers: document,
-  "export-list": policy,
-  "sanctions-list": policy,
   policy,
   revocations,
   members,

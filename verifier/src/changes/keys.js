@@ -4,7 +4,7 @@ import { canonical, canonicalJson } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
 import { KiB, MiB, signers } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
-import { delegation, ownerOf } from "./owners.js";
+import { checkStorer, delegation, ownerOf } from "./owners.js";
 import { mark } from "./state.js";
 
 const SLOTS = Buffer.from("kq-slots").toString("hex");
@@ -17,7 +17,7 @@ const PLAN = {
 };
 
 function completion(state, id) {
-  need(!state.get("cancellation", id), "STATE", "the ceremony was cancelled or has ended");
+  need(state.get("cancellation", id)?.means !== "cancelled", "STATE", "the ceremony was cancelled");
   return mark("cancellation", id, null, "completed");
 }
 
@@ -72,7 +72,8 @@ function cancellation(change, state) {
   });
   signers(change.envelope, consent ? state.roster.custodians : state.roster.operators, 1);
   need(state.get("cancellation", id)?.means !== "completed", "STATE", "the ceremony has ended");
-  return { free: true, marks: [mark("cancellation", consent ? `${id}/consent` : id, null, "cancelled")] };
+  const name = consent ? `${id}/consent` : id;
+  return { free: true, timeless: true, marks: [mark("cancellation", name, null, "cancelled")] };
 }
 
 function dataNotice(change, state) {
@@ -86,39 +87,46 @@ function dataNotice(change, state) {
   if (body.delegate) checkDelegatedNotice(state, body, owner, signer);
   const epoch = `${notice.key_id}/${notice.epoch}`;
   need(state.get("epoch", epoch)?.means !== "erased", "KEY_STATE", "the epoch is erased");
-  const marks = [mark("epoch", epoch)];
-  for (const id of notice.files.filter((file) => file.startsWith(SLOTS))) {
-    marks.push(...slotMarks(change, state, `${epoch}/${id}`, owner, signer));
-  }
-  return { free: true, marks };
+  return { free: true, marks: [mark("epoch", epoch), ...slotMarks(state, body, owner, change.digest)] };
 }
 
-function checkDelegatedNotice(state, { notice, delegate }, owner, signer) {
-  const allowed = delegation(state, owner, delegate);
+function checkDelegatedNotice(state, body, owner, signer) {
+  const { notice } = body;
+  const allowed = delegation(state, body, owner);
   need(!allowed.keys.length || allowed.keys.includes(notice.key_id), "DELEGATION", "the delegate lacks this key");
   if (notice.change === "register") return;
-  need(allowed.fingerprint === signer.fingerprint, "DELEGATION", "the signer is not this delegate");
-  need(allowed.actions.includes("store"), "DELEGATION", "the delegate may not store");
+  checkStorer(state, allowed, signer);
   const unlimited = allowed.names.length === 0 && allowed.classifications.length === 0;
   need(notice.files.length > 0 || unlimited, "DELEGATION", "the delegate may not speak for all files");
 }
 
+const slotNames = ({ key_id: key, epoch, files }) =>
+  files.filter((id) => id.startsWith(SLOTS)).map((id) => `${key}/${epoch}/${id}`);
+
 /** The marks of a notice about small ciphertexts (small-ciphertext.md, "Epochs"). */
-function slotMarks({ body, digest }, state, name, owner, signer) {
-  const { number, change } = body.notice;
-  need(body.delegate || number <= 1000 * (state.time + 300), "NOT_YET_VALID", "the notice's number is too high");
-  const marks = [];
-  const releasing = state.get("releasing", name);
-  if (releasing && state.get("waiting", releasing.digest)?.means.startsWith("waiting")) {
-    marks.push(mark("waiting", releasing.digest, null, "cancelled"));
-  }
-  if (change === "register") {
-    const highest = Number(state.get("kept", name, owner)?.means.split("/")[0] ?? 0);
-    if (number >= highest) marks.push(mark("kept", name, owner, `${number}/register`));
-    return marks;
-  }
-  need(signer.fingerprint === owner.fingerprint, "DELEGATION", "only the owner can release small ciphertexts");
-  return [...marks, mark("releasing", name), mark("waiting", digest, null, `waiting ${owner.fingerprint}`)];
+function slotMarks(state, { notice, delegate, signer }, owner, digest) {
+  const names = slotNames(notice);
+  if (names.length === 0) return [];
+  const releases = notice.change === "deregister";
+  need(!releases || !delegate, "DELEGATION", "a delegate cannot release small ciphertexts");
+  need(!releases || !signer, "UNKNOWN_OWNER", "an heir cannot release an earlier identity's small ciphertexts");
+  need(delegate || notice.number <= 1000 * (state.time + 300), "NOT_YET_VALID", "the notice's number is too high");
+  const earlier = names.map((name) => state.get("releasing", name)?.digest).filter((each) => state.waits(each));
+  const marks = earlier.map((each) => mark("waiting", each, null, "cancelled"));
+  if (!releases) return [...marks, ...keptMarks(state, { notice, owner, delegate })];
+  const waiting = mark("waiting", digest, null, `waiting ${owner.fingerprint}`, { notice, owner });
+  return [...marks, ...names.map((name) => mark("releasing", name)), waiting];
+}
+
+/** The marks that a notice sets when it takes effect. */
+export function keptMarks(state, { notice, owner, delegate }) {
+  return slotNames(notice).flatMap((name) => {
+    const [number, word] = (state.get("kept", name, owner)?.means ?? "0/").split("/");
+    const isNewer = notice.number > Number(number) || (notice.number === Number(number) && notice.change > word);
+    if (!isNewer && notice.change === "register") return [];
+    // Anyone can sign as a delegate, so its number does not count.
+    return [mark("kept", name, owner, `${isNewer && !delegate ? notice.number : number}/${notice.change}`)];
+  });
 }
 
 export const KEY_RULES = { erasure, cancellation, "data-notice": dataNotice };

@@ -15,24 +15,32 @@ export function ownerOf(change, state, shape, { delegable = false } = {}) {
   const optional = { signer: is.identity };
   if (delegable) optional.delegate = is.object({ name: is.name, identity: is.identity }, { issuer: is.text });
   const body = is.members("an owner's change", change.body, { owner: is.name, identity: is.identity, ...shape }, optional);
+  need(!body.signer || !body.delegate, "MALFORMED", "a change names both an heir and a delegate");
   const owner = parseIdentity(body.identity);
   const controller = body.signer ? parseIdentity(body.signer) : owner;
-  const signer = delegable && body.delegate ? parseIdentity(body.delegate.identity) : controller;
+  const signer = body.delegate ? parseIdentity(body.delegate.identity) : controller;
   signedBy(change.envelope, signer);
   // A stolen key must not act after its revocation, nor after its name has passed on.
   need(!state.isRevoked(controller.fingerprint), "REVOKED", "the owner is revoked");
   need(!state.isRevoked(signer.fingerprint), "REVOKED", "the signer is revoked");
   const last = state.line(owner.fingerprint).at(-1);
   need(last === controller.fingerprint, "UNKNOWN_OWNER", "the signer does not control this identity's name");
+  need(!state.heirOf(signer.fingerprint), "UNKNOWN_OWNER", "the signer is retired");
   return { body, owner, signer };
 }
 
 /** The entry for this delegate in the owner's newest list. */
-export function delegation(state, owner, delegate) {
-  const found = state.get("delegations", "", owner)?.kept.find((each) => each.name === delegate.name);
+export function delegation(state, body, owner) {
+  const found = state.get("delegations", body.owner, owner)?.kept.find((each) => each.name === body.delegate.name);
   need(found, "DELEGATION", "the owner's list lacks the delegate");
   need(!state.get("ended", found.id, owner), "DELEGATION", "the delegation has ended");
   return found;
+}
+
+export function checkStorer(state, allowed, signer) {
+  need(allowed.fingerprint === signer.fingerprint, "DELEGATION", "the signer is not this delegate");
+  need(state.time < allowed.not_after, "EXPIRED", "the delegation has ended");
+  need(allowed.actions.includes("store"), "DELEGATION", "the delegate may not store");
 }
 
 /** The marks for the ids that the value before had, and this one lacks. */
@@ -41,29 +49,26 @@ function dropped(before, entries, owner) {
   return (before?.kept ?? []).filter((each) => !ids.has(each.id)).map((each) => mark("ended", each.id, owner));
 }
 
-const highest = (state, kind, name, owner, ...times) =>
-  mark(kind, name, owner, Math.max(Number(state.get(kind, name, owner)?.means ?? 0), ...times));
+const timeIn = (state, kind, name, owner) => Number(state.get(kind, name, owner)?.means ?? -1);
 
 function dataSet(change, state) {
   const grant = is.object({
-    id, to: is.name, issued_at: is.count, not_after: is.count, entrypoint_sha256: is.text,
-    regions: is.list(is.region, 0, 64),
+    id, to: is.name, issued_at: is.count, not_after: is.count, entrypoint_sha256: is.orEmpty(is.digest),
+    regions: is.sorted(is.region, 0, 64),
   });
   const shape = { name: is.keyId, digest: is.orEmpty(is.digest), grants: is.list(grant, 0, 1024) };
   const { body, owner, signer } = ownerOf(change, state, shape, { delegable: true });
   if (body.delegate) {
-    const allowed = delegation(state, owner, body.delegate);
-    need(allowed.fingerprint === signer.fingerprint, "DELEGATION", "the signer is not this delegate");
-    need(allowed.actions.includes("store"), "DELEGATION", "the delegate may not store");
+    const allowed = delegation(state, body, owner);
+    checkStorer(state, allowed, signer);
     need(!allowed.names.length || allowed.names.includes(body.name), "DELEGATION", "the delegate lacks this name");
-    need(state.time < allowed.not_after, "DELEGATION", "the delegation has ended");
     need(body.grants.length === 0, "DELEGATION", "a delegate cannot grant");
   }
   const before = state.get("data-set", body.name, owner);
   const marks = [mark("data-set", body.name, owner, body.digest, body.grants), ...dropped(before, body.grants, owner)];
-  for (const { to } of body.grants) {
-    const times = body.grants.filter((each) => each.to === to).map((each) => each.issued_at);
-    marks.push(highest(state, "granted", `${body.digest}/${to}`, owner, ...times));
+  for (const { to, issued_at: time } of body.grants.toSorted((a, b) => a.issued_at - b.issued_at)) {
+    const name = `${body.digest}/${to}`;
+    if (time > timeIn(state, "granted", name, owner)) marks.push(mark("granted", name, owner, time));
   }
   if (body.digest === "" || (before && before.means !== body.digest)) marks.push(mark("replaced", body.name, owner));
   return { marks };
@@ -79,8 +84,9 @@ function service(change, state) {
 function withdrawal(change, state) {
   const { body, owner } = ownerOf(change, state, { ends: is.sorted(id, 0, 1024), service: is.orEmpty(is.name) });
   const marks = [mark("withdrawal", "", owner), ...body.ends.map((each) => mark("ended", each, owner))];
-  if (body.service) marks.push(highest(state, "withdrawn", body.service, owner, change.issued_at));
-  return { free: true, marks };
+  const latest = Math.max(change.issued_at, timeIn(state, "withdrawn", body.service, owner));
+  if (body.service) marks.push(mark("withdrawn", body.service, owner, latest));
+  return { free: true, timeless: true, marks };
 }
 
 function delegations(change, state) {
@@ -92,16 +98,18 @@ function delegations(change, state) {
   });
   const { body, owner } = ownerOf(change, state, { delegations: is.sorted(entry, 0, 512, (each) => each.name) });
   const list = body.delegations.map((each) => ({ ...each, id: sha256(canonical(each)).slice(0, 32) }));
-  const marks = [mark("delegations", "", owner, "", list), ...dropped(state.get("delegations", "", owner), list, owner)];
+  const before = state.get("delegations", body.owner, owner);
+  const marks = [mark("delegations", body.owner, owner, "", list), ...dropped(before, list, owner)];
+  const once = (kind, name) => state.get(kind, name, owner) ?? marks.push(mark(kind, name, owner));
   for (const { name, issuer, fingerprint, actions } of list) {
-    marks.push(mark("delegated", H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint), owner));
-    if (actions.includes("store")) marks.push(mark("sealer", fingerprint, owner));
+    once("delegated", H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint));
+    if (actions.includes("store")) once("sealer", fingerprint);
   }
   return { marks };
 }
 
 function cipher(change, state) {
-  const { body, owner } = ownerOf(change, state, { key_id: is.keyId, name: is.keyId, oldest: is.count });
+  const { body, owner } = ownerOf(change, state, { key_id: is.keyId, name: is.keyId, oldest: is.positive });
   return { marks: [mark("cipher", `${body.owner}/${body.key_id}/${body.name}`, owner, body.oldest)] };
 }
 
@@ -112,7 +120,7 @@ function approvalRequest(change, state) {
   });
   const fits = [body.key_id, body.classification].every((value) => (value === "") !== (body.document === ""));
   need(fits, "MALFORMED", "a request needs either a document, or a key and a classification");
-  return { free: true, marks: [mark("approval-request", "", owner)] };
+  return { free: true, timeless: true, marks: [mark("approval-request", "", owner)] };
 }
 
 function approval(change, state) {
@@ -121,8 +129,10 @@ function approval(change, state) {
     refusal: is.orEmpty(sentence),
   });
   const name = `${body.request}/${owner.fingerprint}`;
-  if (body.refusal) return { free: true, marks: [mark("approval", name, null, `refused: ${body.refusal}`)] };
-  need(body.scope && body.reason && body.not_after, "MALFORMED", "an approval lacks its scope, reason or end");
+  if (body.refusal) {
+    return { free: true, timeless: true, marks: [mark("approval", name, null, `refused: ${body.refusal}`)] };
+  }
+  need(body.scope && body.reason, "MALFORMED", "an approval lacks its scope or reason");
   // The coordinator could hold an approval back until its signer has changed its mind.
   need(!state.get("approval", name)?.means.startsWith("refused"), "REVOKED", "the approver has refused");
   return { free: true, marks: [mark("approval", name, null, "approved"), mark("approved", body.scope, owner)] };

@@ -46,6 +46,13 @@ export class State {
     return line;
   }
 
+  /** Whether a change still waits: no one has cancelled it, and none of its owners was revoked since. */
+  waits(digest) {
+    const waiting = this.get("waiting", digest);
+    const [word, ...owners] = waiting?.means.split(" ") ?? [];
+    return word === "waiting" && !owners.some((each) => this.get("revoked-owner", each)?.position > waiting.position);
+  }
+
   apply(digest, marks) {
     const position = this.#digests.add(digest).size;
     for (const { tag, means, kept } of marks) this.#topics.set(tag, { digest, means, kept, position });

@@ -3,15 +3,7 @@ import * as is from "../encoding/shapes.js";
 import { KiB, parseIdentity, signedBy } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
 import { signedByOperators } from "./cluster.js";
-import { ownerOf } from "./owners.js";
 import { mark } from "./state.js";
-
-/** Whether a change still waits: no one has cancelled it, and none of its owners was revoked since. */
-export function waits(state, digest) {
-  const waiting = state.get("waiting", digest);
-  const [word, ...owners] = waiting?.means.split(" ") ?? [];
-  return word === "waiting" && !owners.some((each) => state.get("revoked-owner", each)?.position > waiting.position);
-}
 
 function transfer(change, state) {
   const body = is.members("a transfer", change.body, {
@@ -31,10 +23,10 @@ function transfer(change, state) {
 
   const marks = [mark("transfer", fingerprint)];
   const before = state.get("transfer", fingerprint);
-  if (before && waits(state, before.digest)) {
+  if (before && state.waits(before.digest)) {
     marks.push(mark("waiting", before.digest, null, "cancelled"));
   }
-  if (heir === "") return { free: true, marks };
+  if (heir === "") return { free: true, timeless: true, marks };
   need(!state.isRevoked(heir), "REVOKED", "the heir is revoked");
   need(!state.heirOf(heir), "UNKNOWN_OWNER", "the heir is retired");
   const owners = body.by_operators ? [heir] : [heir, fingerprint];
@@ -44,9 +36,11 @@ function transfer(change, state) {
 
 function acceptance(change, state) {
   need(change.size <= 32 * KiB, "TOO_LARGE", "an acceptance is too large");
-  const { body, signer } = ownerOf(change, state, { transfer: is.digest });
+  const body = is.members("an acceptance", change.body, { owner: is.name, identity: is.identity, transfer: is.digest });
+  const signer = parseIdentity(body.identity);
+  signedBy(change.envelope, signer);
   const offered = state.get("waiting", body.transfer)?.kept;
-  need(offered && waits(state, body.transfer), "STATE", "no such transfer waits");
+  need(offered?.heir && state.waits(body.transfer), "STATE", "no such transfer waits");
   need(offered.heir_fingerprint === signer.fingerprint, "UNKNOWN_OWNER", "the transfer names another identity");
   need(offered.heir === body.owner, "UNKNOWN_OWNER", "the transfer names another heir");
   return { free: true, marks: [mark("acceptance", body.transfer)] };

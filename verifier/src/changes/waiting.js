@@ -1,23 +1,26 @@
 // A custodian's word that a waiting period is over (changes.md, "Waiting periods").
 import * as is from "../encoding/shapes.js";
-import { signedBy } from "../encoding/signatures.js";
+import { KiB, signedBy } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
+import { keptMarks } from "./keys.js";
 import { mark } from "./state.js";
-import { endOfTransfer, waits } from "./transfers.js";
+import { endOfTransfer } from "./transfers.js";
 
 export function waited(change, state) {
+  need(change.size <= 16 * KiB, "TOO_LARGE", "a change of kind waited is too large");
   const body = is.members("a change of kind waited", change.body, { change: is.digest, custodian: is.digest });
   const { custodians, quorum } = state.roster;
   const signer = [...custodians.values()].find((each) => each.fingerprint === body.custodian);
   need(signer, "ROSTER", "the signer is no custodian of the roster");
   signedBy(change.envelope, signer);
-  need(waits(state, body.change), "STATE", "the change does not wait");
+  need(state.waits(body.change), "STATE", "the change does not wait");
   const marks = [mark("waited", `${body.change}/${body.custodian}`)];
   const hasCounted = (each) => each === signer || state.get("waited", `${body.change}/${each.fingerprint}`);
   // Every quorum has an honest custodian, whose clock has measured the period.
   if (quorum.qualifies(quorum.ids.filter((id) => hasCounted(custodians.get(id))))) {
-    if (state.get("waiting", body.change).kept) marks.push(...endOfTransfer(state, body.change));
-    else marks.push(mark("waiting", body.change, null, "over"));
+    const { kept } = state.get("waiting", body.change);
+    if (kept.notice) marks.push(mark("waiting", body.change, null, "over"), ...keptMarks(state, kept));
+    else marks.push(...endOfTransfer(state, body.change));
   }
-  return { free: true, marks };
+  return { free: true, timeless: true, marks };
 }

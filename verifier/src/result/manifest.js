@@ -49,8 +49,10 @@ const OPTIONS = {
   delegate: (value) => is.name(value?.name) && is.identity(value.identity),
   folder_of: is.jobId,
   packed: is.oneOf(true),
+  executables: is.digest,
+  sealed_key: is.base64(1, 256 * KiB),
   // No proof of a result depends on what these contain.
-  executables: is.anything, pins: is.anything, sealed_key: is.anything, data: is.anything,
+  pins: is.anything, data: is.anything,
 };
 
 function jobIdOf(digest) {
@@ -87,9 +89,9 @@ export function openManifest(bytes) {
   return { ...manifest, signer };
 }
 
-export function checkWindow({ predicate }, time, skew = 0) {
-  need(predicate.not_before - skew <= time, "NOT_YET_VALID", "the manifest was not valid yet");
-  need(time < predicate.not_after + skew, "EXPIRED", "the manifest had expired");
+export function checkWindow({ predicate }, time) {
+  need(predicate.not_before <= time, "NOT_YET_VALID", "the manifest was not valid yet");
+  need(time < predicate.not_after, "EXPIRED", "the manifest had expired");
 }
 
 export function openOpening(bytes, signer, jobId) {

@@ -3,7 +3,7 @@ import { parseIdentity } from "../encoding/signatures.js";
 import { verifyProof } from "../ledger/checkpoints.js";
 import { parseIntent } from "../ledger/leaves.js";
 import { leafHash } from "../ledger/tree.js";
-import { need } from "../refusal.js";
+import { need, Refusal } from "../refusal.js";
 import { parseEvidence } from "./evidence.js";
 import { checkWindow, openManifest, openOpening, openStatement } from "./manifest.js";
 import { openWindow, verifyReceipt } from "./receipts.js";
@@ -20,6 +20,8 @@ export function verifyResult({ outcome, artifacts }, jobId, roster, times) {
 
   // Only the key in the accepted evidence may speak for the job.
   const statement = openStatement(outcome.statement, release.worker, jobId);
+  need(statement.artifacts.log, "ARTIFACT", "the worker's statement names no log");
+  need(statement.artifacts.result || statement.outcome !== "completed", "ARTIFACT", "a completed job has no result");
   for (const name of ["log", "result"]) {
     const [signed, found] = [statement.artifacts[name], artifacts[name]];
     need(found?.size === signed?.size, "DIGEST", `the ${name} does not have the size that the worker signed`);
@@ -49,28 +51,36 @@ function verifyRelease({ leaf: leafBytes, evidence: evidenceBytes, receipts, pro
   need(leaf.epoch === predicate.epoch, "LEAF", "the leaf names another epoch");
   // The owner's own release has receipts too, but says nothing about a machine.
   need(leaf.recipient === "worker", "LEAF", "the leaf is not that of a worker");
-  // A leaf's time may differ by 120 seconds from the custodians' clocks.
-  checkWindow(manifest, leaf.time, 120);
+  checkWindow(manifest, leaf.time);
 
   // A release that the public cannot see does not count.
+  need(proof.length > 0, "LEDGER_UNWITNESSED", "the file has no proof that the ledger contains the release");
   const { index, checkpoint } = verifyProof(proof, roster, times, leafBytes);
 
   const expected = { subject: manifest.digest, leafHash: leafHash(leafBytes), keyId: leaf.key_id, epoch: leaf.epoch };
   const custodians = new Set();
-  for (const receipt of receipts) {
+  let doubt;
+  for (const receipt of receipts.slice(0, 4 * roster.custodians.size)) {
     const { custodian } = receipt;
-    need(roster.custodians.has(custodian), "UNKNOWN_CUSTODIAN", "a receipt is of no custodian of the roster");
     const place = { custodian, cluster: roster.fields.cluster, now: leaf.time, skew: 150 };
-    verifyReceipt(receipt, openWindow(receipt.windowStatement, roster.custodians.get(custodian), place), expected);
-    custodians.add(custodian);
+    try {
+      need(roster.custodians.has(custodian), "UNKNOWN_CUSTODIAN", "a receipt is of no custodian of the roster");
+      verifyReceipt(receipt, openWindow(receipt.windowStatement, roster.custodians.get(custodian), place), expected);
+      custodians.add(custodian);
+    } catch (error) {
+      // One lying custodian must not be able to spoil every result.
+      if (!(error instanceof Refusal)) throw error;
+      doubt ??= error;
+    }
   }
   // Every quorum has an honest member, and that one has verified the evidence.
-  need(roster.quorum.qualifies(custodians), "NO_QUORUM", "the receipts are not those of a quorum");
+  const why = doubt?.message ?? "receipts are missing";
+  need(roster.quorum.qualifies(custodians), doubt?.reason ?? "NO_QUORUM", `no quorum has released the key: ${why}`);
 
   // The coordinator could attach evidence with a signing key of its own.
   const evidence = parseEvidence(evidenceBytes);
-  need(evidence.digest === leaf.evidence_sha256, "DIGEST", "the evidence is not the one that custodians accepted");
-  need(evidence.recipientSha256 === leaf.recipient_sha256, "DIGEST", "the key went to another recipient");
+  need(evidence.digest === leaf.evidence_sha256, "LEAF", "the evidence is not the one that custodians accepted");
+  need(evidence.recipientSha256 === leaf.recipient_sha256, "LEAF", "the key went to another recipient");
   const present = predicate.evidence_types.every((type) => evidence.types.includes(type));
   need(present, "EVIDENCE_TYPE", "the evidence lacks a type that the manifest requires");
 
