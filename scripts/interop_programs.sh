@@ -61,6 +61,23 @@ provide() {
     ) 9>"$folder.lock"
 }
 
+# The libraries of verifier/, exactly as its lock file names them. They stay outside the repository.
+verifier_libraries() {
+    [[ $wanted == "  " || $wanted == *" verifier "* ]] || return 0
+    local source folder=$cache/verifier
+    source=$(dirname "$0")/../verifier
+    (
+        flock 9
+        cmp -s "$source/package-lock.json" "$folder/.complete" && exit
+        echo "installing the verifier's libraries (npm)"
+        rm -rf "$folder"
+        mkdir "$folder" && cp "$source"/{package.json,package-lock.json,.npmrc} "$folder" &&
+            (cd "$folder" && npm ci && cp package-lock.json .complete) >"$folder.log" 2>&1 ||
+            echo "the verifier's libraries could not be installed (see $folder.log), so its tests will be skipped" >&2
+    ) 9>"$folder.lock"
+}
+
 mkdir -p "$cache/bin"
 programs
+verifier_libraries
 exit 0

@@ -3,7 +3,7 @@ import { test } from "node:test";
 import { ChangeChain } from "../src/index.js";
 import { load, verdict } from "./vectors.js";
 
-for (const file of ["changes", "epochs", "transfers"].map((name) => load(name))) {
+for (const file of ["changes", "change-rules", "epochs", "transfers"].map((name) => load(name))) {
   const chain = new ChangeChain(file.cluster_id);
   for (const v of file.vectors) {
     test(`${file.name}: ${v.name}`, { skip: !v.leaf && "the verifier reads only what is in a ledger" }, () => {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { fromHex, sha256 } from "../src/encoding/bytes.js";
 import { parseIdentity } from "../src/encoding/signatures.js";
+import { openRoster, readResultFile, verifyResult } from "../src/index.js";
 import { parseIntent } from "../src/ledger/leaves.js";
 import { leafHash } from "../src/ledger/tree.js";
 import { parseEvidence } from "../src/result/evidence.js";
@@ -50,3 +51,18 @@ run(
 );
 
 run(load("evidence", fromText), { any: (v, bytes) => assert.equal(parseEvidence(bytes("document")).digest, v.digest) });
+
+const results = load("result");
+run(results, {
+  any(v, bytes) {
+    const roster = openRoster(fromBase64(results.roster), fromBase64(results.operators), results.now);
+    let rest = bytes("payload");
+    const take = (size) => {
+      const taken = rest.subarray(0, size);
+      rest = rest.subarray(size);
+      return taken;
+    };
+    const found = verifyResult(readResultFile(take), v.job_id, roster, { now: results.now });
+    assert.deepEqual(found.releases[0].custodians, v.custodians);
+  },
+});

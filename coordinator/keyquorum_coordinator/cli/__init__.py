@@ -65,6 +65,7 @@ PROGRAM = Program(
                         "init": Command("keyquorum_coordinator.cli.ledger:init"),
                         "status": Command("keyquorum_coordinator.cli.ledger:status"),
                         "verify": Command("keyquorum_coordinator.cli.ledger:verify"),
+                        "contents": Command("keyquorum_coordinator.cli.ledger:contents"),
                         "restore": Command("keyquorum_coordinator.cli.ledger:restore"),
                         "continue": Command("keyquorum_coordinator.cli.ledger:continue_"),
                     },

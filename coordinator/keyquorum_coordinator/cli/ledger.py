@@ -14,9 +14,11 @@ from keyquorum_core.times import moment
 from keyquorum_runtime.terminal.refusals import refusals
 
 if TYPE_CHECKING:
+    from sqlalchemy.orm import Session
+
     from keyquorum_core.ledger.log_keys import SignedCheckpoint
 
-__all__ = ["continue_", "init", "restore", "status", "verify"]
+__all__ = ["contents", "continue_", "init", "restore", "status", "verify"]
 
 
 def init(directory: Directory, as_json: Json = False) -> None:
@@ -103,6 +105,43 @@ def verify(directory: Directory, as_json: Json = False) -> None:
             typer.echo(json.dumps({"verified": True, "size": size, "root": root}))
         else:
             typer.echo(f"verified: all {size} leaves and their tiles match the latest checkpoint, root {root}")
+
+
+def contents(
+    directory: Directory,
+    out: Annotated[Path, typer.Option(help="Folder for the documents. It is created if it is missing.")],
+    as_json: Json = False,
+) -> None:
+    """Copy the signed documents of all changes into a folder, for an auditor. Works while the coordinator runs.
+
+    They hold no keys, but they are not public: they name owners, data sets and grants.
+    """
+    from sqlalchemy import select
+
+    from keyquorum_coordinator.config import load_config
+    from keyquorum_coordinator.storage.change_table import ChangeRow
+    from keyquorum_coordinator.storage.database import Database, make_engine
+    from keyquorum_core.errors import Reason, UnavailableError
+
+    def copy(session: Session) -> int:
+        count = 0
+        for row in session.scalars(select(ChangeRow).execution_options(yield_per=16)):
+            path = out / f"{row.content_sha256}.json"
+            path.touch(mode=0o600)
+            path.write_bytes(row.content)
+            count += 1
+        return count
+
+    with refusals(as_json):
+        database = Database(make_engine(load_config(directory).database_url))
+        try:
+            out.mkdir(mode=0o700, parents=True, exist_ok=True)
+            count = database.run_read(copy)
+        except OSError as error:
+            raise UnavailableError(Reason.STORAGE, f"{out} can't be written", actual=error.strerror or "") from error
+        finally:
+            database.close()
+        typer.echo(json.dumps({"documents": count}) if as_json else f"wrote {count} documents to {out}")
 
 
 def restore(

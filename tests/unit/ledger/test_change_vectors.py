@@ -70,3 +70,11 @@ def test_the_signed_bytes_are_pinned():
     assert STATEMENT_TYPE == "application/vnd.keyquorum.statement.v1+json"
     payload = peek_payload(NAMED["a statement"]["envelope"], STATEMENT_TYPE, "statement")
     assert Statement.parse(payload).payload() == payload
+
+
+def test_the_ledger_with_the_rare_kinds_and_the_exceptions():
+    document, ledger = load("change-rules"), Ledger()
+    ledger.cluster_id = document["cluster_id"]
+    for vector in document["vectors"]:
+        found = ledger.enter(Change.parse(vector["leaf"]), vector["envelope"])
+        assert found == (vector["expect"], vector["means"]), vector["name"]

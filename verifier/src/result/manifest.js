@@ -52,7 +52,7 @@ const OPTIONS = {
   executables: is.digest,
   sealed_key: is.base64(1, 256 * KiB),
   // No proof of a result depends on what these contain.
-  pins: is.anything, data: is.anything,
+  pins: is.isObject, data: is.isObject,
 };
 
 function jobIdOf(digest) {

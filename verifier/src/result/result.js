@@ -47,10 +47,14 @@ function verifyRelease({ leaf: leafBytes, evidence: evidenceBytes, receipts, pro
   const leaf = parseIntent(leafBytes);
   need(leaf.job_id === manifest.jobId, "WRONG_JOB", "the leaf is of another job");
   need(leaf.manifest_sha256 === manifest.digest, "WRONG_JOB", "the leaf is of another manifest");
-  need(leaf.key_id === predicate.key_id, "LEAF", "the leaf names another key");
-  need(leaf.epoch === predicate.epoch, "LEAF", "the leaf names another epoch");
+  need(leaf.key_id === predicate.key_id, "UNKNOWN_KEY", "the leaf names another key");
+  need(leaf.epoch === predicate.epoch, "EPOCH", "the leaf names another epoch");
   // The owner's own release has receipts too, but says nothing about a machine.
-  need(leaf.recipient === "worker", "LEAF", "the leaf is not that of a worker");
+  need(leaf.recipient === "worker", "RECIPIENT", "the leaf is not that of a worker");
+  // The coordinator could attach evidence with a signing key of its own.
+  const evidence = parseEvidence(evidenceBytes);
+  need(evidence.recipientSha256 === leaf.recipient_sha256, "RECIPIENT", "the key went to another recipient");
+  need(evidence.digest === leaf.evidence_sha256, "LEAF", "the evidence is not the one that custodians accepted");
   checkWindow(manifest, leaf.time);
 
   // A release that the public cannot see does not count.
@@ -76,13 +80,6 @@ function verifyRelease({ leaf: leafBytes, evidence: evidenceBytes, receipts, pro
   // Every quorum has an honest member, and that one has verified the evidence.
   const why = doubt?.message ?? "receipts are missing";
   need(roster.quorum.qualifies(custodians), doubt?.reason ?? "NO_QUORUM", `no quorum has released the key: ${why}`);
-
-  // The coordinator could attach evidence with a signing key of its own.
-  const evidence = parseEvidence(evidenceBytes);
-  need(evidence.digest === leaf.evidence_sha256, "LEAF", "the evidence is not the one that custodians accepted");
-  need(evidence.recipientSha256 === leaf.recipient_sha256, "LEAF", "the key went to another recipient");
-  const present = predicate.evidence_types.every((type) => evidence.types.includes(type));
-  need(present, "EVIDENCE_TYPE", "the evidence lacks a type that the manifest requires");
 
   const summary = {
     leaf: index,

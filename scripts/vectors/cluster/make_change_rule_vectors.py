@@ -1,0 +1,105 @@
+"""Writes docs/spec/vectors/change-rules.json: one ledger with the kinds and exceptions that the other files lack."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from keyquorum_core.changes import handover, owners, waiting
+from keyquorum_core.changes.delegations import Delegation, Delegations, delegated, sealer
+from keyquorum_core.changes.rules import leaf_of, name_of
+from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.job.data_notice import DataNotice
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.roster import sign_roster
+from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
+from scripts.vectors.vector_files import NOW, b64, identity, write
+
+ABOUT = (
+    'docs/spec/changes.md, "Topics". The vectors are one ledger, in order: expect says whether a change is valid, and'
+    " means has the topics that it sets, by tag."
+)
+Row = tuple[str, bytes, str, dict[Topic, str]]
+BOB, SLOTS = identity("bob").public, (b"kq-slots" + bytes(24)).hex()
+OF_ALICE: dict[str, Any] = {"owner": "alice", "identity": ALICE}
+
+
+def documents() -> list[Row]:
+    early, late = owners.Withdrawal(**OF_ALICE), owners.Withdrawal(**OF_ALICE, ends=("44" * 16,))
+    renamed = Bulletin("other", "inventory", 1, NOW, NOW + 600, {}, cluster_id=FIRST.digest)
+    cipher = owners.CipherValue(**OF_ALICE, key_id="demo", name="secrets", oldest=2)
+    ended = {late.topic: "", owners.ended(ALICE, "44" * 16): ""}
+    policy = change("policy", {"seat": "coordinator"}, "ann")
+    return [
+        ("an owner before the first roster", owned(early), "ok", {early.topic: ""}),
+        ("the first roster", sign_roster(FIRST, [identity("ann")]), "ok", {ROSTER: "2", UPGRADED: ""}),
+        ("a withdrawal after its last moment", owned(late, last_moment=NOW - 1), "ok", ended),
+        ("the coordinator's policy", policy, "ok", {Topic("policy", "coordinator"): "1"}),
+        ("an unknown kind", change("minutes", {}, "ann"), "ok", {Topic("minutes"): "1"}),
+        ("a malformed list", change("revocations", {}, "ann"), "ok", {Topic("revocations"): "1"}),
+        ("another cluster's name", sign_bulletin(renamed, [identity("ann")]), "BULLETIN", {}),
+        ("an oldest epoch", owned(cipher), "ok", {cipher.topic: "2"}),
+        ("a handover", handover.sign_handover(identity("ch-1"), BOB, FIRST, NOW), "ok",
+         {handover.topic(identity("ch-1").public, BOB): ""}),
+    ]  # fmt: skip
+
+
+def teams() -> list[Row]:
+    bob = Delegation(name="bob", fingerprint=BOB.fingerprint, actions=("store",), not_after=NOW + 60, nonce="55" * 16)
+    team = Delegations(**OF_ALICE, delegations=(bob,))
+    listed = owned(team)
+    marks = {team.topic: "", delegated(ALICE, bob.digest(ALICE)): "", sealer(ALICE, BOB.fingerprint): ""}
+    stored = owners.DataSetValue(**OF_ALICE, name="cohort", digest=DATA, delegate=Delegate(name="bob", identity=BOB))
+    posing = replace(stored, delegate=Delegate(name="bob", identity=identity("carol").public))
+    emptied = owned(replace(team, delegations=()), replaces=name_of(listed).digest)
+    return [
+        ("a member before the list", owned(stored, "bob"), "DELEGATION", {}),
+        ("a list of delegations", listed, "ok", marks),
+        ("a stranger poses as the member", owned(posing, "carol"), "DELEGATION", {}),
+        ("a member stores data", owned(stored, "bob"), "ok", {stored.topic: DATA}),
+        ("the member leaves", emptied, "ok", {team.topic: "", owners.ended(ALICE, bob.id): ""}),
+        ("a member who has left", owned(replace(stored, name="other"), "bob"), "DELEGATION", {}),
+    ]
+
+
+def small_ciphertexts() -> list[Row]:
+    def notice(word: str, number: int) -> bytes:
+        said = DataNotice(
+            cluster="demo", key_id="demo", epoch=1, owner="alice", number=number, change=word, files=(SLOTS,), until=0
+        )
+        return owned(owners.Notice(**OF_ALICE, notice=said))
+
+    def counted(custodian: str, marks: dict[Topic, str]) -> Row:
+        said = waiting.Waited(digest, identity(custodian).public.fingerprint)
+        return f"{custodian} has counted", said.sign(identity(custodian), FIRST, NOW), "ok", {said.topic: ""} | marks
+
+    epoch, kept = Topic("epoch", "demo/1"), owners.kept(ALICE, "demo", 1, SLOTS)
+    release = notice("deregister", 6)
+    digest = name_of(release).digest
+    waits = {epoch: "", owners.releasing("demo", 1, SLOTS): "", waiting.topic(digest): f"waiting {ALICE.fingerprint}"}
+    return [
+        ("small ciphertexts", notice("register", 5), "ok", {epoch: "", kept: "5/register"}),
+        ("a notice from the future", notice("register", 1000 * (NOW + 400)), "NOT_YET_VALID", {}),
+        ("their release", release, "ok", waits),
+        counted("ch-1", {}),
+        counted("is-1", {waiting.topic(digest): "over", kept: "6/deregister"}),
+    ]
+
+
+def main() -> None:
+    vectors = [
+        {
+            "name": name,
+            "expect": expect,
+            "leaf": b64(leaf_of(content, NOW).to_bytes()),
+            "envelope": b64(content),
+            "means": {topic.tag: means for topic, means in marks.items()},
+        }
+        for name, content, expect, marks in (*documents(), *teams(), *small_ciphertexts())
+    ]
+    write("change-rules", ABOUT, vectors, cluster_id=FIRST.digest)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,37 @@
+"""The client agrees with the vectors of whole results, which the verifier in JavaScript runs too."""
+
+import base64
+import hashlib
+
+import pytest
+
+from keyquorum.cluster.keys import MadeFor
+from keyquorum.jobs.outcomes.outcome import outcome_from_wire
+from keyquorum.jobs.outcomes.verify import verify_outcome
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.manifest import peek_manifest
+from keyquorum_core.operators.roster import peek_roster
+from keyquorum_protos.v1.coordinator_pb2 import Outcome
+from scripts.vectors.owners.make_result_vectors import sections
+from tests.support.samples.signed_vectors import load
+
+DOCUMENT = load("result")
+ROSTER = peek_roster(base64.b64decode(DOCUMENT["roster"]))
+
+
+@pytest.mark.parametrize("vector", DOCUMENT["vectors"], ids=lambda vector: vector["name"])
+def test_a_result(vector):
+    proofs, log, result = sections(vector["payload"])
+    outcome = outcome_from_wire(Outcome.FromString(proofs))
+    owner, made_for = peek_manifest(outcome.manifest).owner_identity, MadeFor(ROSTER.quorum_of(), ROSTER)
+    try:
+        found = verify_outcome(
+            outcome, job=vector["job_id"], owner=owner, roster=ROSTER, made_for=made_for, now=DOCUMENT["now"]
+        )
+    except KeyquorumError as error:
+        reason = error.reason
+    else:
+        signed = [found.statement.artifacts[name].sha256 for name in ("log", "result")]
+        reason = "ok" if signed == [hashlib.sha256(each).hexdigest() for each in (log, result)] else "DIGEST"
+        assert list(found.custodians) == vector.get("custodians", list(found.custodians))
+    assert reason == vector["expect"]
