@@ -81,6 +81,11 @@ explore: $(STAMP)
 rehearse-install: dist
 	$(BIN)/python scripts/rehearse_install.py
 
+# The generated pages and schemas in docs/reference.
+.PHONY: reference
+reference: $(STAMP)
+	$(BIN)/python -m scripts.reference
+
 # The manual as a site with search. It needs no server and no network: open build/site/index.html.
 .PHONY: docs
 docs: $(STAMP)
@@ -93,7 +98,7 @@ lint: $(STAMP) docs
 	$(BIN)/lint-imports
 	$(BIN)/python scripts/gen_protos.py --check
 	$(BIN)/python scripts/gen_sync_client.py --check
-	$(BIN)/python scripts/gen_api.py --check
+	$(BIN)/python -m scripts.reference --check
 	$(BIN)/mypy --cache-dir .mypy_cache/docs --disable-error-code top-level-await --disable-error-code await-not-async \
 		-c "$$(awk '/^```/ { inside = /python/; next } inside' docs/guides/owner/client.md)"
 

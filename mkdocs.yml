@@ -26,8 +26,9 @@ nav:
       - Incidents: docs/guides/incidents/
       - docs/guides/
   - Reference:
+      - docs/reference/README.md
       - Commands: docs/reference/commands/
-      - Python API: docs/reference/api/
+      - Python API: [docs/reference/api.md, docs/reference/api/]
       - docs/reference/
       - docs/performance.md
   - Specifications: docs/spec/

@@ -249,6 +249,7 @@ class DrillReport(SignedRecord):
 
     @property
     def passed(self) -> bool:
+        """Whether the outcome is ``PASSED``."""
         return self.outcome is DrillOutcome.PASSED
 
     @property
@@ -257,6 +258,7 @@ class DrillReport(SignedRecord):
         return hashlib.sha256(self.payload()).hexdigest()
 
     def as_json(self) -> dict[str, object]:
+        """The report as JSON values, with its format's version."""
         return {**write_members(self), "v": 1}
 
     def payload(self) -> bytes:

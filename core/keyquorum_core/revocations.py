@@ -127,6 +127,7 @@ class Revocations:
         )
 
     def find(self, target: str, subject: str) -> Revocation | None:
+        """The revocation of this subject, or None. ``target`` is its kind, such as ``job`` or ``owner``."""
         return self.revoked.get((target, subject))
 
     def require_standing(self, target: str, subject: str) -> None:

@@ -125,12 +125,24 @@ class Metrics:
                 registry=self.registry,
             ),
         )
-        self.bulletin_version = self._by_kind("version", "Version of the signed document in force; 0 if there is none.")
-        self.bulletin_expires = self._by_kind("expires", "Time at which the signed document expires, unix seconds.")
-        self.bulletin_refused = self._by_kind("refused", "1 while this custodian refuses the document on its disk.")
-
-    def _by_kind(self, name: str, text: str) -> Gauge:
-        return Gauge(f"keyquorum_custodian_bulletin_{name}", text, ["kind"], registry=self.registry)
+        self.bulletin_version = Gauge(
+            "keyquorum_custodian_bulletin_version",
+            "Version of the signed document in force; 0 if there is none.",
+            ["kind"],
+            registry=self.registry,
+        )
+        self.bulletin_expires = Gauge(
+            "keyquorum_custodian_bulletin_expires",
+            "Time at which the signed document expires, unix seconds.",
+            ["kind"],
+            registry=self.registry,
+        )
+        self.bulletin_refused = Gauge(
+            "keyquorum_custodian_bulletin_refused",
+            "1 while this custodian refuses the document on its disk.",
+            ["kind"],
+            registry=self.registry,
+        )
 
     def track_window(self, number: Callable[[], float]) -> None:
         """Read the window's number with ``number`` at each scrape, instead of storing it every 30 seconds."""

@@ -88,11 +88,13 @@ def _listing(folder: Path, root: Path) -> str:
 
 
 def _listed(index: str, root: Path, found: dict[str, None]) -> dict[str, None]:
-    """Adds the pages that an index links, in its order. A README.md in ``docs/`` is an index too."""
+    """Adds the pages that an index links, in its order. A README.md in ``docs/`` is an index too, and so is a page with
+    a folder of the same name."""
     for path in _links((root / index).read_text("utf-8"), index):
-        if path.endswith(".md") and path not in found and (root / path).exists():
+        below = path.startswith(posixpath.dirname(index))
+        if below and path.endswith(".md") and path not in found and (root / path).exists():
             found[path] = None
-            if path.startswith("docs/") and path.endswith(_INDEX):
+            if path.startswith("docs/") and (path.endswith(_INDEX) or (root / path).with_suffix("").is_dir()):
                 _listed(path, root, found)
     return found
 

@@ -107,10 +107,12 @@ class DataKey:
 
     @property
     def key_id(self) -> str:
+        """The cluster's key that protects this key."""
         return self._header.key_id
 
     @property
     def epoch(self) -> int:
+        """The epoch under which the custodians release this key again."""
         return self._header.epoch
 
     def close(self) -> None:

@@ -62,6 +62,7 @@ class Job:
 
     @property
     def final(self) -> bool:
+        """Whether the job has ended, so that its state no longer changes."""
         return self.state in FINAL_STATES
 
     @property
@@ -104,9 +105,11 @@ class JobEvent:
 
     @property
     def final(self) -> bool:
+        """Whether the job ended with this event."""
         return self.state in FINAL_STATES
 
     def as_dict(self) -> dict[str, object]:
+        """The event as JSON values."""
         return {
             "sequence": self.sequence,
             "time": self.time,

@@ -34,10 +34,12 @@ class SubmittedJob:
 
     @property
     def id(self) -> str:
+        """The job's id."""
         return self.job.id
 
     @property
     def state(self) -> str:
+        """The state of :attr:`job`. Reading it does not ask the coordinator again."""
         return self.job.state
 
     def as_dict(self) -> dict[str, object]:

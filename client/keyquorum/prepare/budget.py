@@ -52,10 +52,12 @@ class Budget:
 
     @property
     def spent_micro(self) -> int:
+        """The epsilon of all spendings, in millionths."""
         return sum(each.epsilon_micro for each in self.spendings)
 
     @property
     def left_micro(self) -> int:
+        """The epsilon that is left, in millionths."""
         return self.epsilon_micro - self.spent_micro
 
     def as_dict(self) -> dict[str, object]:
@@ -77,6 +79,7 @@ class Budget:
 
 
 def ledger_path(state_dir: Path) -> Path:
+    """The file in a profile's ``state_dir`` that records the spent privacy budgets."""
     return state_dir / "privacy.sqlite"
 
 

@@ -165,10 +165,12 @@ class Pipeline:
 
     @property
     def tokenizes(self) -> bool:
+        """Whether a column is replaced by tokens."""
         return any(isinstance(each, Tokenize) for each in self.columns.values())
 
     @property
     def needs_key(self) -> bool:
+        """Whether a run needs a key from the custodians, for tokens or projections."""
         return self.tokenizes or bool(self.projections)
 
     def declared(self) -> frozenset[str]:

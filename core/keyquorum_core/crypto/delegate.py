@@ -59,6 +59,7 @@ class Delegate:
             )
 
     def without_tokens(self) -> Delegate:
+        """The same delegate without its tokens, plain or sealed."""
         return replace(self, token="", sealed_tokens=())
 
     def digest(self, owner: PublicIdentity) -> str:

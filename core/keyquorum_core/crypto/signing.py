@@ -112,14 +112,17 @@ class PublicIdentity:
         return _parse_identity(bytes(raw))
 
     def to_bytes(self) -> bytes:
+        """Both public keys, Ed25519 first: 1,984 bytes."""
         return self._raw
 
     @property
     def ed25519(self) -> bytes:
+        """The Ed25519 public key: 32 bytes."""
         return self._raw[:32]
 
     @property
     def ml_dsa_65(self) -> bytes:
+        """The ML-DSA-65 public key: 1,952 bytes."""
         return self._raw[32:]
 
     def verifies(self, message: bytes, ed25519_signature: bytes, ml_dsa_signature: bytes) -> str:

@@ -224,6 +224,7 @@ class Manifest:
 
     @property
     def delegate(self) -> Delegate | None:
+        """Who signed in the owner's place, or None if the owner signed."""
         return self.options.delegate
 
     @property

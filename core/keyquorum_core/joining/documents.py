@@ -123,6 +123,7 @@ class Document:
 
     @property
     def title(self) -> str:
+        """Its name for people, such as ``inventory, version 4``."""
         return f"{self.slot}, version {self.version}" if self.version else self.slot
 
     @property
@@ -132,6 +133,7 @@ class Document:
 
     @property
     def roster(self) -> Roster:
+        """The content, if it is a roster. Raises :class:`MalformedError` otherwise."""
         if not isinstance(self.content, Roster):
             raise MalformedError(Reason.ROSTER, f"{self.title} is not a roster")
         return self.content
@@ -158,6 +160,7 @@ class Document:
         return replace(self, signers=signers, envelope=envelope)
 
     def signed_by(self, roster: Roster) -> tuple[str, ...]:
+        """The names of this roster's operators who have signed."""
         return tuple(each.name for each in roster.operators if each.identity in self.signers)
 
     def missing(self, *rosters: Roster) -> int:

@@ -94,6 +94,7 @@ class Bulletin:
 
     @property
     def payload_type(self) -> str:
+        """The type under which it is signed: that of a change in the ledger if it names a cluster id."""
         return CHANGE_TYPE if self.cluster_id else BULLETIN_TYPE
 
     @property

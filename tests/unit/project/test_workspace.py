@@ -28,6 +28,11 @@ def entries(lock: Path) -> set[str]:
     return {entry.rstrip() for entry in re.split(r"\n(?=\S)", lock.read_text()) if entry.strip()}
 
 
+def pins(lock: Path) -> set[str]:
+    """Versions and hashes, without platforms: a tool of this checkout can need everywhere what a role needs on one."""
+    return {re.sub(r" ; .*(?= \\)", "", entry) for entry in entries(lock)}
+
+
 @pytest.mark.parametrize("lock", LOCKS, ids=lambda path: str(path.relative_to(ROOT)))
 def test_the_locks_pin_and_hash_everything_and_name_no_index(lock: Path) -> None:
     text = lock.read_text()
@@ -41,7 +46,7 @@ def test_each_role_is_locked_to_what_the_tests_ran_with() -> None:
     roles = [path for path in LOCKS if path.name == "requirements.lock" and path.parent != ROOT]
     assert len(roles) == 5
     for lock in roles:
-        assert entries(lock) < entries(ROOT / "requirements.lock")
+        assert pins(lock) < pins(ROOT / "requirements.lock")
         project = tomllib.loads((lock.parent / "pyproject.toml").read_text())["project"]
         names = {entry.partition("==")[0] for entry in entries(lock)}
         needed = {re.split(r"[\[=<>]", each)[0] for each in project["dependencies"]}

@@ -49,6 +49,7 @@ class Item:
         return tuple(in_lines(self.consequences))
 
     def as_dict(self) -> dict[str, object]:
+        """The item as JSON values."""
         return asdict(self)
 
 
@@ -77,6 +78,7 @@ class OperatorView:
         self.documents = {each.digest: each for each in order if each.kind != REFUSAL}
 
     def items(self) -> list[Item]:
+        """The documents and the requests to join, as this operator's inbox shows them."""
         lists = [each for each in (self.base(MEMBERS), self.pending(MEMBERS)) if each]
         named = {digest for each in lists for digest in read_members(each.body).values()}
         requests = [
@@ -190,6 +192,7 @@ class OperatorView:
         return 1 + max((each.version for each in earlier if each), default=0)
 
     def item(self, document: Document) -> Item:
+        """A document as this operator's inbox shows it."""
         register = self.register
         rosters = register.deciding(document)
         document = document.verified(rosters) if document in register.chain else document

@@ -87,6 +87,7 @@ class HeldRevocations:
 
     @property
     def revocations(self) -> Revocations:
+        """What the document revokes. Without a document, nothing."""
         return Revocations.read(self.document) if self.document is not None else NOTHING
 
 

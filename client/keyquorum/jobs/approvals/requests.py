@@ -45,6 +45,7 @@ class ApprovalRecord:
     """The reason of each person who has refused."""
 
     def as_dict(self) -> dict[str, object]:
+        """The record as JSON values."""
         return {"kind": ApprovalRequest.KIND, **asdict(self)}
 
 

@@ -34,6 +34,7 @@ class GrantRecord:
 
     @property
     def id(self) -> str:
+        """The grant's id, by which it is revoked."""
         return self.grant.id
 
     def as_dict(self) -> dict[str, object]:

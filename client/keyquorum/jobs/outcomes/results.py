@@ -71,6 +71,7 @@ class ResultFiles(Mapping[str, bytes]):
         return self._places[name][1]
 
     def executable(self, name: str) -> bool:
+        """Whether the job marked this file as executable. Raises :class:`KeyError` for an unknown name."""
         return self._places[name][2]
 
     def copy(self, name: str, sink: BinaryIO) -> None:
@@ -85,6 +86,7 @@ class ResultFiles(Mapping[str, bytes]):
             size -= len(piece)
 
     def close(self) -> None:
+        """Frees the decrypted files. They cannot be read afterwards."""
         with contextlib.suppress(OSError):  # the disk may be full
             self._finalizer()
 
@@ -111,6 +113,7 @@ class Result:
 
     @property
     def job_id(self) -> str:
+        """The id of the job that made this result."""
         return self._outcome.binding.job_id
 
     @property
@@ -120,6 +123,7 @@ class Result:
 
     @property
     def manifest(self) -> Manifest:
+        """The job as its owner described and signed it."""
         return self._outcome.manifest
 
     @property
@@ -160,6 +164,7 @@ class Result:
 
     @property
     def exit_code(self) -> int:
+        """The exit code of the job's command, as the worker signed it."""
         return self.statement.exit_code
 
     @property
@@ -193,6 +198,7 @@ class Result:
         return tuple(written)
 
     def close(self) -> None:
+        """Frees the decrypted files. They cannot be read afterwards."""
         self.files.close()
 
     def __enter__(self) -> Self:

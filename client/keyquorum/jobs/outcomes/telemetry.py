@@ -64,6 +64,7 @@ class TelemetryRecord:
     logged: bool
 
     def as_dict(self) -> dict[str, object]:
+        """The record as JSON values."""
         return {
             "time": self.time,
             "event": self.event,

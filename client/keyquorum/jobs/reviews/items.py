@@ -119,6 +119,7 @@ class Review:
         return {**about, **shown, "files": [asdict(each) for each in self.shown()]}
 
     def close(self) -> None:
+        """Frees the decrypted files. They cannot be read afterwards."""
         self.files.close()
 
     def __enter__(self) -> Self:

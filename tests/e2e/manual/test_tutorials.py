@@ -1,0 +1,35 @@
+"""The tutorials work as written, and their commands print what the pages show."""
+
+import shutil
+
+import pytest
+
+from keyquorum_gpu_worker.jail import namespaces
+from tests.support.tutorials.reader import Reader
+from tests.support.vendors.vectors import VECTORS
+
+pytestmark = pytest.mark.timeout(900)
+
+
+@pytest.fixture(scope="module")
+def reader(tmp_path_factory):
+    """Someone who has done the first tutorial. The others continue with its cluster."""
+    with Reader(tmp_path_factory.mktemp("reader"), {"evidence"} if VECTORS.is_dir() else ()) as reader:
+        reader.follow("first-job")
+        yield reader
+
+
+@pytest.mark.parametrize("name", ["shared-data", "secrets", "real-hardware"])
+def test_a_tutorial_that_continues_the_first(reader, name):
+    reader.follow(name)
+
+
+@pytest.mark.skipif(not namespaces.allowed(), reason="this process may not create namespaces")
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_the_model(reader):
+    reader.follow("protected-model")
+
+
+def test_the_first_cluster(tmp_path):
+    with Reader(tmp_path) as reader:
+        reader.follow("first-cluster")
