@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from keyquorum.jobs.approvals.requests import ApprovalRecord
     from keyquorum.jobs.grants.named_data import GrantRecord
     from keyquorum.jobs.job import Job, JobEvent
-    from keyquorum.jobs.outcomes.results import JobFailedError, Result, ResultFiles
+    from keyquorum.jobs.outcomes.results import JobFailedError, Rank, Result, ResultFiles
     from keyquorum.jobs.outcomes.telemetry import Telemetry, TelemetryRecord
     from keyquorum.jobs.reviews.items import Review, ReviewItem, ShownFile
     from keyquorum.jobs.services.record import ServiceRecord
@@ -152,6 +152,7 @@ __all__ = [
     "ProgressCallback",
     "Prospect",
     "PublicIdentity",
+    "Rank",
     "Reason",
     "RefusedError",
     "Resources",
@@ -219,7 +220,7 @@ _HOMES = {
     "keyquorum.functions.decorator": ("JobFunction", "job"),
     "keyquorum.jobs.grants.named_data": ("GrantRecord",),
     "keyquorum.jobs.job": ("Job", "JobEvent"),
-    "keyquorum.jobs.outcomes.results": ("JobFailedError", "Result", "ResultFiles"),
+    "keyquorum.jobs.outcomes.results": ("JobFailedError", "Rank", "Result", "ResultFiles"),
     "keyquorum.jobs.outcomes.telemetry": ("Telemetry", "TelemetryRecord"),
     "keyquorum_core.crypto.delegate": ("Delegate",),
     "keyquorum.jobs.teams.record": ("DelegationRecord",),

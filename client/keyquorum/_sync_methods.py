@@ -82,6 +82,7 @@ class SyncMethods(ABC):
         entrypoint: str | Sequence[str] | None = None,
         resources: Resources | Mapping[str, int] | None = None,
         env: Mapping[str, str] | None = None,
+        nodes: int | None = None,
         priority: int = 0,
         name: str = "",
         not_before: Time | None = None,
@@ -98,7 +99,8 @@ class SyncMethods(ABC):
         dictionary changes only its members. By default a worker can get the key for a day, or for twice the job's
         ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
         folder was prepared. ``env`` adds to ``[env]``. The owner's jobs with a higher ``priority`` (-100 to 100) run
-        first. ``name`` is for :meth:`jobs`; only this key file can read it.
+        first. ``nodes`` is the number of machines, each with these ``resources``. ``name`` is
+        for :meth:`jobs`; only this key file can read it.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
@@ -116,6 +118,7 @@ class SyncMethods(ABC):
                 entrypoint=entrypoint,
                 resources=resources,
                 env=env,
+                nodes=nodes,
                 priority=priority,
                 name=name,
                 not_before=not_before,
@@ -233,6 +236,7 @@ class SyncMethods(ABC):
         review_outputs: bool = False,
         legacy: bool | None = None,
         decrypt: bool = False,
+        nodes: int = 0,
     ) -> GrantRecord:
         """Let jobs of the owner ``to`` open your pushed data set. ``data`` is its name or digest.
 
@@ -243,6 +247,9 @@ class SyncMethods(ABC):
         ``images`` names the only images that may receive the data. ``runs`` limits the number of runs; 0 is no limit.
         With ``review_outputs``, results are encrypted to you. ``legacy`` writes the format of release 0.2, which has
         none of these four. It is the default while the roster permits that release, if the arguments fit it.
+
+        ``nodes`` is the most machines of one job. Without it, ``outputs`` and ``review_outputs`` allow only one: a job
+        can tell their hosts something through the sizes and times of its packets.
 
         With ``decrypt``, ``to`` can also pull and decrypt the data itself. Such a grant can have no other limit.
 
@@ -262,6 +269,7 @@ class SyncMethods(ABC):
                 review_outputs=review_outputs,
                 legacy=legacy,
                 decrypt=decrypt,
+                nodes=nodes,
             )
         )
 

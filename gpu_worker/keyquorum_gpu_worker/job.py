@@ -27,10 +27,14 @@ from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job.manifest import ArtifactDigest
+from keyquorum_core.job.ranks import kind_of
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.execution import Execution
 from keyquorum_gpu_worker.attempt.interim import Interim
+from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
+from keyquorum_gpu_worker.attempt.ranks.interim import RankInterim
+from keyquorum_gpu_worker.attempt.ranks.meeting import Meeting
 from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments, open_documents
 from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
@@ -75,7 +79,11 @@ async def run_one(surroundings: Surroundings, job: Claimed[pb.Job]) -> JobEnd:
     await telemetry.drain(surroundings.telling_seconds)
     try:
         async with asyncio.timeout(surroundings.telling_seconds):
-            ignored(await link.unary(link.workers.Complete, pb.CompleteRequest(job_id=job_id, error=to_status(over))))
+            ignored(
+                await link.unary(
+                    link.workers.Complete, pb.CompleteRequest(job_id=job_id, error=to_status(over), seat=hint(job).seat)
+                )
+            )
     except (KeyquorumError, TimeoutError) as error:
         surroundings.said("could not tell the coordinator that the lease has ended", {"why": str(error)})
     return JobEnd(job_id, LAPSED, str(over), NOT_RUN, seconds=time.monotonic() - started)
@@ -137,6 +145,8 @@ class _Work:
         self._with = surroundings
         self._job = job
         self._job_id = hint(job).job_id  # open_documents compares it with the manifest
+        self._seat = hint(job).seat
+        self._meeting: Meeting | None = None
         self._stop = stop
         self._lost = lost
         self._lose = lose
@@ -145,15 +155,29 @@ class _Work:
 
     async def run(self) -> JobEnd:
         """Run the whole job. However this ends, it removes the folder and ends the processes."""
+        try:
+            return await self._run()
+        finally:
+            if self._meeting is not None:
+                await self._meeting.close()
+
+    async def _run(self) -> JobEnd:
         around = self._with
-        beat = Heartbeat(around.link, self._job_id, self._lost, self._stop.set, every=around.heartbeat_seconds)
+        beat = Heartbeat(
+            around.link, self._job_id, self._lost, self._stop.set, every=around.heartbeat_seconds, seat=self._seat
+        )
         async with beat:
             try:
                 documents = await asyncio.to_thread(open_documents, self._job, around.roster, int(around.clock()))
                 take_gpus(around.gpus, documents.manifest.resources.gpus)
                 await asyncio.to_thread(around.provider.require, documents.manifest)
                 keys = JobKeys.generate(suite_of(documents.manifest.owner_hpke))
+                if documents.manifest.options.nodes > 1:
+                    self._meeting = Meeting(around, self._job, documents, self._stop)
+                    await self._meeting.open(keys)
                 combination, grant = await self._obtain_key(documents, keys)
+            except JobLostError:
+                raise
             except KeyquorumError as error:
                 return await self._give_up(error)
             end = Ending(self._job_id, keys, int(around.clock()))
@@ -200,22 +224,29 @@ class _Work:
         """Run the job while the lease is renewed. Returns its encrypted artifacts; ``files`` closes them. Afterwards,
         there is no plaintext any more."""
         lease = self._stop.lease = JobLease(grant, self._with.lease_clock)
-        keeping = asyncio.create_task(self._keep(lease, documents, keys, key))
+        tasks = [asyncio.create_task(self._keep(lease, documents, keys, key))]
         try:
             signer = keys.identity.public.fingerprint
-            interim = Interim(self._with, self._job, documents, signer, beat, self._telemetry)
-            execution = Execution(
-                self._with, documents, key, end, beat, self._stop, self._telemetry, interim, self._data
-            )
+            live = self._with, self._job, documents, signer, beat, self._telemetry
+            work = self._with, documents, key, end, beat, self._stop, self._telemetry
+            if (meeting := self._meeting) is None:
+                execution = Execution(*work, Interim(*live), self._data)
+            else:
+                tasks.append(asyncio.create_task(self._attend(meeting, lease)))
+                execution = RankExecution(meeting, *work, RankInterim(*live, meeting), self._data)
             sealed = await execution.run(files)
             self._telemetry.close("ended", {"outcome": end.outcome, "exit_code": end.exit_code})
         finally:
             end.forget()
-            keeping.cancel()
-            await asyncio.wait([keeping])
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
         if not lease.over:
             self._stop.lease = None
         return sealed
+
+    async def _attend(self, meeting: Meeting, lease: JobLease) -> None:
+        self._lose(await meeting.attend(lease, self._data.inputs))
 
     async def _keep(self, lease: JobLease, documents: JobDocuments, keys: JobKeys, key: DerivedKey) -> None:
         """Renew the lease until it ends, then stop the job."""
@@ -255,6 +286,8 @@ class _Work:
             lease_clock=around.lease_clock,
             patience=around.release_patience,
             parts=parts,
+            ranks=self._meeting.ranks if self._meeting else (),
+            attempt_keys=self._meeting.take_keys if self._meeting else lambda keys: None,
             said=around.said,
         )
 
@@ -266,8 +299,9 @@ class _Work:
         waits = around.waits(beat, "uploading")
         for kind, data in sealed.items():
             try:
+                name = kind_of(kind, self._meeting.rank if self._meeting else 0)
                 await upload(
-                    around.link, documents.job_id, kind, data.file, data.size, data.sha256, until=until, waits=waits
+                    around.link, documents.job_id, name, data.file, data.size, data.sha256, until=until, waits=waits
                 )
             except KeyquorumError as error:
                 if kind == "log":
@@ -287,7 +321,7 @@ class _Work:
         worker repeats the release for the same keys with a new challenge, because the old one has expired.
         """
         link = self._with.link
-        request = pb.CompleteRequest(job_id=self._job_id, statement=end.statement)
+        request = pb.CompleteRequest(job_id=self._job_id, statement=end.statement, seat=self._seat)
         for _ in range(_RELEASE_REPEATS):
             try:
                 ignored(await link.unary(link.workers.Complete, request))
@@ -313,6 +347,8 @@ class _Work:
         """Report an error instead of a statement: owners accept no statement without a key or an uploaded log."""
         link = self._with.link
         ignored(
-            await link.unary(link.workers.Complete, pb.CompleteRequest(job_id=self._job_id, error=to_status(error)))
+            await link.unary(
+                link.workers.Complete, pb.CompleteRequest(job_id=self._job_id, error=to_status(error), seat=self._seat)
+            )
         )
         return JobEnd(self._job_id, "refused", str(error), NOT_RUN, seconds=time.monotonic() - self._started)

@@ -23,7 +23,7 @@ from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.jail.scratch import choose_base, protection_of, sweep
 from keyquorum_gpu_worker.job import JobLostError, Surroundings, run_one
-from keyquorum_gpu_worker.job_end import JobEnd
+from keyquorum_gpu_worker.job_end import LAPSED, JobEnd
 from keyquorum_gpu_worker.machine.description import describe
 from keyquorum_gpu_worker.machine.shares import whole_machine
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -83,6 +83,7 @@ class Worker:
         self._provider = Provider(self._scratch, str(config.tls_key), config.egress_networks, network=config.nodes)
         self._link: Link | None = None
         self._job_id = ""
+        self._gathers = False  # it was started for a job on several machines, and waits for an absent coordinator
         self._draining = False
         self._telling: asyncio.Task[None] | None = None
 
@@ -149,9 +150,23 @@ class Worker:
     async def one(self, job_id: str = "") -> JobEnd:
         """Claim and run the job ``job_id``, or wait for the next job in the queue.
 
+        If ``job_id`` runs on several machines and loses one of the others, this takes part in its next attempt.
         Raises the coordinator's error if ``job_id`` cannot be claimed, and the errors of :func:`run_one`.
         """
-        return await self._do(await self.claim(job_id))
+        while True:
+            job = await self.claim(job_id)
+            if not (job_id and hint(job).seat):
+                return await self._do(job)
+            self._gathers = True
+            try:
+                end = await self._do(job)
+            except JobLostError as error:
+                self._log.warning("the attempt has ended; waiting for the next", why=error.message)
+            else:
+                if end.outcome != LAPSED or self._draining:
+                    return end
+            if self._draining:
+                raise JobLostError(Reason.STATE, "the attempt has ended, and this worker is stopping")
 
     async def take_over(self, job: Claimed[pb.Job]) -> JobEnd:
         """Run a job that another process of this worker has claimed. Raises the errors of :func:`run_one`."""
@@ -181,9 +196,9 @@ class Worker:
             self._telling = asyncio.create_task(self.report(self._job_id, "attesting", draining=True))
         return bool(self._job_id)
 
-    async def report(self, job_id: str, state: str, *, draining: bool = False) -> None:
+    async def report(self, job_id: str, state: str, *, draining: bool = False, seat: str = "") -> None:
         """Send one report, if the coordinator can be reached. It would also notice the change by itself, but later."""
-        request = pb.ReportRequest(job_id=job_id, state=state, draining=draining, keeps_output=True)
+        request = pb.ReportRequest(job_id=job_id, state=state, draining=draining, keeps_output=True, seat=seat)
         link = self._connect()
         with contextlib.suppress(KeyquorumError):
             ignored(await link.once(link.workers.Report, request, timeout=_TELLING_SECONDS))
@@ -209,12 +224,13 @@ class Worker:
             try:
                 response = await link.once(link.workers.Claim, request, timeout=_CLAIM_SECONDS + 10)
             except StateError as error:
-                if error.reason is Reason.NOT_FOUND and not job_id:
+                if error.reason is Reason.NOT_FOUND and (not job_id or "nodes" in error.details):
+                    self._gathers = bool(job_id)
                     await asyncio.sleep(0.1)  # no job arrived during the wait
                     continue
                 raise
             except UnavailableError as error:
-                if job_id:
+                if job_id and not self._gathers:
                     raise
                 if not away:
                     self._log.warning("waiting for the coordinator", **error.as_dict())
@@ -246,7 +262,7 @@ class Worker:
         try:
             end = await run_one(surroundings, job)
         except asyncio.CancelledError:  # the job's data has been removed
-            await self.report(hint(job).job_id, "returned", draining=True)
+            await self.report(hint(job).job_id, "returned", draining=True, seat=hint(job).seat)
             raise
         finally:
             self._job_id = ""

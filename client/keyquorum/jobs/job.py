@@ -86,6 +86,7 @@ class Job:
             "worker": self.worker,
             "classification": self.manifest.classification,
             "regions": list(self.manifest.regions),
+            "nodes": self.manifest.options.nodes,
             "waits_for": self.waits_for,
             "priority": self.priority,
             "array_index": self.array_index,

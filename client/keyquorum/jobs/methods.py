@@ -94,6 +94,7 @@ class JobMethods:
         entrypoint: str | Sequence[str] | None = None,
         resources: Resources | Mapping[str, int] | None = None,
         env: Mapping[str, str] | None = None,
+        nodes: int | None = None,
         priority: int = 0,
         name: str = "",
         not_before: Time | None = None,
@@ -110,7 +111,8 @@ class JobMethods:
         dictionary changes only its members. By default a worker can get the key for a day, or for twice the job's
         ``wall_seconds`` if that is longer. ``provenance`` names files with signed statements about how data in the
         folder was prepared. ``env`` adds to ``[env]``. The owner's jobs with a higher ``priority`` (-100 to 100) run
-        first. ``name`` is for :meth:`jobs`; only this key file can read it.
+        first. ``nodes`` is the number of machines, each with these ``resources``. ``name`` is
+        for :meth:`jobs`; only this key file can read it.
 
         Raises :class:`RefusedError` if a policy or a custodian refuses the job, or if the folder does not fit into a
         bundle.
@@ -132,6 +134,7 @@ class JobMethods:
                 purposes=words(purposes, "purposes"),
                 resources=resources_of(resources, found.settings.resources),
                 env=env,
+                nodes=nodes,
             )
             owner = await self._session.unlocked("owner")
             connection = self._session.connection("owner")
@@ -298,8 +301,9 @@ class JobMethods:
         """
         job, connection = job_id_of(job_id), self._session.connection("owner")
 
-        async def key() -> DerivedKey:
-            return (await self._opened_job(job))[1]
+        async def key() -> tuple[int, DerivedKey]:
+            opened, derived = await self._opened_job(job)
+            return opened.manifest.options.nodes, derived
 
         async def result() -> Result:
             return await self.result_now(job, silent, only_log=True)

@@ -29,10 +29,12 @@ from keyquorum_coordinator.jobs.admission import (
     facts_of,
 )
 from keyquorum_coordinator.jobs.dispatching.dispatch import Dispatcher
+from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS
 from keyquorum_coordinator.jobs.dispatching.matching import Machine, Needs, Room, why_not
 from keyquorum_coordinator.jobs.dispatching.quarantine import Verdicts, WorkerQuarantine
 from keyquorum_coordinator.jobs.dispatching.queue import check_priority
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
+from keyquorum_coordinator.jobs.ranks import Ranks
 from keyquorum_coordinator.jobs.releasing.denials import Denials
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, Releases
 from keyquorum_coordinator.jobs.retention import Retention
@@ -55,6 +57,7 @@ from keyquorum_core.job.attachments import SHARED_KIND
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.job_name import SEALED_SIZE
 from keyquorum_core.job.manifest import Manifest, peek_manifest
+from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.job.statements import ResultStatement
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.policy.engine import Decision
@@ -71,6 +74,7 @@ _POLL = 5.0  # seconds; another coordinator on the same database can't wake the 
 _MIB = 1 << 20
 
 
+_Outcome = tuple[StoredJob, ReleaseRecord | None, bytes, list[tuple[ReleaseRecord, bytes]]]
 Admitted = TypeVar("Admitted")
 _Decide = Callable[[JobFacts], Decision]
 _Admission = Callable[[bytes, str, int, Epochs, _Decide], Admitted]
@@ -121,6 +125,7 @@ class JobRequests:
         self.roster_envelope = roster_envelope
         self.stopping = asyncio.Event()
         self.dispatcher = Dispatcher(jobs, fanout.quorum, self.stopping, clock=clock)
+        self.ranks = Ranks(jobs, releases, clock)
         self._max_artifact = max_artifact_mib * _MIB
         self._clock = clock
 
@@ -148,6 +153,12 @@ class JobRequests:
     async def require_releasable(self, envelope: bytes) -> None:
         """Raise the reason why no worker could get the key and the data of this verified manifest."""
         manifest = await asyncio.to_thread(lambda: peek_manifest(envelope))
+        if manifest.options.nodes > 1 and not self.fanout.roster.cluster_id:
+            raise RefusedError(
+                Reason.UNSUPPORTED,
+                "a job on several machines needs a roster with a cluster id: release 0.2 cannot read its leaves",
+                next_step="Ask the operators to upgrade all nodes, and to raise the roster's oldest release",
+            )
         headers = [each.header for each in await self.releases.grants.inputs(manifest)]
         # The custodians' policies judge all other jobs a moment later, when the owner asks for the key.
         if headers or manifest.options.sealed_key or manifest.options.worker_images:
@@ -280,8 +291,8 @@ class JobRequests:
             if not events:
                 await self._wait(changed, _POLL)
 
-    async def outcome(self, peer: Peer, job_id: str) -> tuple[StoredJob, ReleaseRecord | None, bytes]:
-        """The ended job, the release to its worker, and the ledger's proof of that release.
+    async def outcome(self, peer: Peer, job_id: str) -> _Outcome:
+        """The ended job, the release to its worker, the ledger's proof of it, and the same for its other ranks.
 
         The proof is empty until a quorum of witnesses has cosigned a checkpoint that contains the release."""
         job = await self.owned(peer, job_id)
@@ -295,11 +306,13 @@ class JobRequests:
             )
         return await self.release_of(peer, job_id)
 
-    async def release_of(self, peer: Peer, job_id: str) -> tuple[StoredJob, ReleaseRecord | None, bytes]:
+    async def release_of(self, peer: Peer, job_id: str) -> _Outcome:
         """As :meth:`outcome`, but also while the job runs."""
         job = await self.owned(peer, job_id)
         record = await self.releases.recorded(job_id)
-        return job, record, await self.releases.proof(record) if record is not None else b""
+        others = await self.ranks.others(job_id) if facts_of(job).manifest.options.nodes > 1 else []
+        proven = record is not None and all(proof for _, proof in others)  # callers ask again while this one is empty
+        return job, record, await self.releases.proof(record) if record is not None and proven else b"", others
 
     async def telemetry_of(self, peer: Peer, job_id: str) -> AsyncGenerator[StoredBatch]:
         """The telemetry of the owner's job that has arrived so far."""
@@ -337,7 +350,7 @@ class JobRequests:
         longer than the worker holds the job."""
         job = await self.may_stat(peer, job_id)
         allowed = ("result", "log", *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle",)
-        self._check_kind(kind, allowed, peer, "write")
+        self._check_kind(kind, allowed, peer, "write", job)
         if peer.role == "worker":
             # The manifest's limit for output, plus room for encryption and packaging.
             output = facts_of(job).manifest.resources.output_mib * _MIB
@@ -346,12 +359,14 @@ class JobRequests:
         return WriteRight(self._max_artifact, lambda session: self.jobs.check_bundle_write(session, job_id))
 
     async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
-        await self.may_stat(peer, job_id)
+        job = await self.may_stat(peer, job_id)
         allowed = ("bundle", SHARED_KIND, *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
-        self._check_kind(kind, allowed, peer, "read")
+        self._check_kind(kind, allowed, peer, "read", job)
 
     @staticmethod
-    def _check_kind(kind: str, allowed: tuple[str, ...], peer: Peer, what: str) -> None:
+    def _check_kind(kind: str, allowed: tuple[str, ...], peer: Peer, what: str, job: StoredJob) -> None:
+        if peer.role == "worker" and kind in RANK_KINDS and RANK_KINDS[kind] < facts_of(job).manifest.options.nodes:
+            return
         if kind not in allowed:
             raise RefusedError(
                 Reason.ROLE,
@@ -380,10 +395,13 @@ class JobRequests:
         return job
 
     async def _claim_named(self, worker: str, job_id: str, machine: Machine | None, seconds: int) -> StoredJob | None:
-        lack = why_not(Needs.of(facts_of(await self.jobs.get(job_id)).manifest), machine or Machine())
+        needs = Needs.of(facts_of(await self.jobs.get(job_id)).manifest)
+        lack = why_not(needs, machine or Machine())
         if lack is not None:
             raise RefusedError(Reason.UNSUPPORTED, f"worker {worker} cannot run job {job_id}: {lack.text}")
         until = time.monotonic() + seconds
+        if needs.nodes > 1:
+            return await self._claim_rank(worker, job_id, machine or Machine(), needs.nodes, until)
         while True:
             changed = self.jobs.changes(job_id)
             job = await self.jobs.claim(worker, job_id)
@@ -393,6 +411,20 @@ class JobRequests:
             if job is not None or left <= 0:
                 return job
             await self._wait(changed, min(left, _POLL))
+
+    async def _claim_rank(self, worker: str, job_id: str, machine: Machine, nodes: int, until: float) -> StoredJob:
+        gathering, instance = self.dispatcher.gathering, machine.instance or "-"
+        try:
+            while (job := await gathering.offer_named(worker, instance, job_id, nodes)) is None:
+                if time.monotonic() >= until:
+                    message = f"job {job_id} has no rank for this worker yet"
+                    raise StateError(Reason.NOT_FOUND, message, next_step="Claim again", details={"nodes": str(nodes)})
+                await self._wait(self.jobs.changes(job_id), max(1.0, LOOK_SECONDS * nodes / 16))
+        except asyncio.CancelledError:
+            await asyncio.shield(gathering.leave(worker, instance))
+            raise
+        self.dispatcher.workers.begin_named(worker, job_id, machine)
+        return job
 
     async def handed(self, job: StoredJob, *, always: bool) -> Handed | None:
         """The certificate of the job's epoch for a worker. None if the epoch's quorum rule is the roster's, unless
@@ -439,12 +471,15 @@ class JobRequests:
         job = await self.jobs.held(job_id, peer.name)
         if job.cancelling:  # the lease is not renewed, also if the worker ignores the cancellation
             raise StateError(Reason.STATE, f"job {job_id} was cancelled")
+        ranks: tuple[str, ...] = ()
+        if facts_of(job).manifest.options.nodes > 1:
+            job, ranks = await self.ranks.asking(job_id, peer.name, evidence)
         await self.withdrawals.check_worker(job, evidence)
         verdicts = Verdicts(job, evidence)
         heard = self.dispatcher.workers.hear(peer.name).jobs.setdefault(job_id, {})
         heard.clear()
         try:
-            async with aclosing(self.releases.to_worker(job, evidence, presentation)) as answers:
+            async with aclosing(self.releases.to_worker(job, evidence, presentation, ranks)) as answers:
                 async for shown, arrival in answers:
                     self.denials.hear(job, shown.leaf, arrival)
                     verdicts.hear(arrival)
@@ -454,13 +489,27 @@ class JobRequests:
         finally:
             self.quarantine.judge(verdicts)
 
-    async def complete(self, peer: Peer, job_id: str, statement: bytes, error: KeyquorumError | None) -> StoredJob:
+    async def complete(
+        self, peer: Peer, job_id: str, statement: bytes, error: KeyquorumError | None, seat: str = ""
+    ) -> StoredJob:
         job = await self.jobs.get(job_id)
         if job.worker == peer.name and job.state in FINAL and job.statement == statement:
             return job
         if not statement and job.worker != peer.name and self.dispatcher.workers.hear(peer.name).returned == job_id:
             return job
-        job = await self.jobs.held(job_id, peer.name)
+        if facts_of(job).manifest.options.nodes == 1:
+            job = await self.jobs.held(job_id, peer.name)
+        elif (seated := await self.ranks.seated(job_id, peer.name, seat)) is not None:
+            job = seated
+        elif statement and job.state not in FINAL:
+            raise RefusedError(Reason.ROLE, f"worker {peer.name} has no rank in the present attempt of job {job_id}")
+        else:  # another rank has ended the attempt first
+            self.dispatcher.workers.end(peer.name, job_id)
+            return job
+        if statement and job.rank:
+            await self.ranks.finish(job, statement)
+            self.dispatcher.workers.prove(peer.name, job_id)
+            return job
         if not statement:
             if error is None:
                 raise MalformedError(
@@ -481,15 +530,20 @@ class JobRequests:
         return ended
 
     async def report(
-        self, peer: Peer, job_id: str, state: str, detail: str, *, draining: bool, keeps_output: bool
+        self, peer: Peer, job_id: str, state: str, detail: str, *, draining: bool, keeps_output: bool, seat: str = ""
     ) -> tuple[bool, bool]:
         """Store a worker's report. Returns whether the worker still has the job, and whether it is being cancelled."""
         workers = self.dispatcher.workers
+        seated = await self.ranks.seated(job_id, peer.name, seat) if seat else None
+        if seat and seated is None:
+            workers.end(peer.name, job_id)
+            return False, False
         if state == "returned":
             await self.dispatcher.stopped(peer.name, job_id, detail)
             return False, False
-        held, cancelling = True, False
-        if not await self.jobs.repeats(job_id, peer.name, state, detail, keeps_output):
+        held, cancelling = True, seated is not None and seated.cancelling
+        first = seated is None or seated.rank == 0  # the first rank's state is that of the job
+        if first and not await self.jobs.repeats(job_id, peer.name, state, detail, keeps_output):
             job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output)
             held, cancelling = job is not None, job is not None and job.cancelling
         if not held:

@@ -39,6 +39,8 @@ def job_message(job: StoredJob) -> pb.Job:
         worker=job.worker,
         manifest=job.manifest,
         opening=job.opening,
+        rank=job.rank,
+        seat=job.seat,
     )
     if job.error is not None:
         message.error.CopyFrom(to_status(job.error))
@@ -111,8 +113,17 @@ def ceremony_message(record: StoredCeremony) -> pb.Ceremony:
     return message
 
 
-def outcome_message(job: StoredJob, record: ReleaseRecord | None, proof: bytes) -> pb.Outcome:
-    message = pb.Outcome(job=job_message(job), statement=job.statement)
+def outcome_message(
+    job: StoredJob, record: ReleaseRecord | None, proof: bytes, ranks: Iterable[tuple[ReleaseRecord, bytes]] = ()
+) -> pb.Outcome:
+    """``ranks`` has the releases to the ranks from 1 on, each with its proof."""
+    message = pb.Outcome(job=job_message(job), statement=job.statement, ranks=[_release(*each) for each in ranks])
+    message.MergeFrom(_release(record, proof))
+    return message
+
+
+def _release(record: ReleaseRecord | None, proof: bytes) -> pb.Outcome:
+    message = pb.Outcome()
     if record is not None:
         message.leaf = record.leaf
         message.leaf_proof = proof

@@ -361,7 +361,9 @@ class WorkersService(rpc.WorkersServicer):
         machine, room = machine_from(request), room_from(request)
         job = await self._job_requests.claim(peer_of(context), request.job_id, request.wait_seconds, machine, room)
         message = job_message(job)
-        stored = await self._job_requests.jobs.database.read(lambda session: checkpoints_of(session, job.job_id))
+        stored = await self._job_requests.jobs.database.read(
+            lambda session: checkpoints_of(session, job.job_id, job.rank)
+        )
         message.checkpoints.CopyFrom(pb.Checkpoints(stored=map(artifact_message, stored)))
         handed = await self._job_requests.handed(job, always=request.certificate)
         if handed is not None:
@@ -390,8 +392,17 @@ class WorkersService(rpc.WorkersServicer):
             request.detail,
             draining=request.draining,
             keeps_output=request.keeps_output,
+            seat=request.seat,
         )
         return pb.ReportResponse(proceed=proceed, cancelled=cancelled)
+
+    async def Meet(self, request: pb.MeetRequest, context: Context) -> pb.MeetResponse:
+        said = await self._job_requests.ranks.meet(
+            request.job_id, peer_of(context).name, request.seat, request.card, list(request.notes), request.number
+        )
+        return pb.MeetResponse(
+            ranks=[pb.RankSaid(card=each.card * request.wants_cards, notes=each.notes, done=each.done) for each in said]
+        )
 
     async def AppendLog(self, request: pb.AppendLogRequest, context: Context) -> pb.AppendLogResponse:
         piece = LogPiece(request.piece.signer, request.piece.offset, request.piece.content)
@@ -406,7 +417,7 @@ class WorkersService(rpc.WorkersServicer):
     async def Complete(self, request: pb.CompleteRequest, context: Context) -> pb.Job:
         error = from_status(request.error) if request.HasField("error") else None
         return job_message(
-            await self._job_requests.complete(peer_of(context), request.job_id, request.statement, error)
+            await self._job_requests.complete(peer_of(context), request.job_id, request.statement, error, request.seat)
         )
 
 

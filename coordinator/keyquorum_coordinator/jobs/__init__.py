@@ -3,6 +3,7 @@
 - ``admission``: checks a new job
 - ``services``: long-running services
 - ``places``: which agents may run a service, and why they stopped
+- ``ranks``: the calls of the machines of one job
 - ``retention``: deletes finished jobs, and expires abandoned submits
 - ``telemetry``: encrypted reports of workers
 - ``policy``: this coordinator's own Cedar policies

@@ -217,10 +217,10 @@ def check_opening(job: StoredJob, envelope: bytes, bundle: ArtifactState) -> Non
 
 
 def check_statement(
-    job: StoredJob, envelope: bytes, evidence: bytes | None, artifacts: Mapping[str, ArtifactState]
+    job: StoredJob, envelope: bytes, evidence: bytes | None, artifacts: Mapping[str, ArtifactState] | None
 ) -> tuple[JobState, KeyquorumError | None]:
     """The job's final state according to the worker's result statement. The key in the recorded evidence must have
-    signed the statement.
+    signed the statement. ``artifacts`` is None for the statement of a rank whose artifacts only the first rank reads.
 
     Raises ``SIGNATURE…``, ``WRONG_JOB``, ``DIGEST`` (an artifact is missing or differs from the statement), ``STATE``
     (no release to this worker is recorded, so the owner could not verify the statement).
@@ -234,6 +234,8 @@ def check_statement(
         )
     signer = PublicIdentity.from_bytes(EvidenceDocument.parse(evidence).signing_key)
     statement = manifests.open_result(envelope, signer, job.job_id)
+    if artifacts is None:
+        return job.state, None
     for kind, artifact in statement.artifacts.items():
         stored = artifacts[kind]
         if not stored.complete:

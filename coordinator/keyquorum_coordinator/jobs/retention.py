@@ -26,6 +26,7 @@ from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import ArtifactRow, Base, JobRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.attachments import SHARED_KIND
+from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.leaves.types import Result
 from keyquorum_runtime.system.logs import logger
 
@@ -117,7 +118,7 @@ class Retention:
         expired = await self._database.write(lambda session: _expire(session, now))
         self._jobs.heard(expired)
         ended = JobRow.state.in_(FINAL)
-        useless = ~ArtifactRow.complete | ArtifactRow.kind.in_(CHECKPOINTS) | JobRow.opening.is_(None)
+        useless = ~ArtifactRow.complete | ArtifactRow.kind.in_([*CHECKPOINTS, *RANK_KINDS]) | JobRow.opening.is_(None)
         rest = select(ArtifactRow.job_id, ArtifactRow.kind).join(JobRow).where(useless, ended).limit(_AT_ONCE)
         artifacts = await self._database.read(lambda session: session.execute(rest).all())
         for job_id, kind in artifacts:

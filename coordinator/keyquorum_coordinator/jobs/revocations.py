@@ -23,6 +23,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.jobs.dispatching.quarantine import let_out, withdraw
+from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.changes import Changes
@@ -32,6 +33,7 @@ from keyquorum_coordinator.ledger.teams import Teams
 from keyquorum_coordinator.legacy.revocation_relay import RevocationRelay
 from keyquorum_coordinator.storage.database import BulletinRow, Database, OutboxRow, ReleaseRow
 from keyquorum_coordinator.storage.plain import look_up
+from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import Claimed
 from keyquorum_core.changes.delegations import STORE
@@ -313,7 +315,10 @@ def _evidence(session: Session) -> Mapping[str, bytes]:
     latest = newest.subquery()
     both = (ReleaseRow.worker == latest.c.worker) & (ReleaseRow.recorded_at == latest.c.at)
     rows = session.execute(select(ReleaseRow.worker, ReleaseRow.evidence).join(latest, both))
-    return {worker: bytes(evidence) for worker, evidence in rows}
+    ranks = session.execute(
+        seats.at_work().where(SeatRow.signer != "").with_only_columns(SeatRow.worker, SeatRow.evidence)
+    )
+    return {worker: bytes(evidence) for worker, evidence in (*rows, *ranks)}
 
 
 class _Search:

@@ -16,11 +16,13 @@ from dataclasses import dataclass
 from sqlalchemy import func, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.releasing.releases import Releases
 from keyquorum_coordinator.jobs.stored.store import JobStore
 from keyquorum_coordinator.ledger.outbox import enter, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database, TelemetryRow
+from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -78,7 +80,7 @@ class TelemetryStore:
             raise MalformedError(
                 Reason.TOO_LARGE, "a telemetry batch is too large", expected=MAX_CONTENT, actual=len(content)
             )
-        evidence = await self._evidence(peer, job_id)
+        evidence = await self._evidence(peer, job_id, statement)
         signer = PublicIdentity.from_bytes(EvidenceDocument.parse(evidence).signing_key)
         batch = await asyncio.to_thread(open_batch, statement, signer, job_id)
         check_content(content, batch)
@@ -111,11 +113,13 @@ class TelemetryStore:
         path = await self._sequencer.inclusion(entry.index, vouched.checkpoint.size)
         return TlogProof(entry.index, path, vouched.encode()).encode()
 
-    async def _evidence(self, peer: str, job_id: str) -> bytes:
+    async def _evidence(self, peer: str, job_id: str, statement: bytes) -> bytes:
         """The evidence that binds the key with which this worker signs its batches."""
         begun = select(TelemetryRow.evidence).where(TelemetryRow.job_id == job_id, TelemetryRow.peer == peer)
         latest = begun.where(TelemetryRow.sequence == 0).order_by(TelemetryRow.number.desc()).limit(1)
         job = await self._jobs.get(job_id)
+        if facts_of(job).manifest.options.nodes > 1:
+            return await self._of_rank(peer, job_id, Batch.peek(statement).worker)
         if job.worker == peer:
             record = await self._releases.recorded(job_id)
             if record is not None and record.worker == peer:
@@ -130,6 +134,17 @@ class TelemetryStore:
             f"no release of job {job_id} to worker {peer} is recorded yet",
             next_step="Try again later",
         )
+
+    async def _of_rank(self, peer: str, job_id: str, signer: str) -> bytes:
+        """Ranks can share a name, so their evidence is found by its signing key."""
+        seated = select(SeatRow.evidence).filter_by(job_id=job_id, worker=peer, signer=signer)
+        begun = select(TelemetryRow.evidence).filter_by(job_id=job_id, peer=peer, worker_sha256=signer, sequence=0)
+        known = await self._database.read(lambda session: session.scalar(seated) or session.scalar(begun))
+        if known is not None:
+            return known
+        await self._jobs.held(job_id, peer)
+        message = f"no release of job {job_id} to this rank is recorded yet"
+        raise StateError(Reason.STATE, message, next_step="Try again later")
 
 
 def _store(

@@ -8,6 +8,7 @@ from keyquorum_coordinator.storage import (  # noqa: F401 - they fill Base
     change_table,
     collateral_table,
     data_tables,
+    rank_tables,
     review_tables,
     service_tables,
 )

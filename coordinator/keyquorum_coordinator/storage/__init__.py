@@ -11,6 +11,7 @@
 - ``objects``: files of ciphertext
 - ``rosters``: the present roster and the earlier ones
 - ``errors``: errors as stored JSON
+- ``rank_tables``: the ranks of jobs on several machines
 - ``review_tables``: requests for grants, and held results
 - ``change_table``: the contents of the ledger's changes
 """

@@ -32,6 +32,7 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.times import moment
 
 __all__ = ["GRANT_TYPE", "GRANT_TYPE_V2", "Grant", "code_digest", "no_grant", "require_usable"]
@@ -122,13 +123,15 @@ class Grant(JsonRecord, SignedRecord):
     """Whether the grantee itself may get the key, outside any worker."""
     signer: Annotated[PublicIdentity | None, optional(IDENTITY_MEMBER)] = None
     """The heir that has signed in the owner's place. Only custodians know whether it may."""
+    nodes: Annotated[int, optional(integer(1, MAX_NODES), 0)] = 0
+    """The most machines of one job. Without it, a grant that limits or reviews the outputs allows only one."""
 
     def __post_init__(self) -> None:
         JsonRecord.__post_init__(self)
-        if not self.to_identity and (self.images or self.runs or self.review_outputs or self.listed):
+        if not self.to_identity and (self.images or self.runs or self.review_outputs or self.listed or self.nodes):
             raise MalformedError(Reason.MALFORMED, "a grant of version 1 cannot limit images, runs or reviews")
         limits = self.entrypoint_sha256, self.regions, self.outputs, self.images, self.runs, self.review_outputs
-        if self.decrypt and (any(limits) or not self.listed):
+        if self.decrypt and (any(limits) or self.nodes or not self.listed):
             raise MalformedError(
                 Reason.MALFORMED,
                 "a grant to decrypt can have no limit except its end, because the grantee gets the plaintext",
@@ -144,6 +147,11 @@ class Grant(JsonRecord, SignedRecord):
     def payload_type(self) -> str:
         """Release 0.2 does not know the type of version 2. So it refuses such a grant, and never ignores a limit."""
         return GRANT_TYPE_V2 if self.to_identity else GRANT_TYPE
+
+    @property
+    def most_nodes(self) -> int:
+        """The most machines that one job may have."""
+        return self.nodes or (1 if self.outputs or self.review_outputs else MAX_NODES)
 
     @property
     def fixes_modes(self) -> bool:
@@ -189,6 +197,9 @@ class Grant(JsonRecord, SignedRecord):
         if (self.outputs or self.review_outputs) and manifest.options.egress:
             asked = ", ".join(manifest.options.egress)
             raise self._refusal(Reason.GRANT, "limits the outputs, so it allows no connections", "no egress", asked)
+        # The host sees the sizes and times of the packets between ranks, and a job can choose them.
+        if manifest.options.nodes > self.most_nodes:
+            raise self._refusal(Reason.GRANT, "allows fewer machines", self.most_nodes, manifest.options.nodes)
         _require_regions(self.regions, manifest, f"grant {self.id}")
 
     def require_decrypting(self, owner: str, fingerprint: str) -> None:

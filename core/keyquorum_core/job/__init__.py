@@ -14,5 +14,6 @@
 - ``statements``: the owner's and the worker's signed statements about a job
 - ``candidates``: a job's possible keys while custodians contradict each other
 - ``interim``: checkpoints and live logs
+- ``ranks``: what the machines of one job tell each other
 - ``telemetry``: the worker's encrypted reports
 """

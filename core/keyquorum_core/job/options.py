@@ -11,12 +11,12 @@ from dataclasses import dataclass, field, replace
 from typing import Annotated, Final
 
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
-from keyquorum_core.encoding.members import Bool, Kind, binary, check_members, table, text, texts, write_given
+from keyquorum_core.encoding.members import Bool, Kind, binary, check_members, integer, table, text, texts, write_given
 from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.service import ANYWHERE, SERVICE, Service
 
-__all__ = ["DESTINATION", "EGRESS", "MANIFEST_FORMATS", "MAX_DATA_SETS", "JobOptions"]
+__all__ = ["DESTINATION", "EGRESS", "MANIFEST_FORMATS", "MAX_DATA_SETS", "MAX_NODES", "JobOptions"]
 
 
 def _described(pattern: str, words: str) -> Kind:
@@ -35,6 +35,8 @@ DESTINATION: Final = Kind(
 )
 EGRESS: Final = texts(DESTINATION, 16)
 MAX_DATA_SETS: Final = 8
+MAX_NODES: Final = 64
+_LEAF_ROOM: Final = 6800  # the bytes of a release's leaf that are left for its ranks and its egress
 _OF_SERVICES: Final = {"architecture", "data", "egress", "env", "packages", "sealed_key", "service"}
 _ONLY_READ: Final = {"delegate": "manifest-0.3", "pins": "manifest-0.3", "worker_images": "manifest-0.3"}
 """The options on which no worker acts, each with the format that brought it. A worker of an earlier release would
@@ -79,12 +81,18 @@ class JobOptions:
     """For each package, the digests that its wheel may have. A code digest covers them in place of the wheels."""
     worker_images: Annotated[tuple[str, ...], texts(_IMAGE, 16)] = ()
     """The only images that may get the job's key, by their names in the reference values."""
+    nodes: Annotated[int, integer(1, MAX_NODES)] = 1
+    """The number of machines. Each of them gets the job's resources."""
     service: Annotated[Service | None, SERVICE] = None
     delegate: Annotated[Delegate | None, DELEGATE] = None
     """Who signs in the owner's place."""
 
     def __post_init__(self) -> None:
         check_members(self, "job")
+        if 67 * self.nodes + sum(len(each) + 3 for each in self.egress) > _LEAF_ROOM:
+            raise MalformedError(
+                Reason.TOO_LARGE, f"the names in `egress` are too long for a job on {self.nodes} machines"
+            )
         if self.service is None:
             if ANYWHERE in self.egress:
                 raise MalformedError(

@@ -62,6 +62,7 @@ _LEFT_OUT: Final[Mapping[str, object]] = {
     "images": (),
     "processors": (),
     "slots": 0,
+    "nodes": 1,
     "inspected_by": "",
     "delegate": "",
     "delegate_issuer": "",
@@ -188,6 +189,7 @@ class JobFacts:
     columns: tuple[str, ...] = ()
     epsilon_micro: int = 0
     slots: int = 0
+    nodes: int = 1
     egress: tuple[str, ...] = ()
     """Not an attribute: each destination is a request of its own."""
     delegate: str = ""
@@ -241,6 +243,7 @@ class JobFacts:
             cpus=manifest.resources.cpus,
             gpus=manifest.resources.gpus,
             memory_mib=manifest.resources.memory_mib,
+            nodes=manifest.options.nodes,
             egress=manifest.options.egress,
             delegate=delegate,
             delegate_issuer=issuer,

@@ -18,9 +18,10 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from keyquorum_core.causes import by_custodian, grouped
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.parts import Parts
-from keyquorum_core.derivation import Combination, Combiner
+from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combination, Combiner, DerivedKey, decode_contributions
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.candidates import Candidate, job_key
+from keyquorum_core.job.ranks import attempt_context
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
@@ -96,7 +97,8 @@ class Answers:
     the terms are those that a quorum of custodians states. Answers that counted stay valid for later requests
     (:meth:`ask`), because contributions belong to the job and not to the request.
 
-    With ``parts``, the answers are enough only when they also open these data sets.
+    With ``parts``, the answers are enough only when they also open these data sets. With ``ranks``, they must also
+    give the key of the attempt that has these ranks.
     """
 
     WHAT = "the job's key"
@@ -116,8 +118,11 @@ class Answers:
         candidates: Sequence[Candidate] = (),
         terms: LeaseTerms | None = None,
         parts: Parts | None = None,
+        ranks: tuple[str, ...] = (),
     ) -> None:
         self.parts = parts
+        self._ranks = ranks
+        self._attempt = Combiner(quorum, attempt_context(job.key_id, job.epoch, job.subject, ranks)) if ranks else None
         self._job = job
         self._roster = roster
         self._quorum = quorum
@@ -166,6 +171,9 @@ class Answers:
         check_leaf(
             leaf, self._job, recipient=self._role, recipient_public=self._recipient.public, evidence=self._evidence
         )
+        # It could have the key of another attempt released, or show auditors other machines.
+        if leaf.ranks != self._ranks:
+            raise RefusedError(Reason.LEAF, "the release names different ranks", details={"job": self._job.job_id})
         leaf_hash = leaf.hash()
         # It could keep a release out of the ledger, with the help of dishonest custodians.
         check_shown(proof, leaf_hash, self._roster)
@@ -197,13 +205,15 @@ class Answers:
     def _count(self, answer: Answer, leaf_hash: bytes) -> bool:
         """Opens a verified answer. Returns False if its custodian may answer again."""
         try:
-            share = open_share(answer, self._recipient, leaf_hash, self._quorum, with_parts=self.parts is not None)
+            longer = self.parts is not None or self._attempt is not None
+            share = open_share(answer, self._recipient, leaf_hash, self._quorum, with_parts=longer)
+            rest = self._count_attempt(answer.custodian, share.parts)
         except KeyquorumError as error:
             # The custodian signed exactly this ciphertext, so the error is its own.
             self._combiner.reject(answer.custodian, f"{error.reason}: {error.message}")
             return True
         try:
-            if self.parts is not None and (wrong := self.parts.add(share.parts)):
+            if self.parts is not None and (wrong := self.parts.add(rest)):
                 self._combiner.reject(answer.custodian, wrong)
         except KeyquorumError as error:
             self.rejected[answer.custodian] = error
@@ -212,6 +222,21 @@ class Answers:
         self._stated[answer.custodian] = share.lease
         self._compare_terms(share.lease)
         return True
+
+    def _count_attempt(self, custodian: str, data: bytes) -> bytes:
+        """Takes the contributions to the attempt's key from the start of ``data``, and returns the rest."""
+        if self._attempt is None:
+            return data
+        indices = self._quorum.indices_of(custodian)
+        end = (4 + CONTRIBUTION_SIZE) * len(indices)
+        self._attempt.add(custodian, decode_contributions(data if self.parts is None else data[:end], indices))
+        return data[end:]
+
+    @property
+    def attempt_keys(self) -> tuple[DerivedKey, ...]:
+        """The attempt's key. There are several while custodians contradict each other; all of them are secret."""
+        found = None if self._attempt is None else self._attempt.result()
+        return () if found is None else (found.key, *found.others)
 
     def _compare_terms(self, latest: LeaseTerms) -> None:
         """Blames custodians whose shares have wrong terms. Without a certificate, the terms of a quorum are right."""
@@ -266,6 +291,8 @@ class Answers:
         confirmed key is returned."""
         if self._terms is None or (self.parts is not None and self.parts.missing):
             return None
+        if self._attempt is not None and self._attempt.result() is None:
+            return None
         if self.parts is not None and self.parts.gives_key:
             used = tuple(sorted(set(self.answered) - set(self.blamed)))
             if not self._quorum.is_qualified(used):  # the sealing owner could give all parts to one custodian
@@ -278,6 +305,8 @@ class Answers:
     def suspects_unheard(self) -> bool:
         """Whether a custodian that contradicted another one before has not answered yet. Its answer may convict it."""
         suspects = {name for each in self._candidates for name in each.against}
+        if self._attempt is not None and self._attempt.result(require_confirmed=True) is None:
+            suspects.update(self._quorum.ids)  # otherwise one liar could give the ranks different keys
         return bool(suspects.difference(self.answered, self.refused, self.rejected))
 
     @property

@@ -30,7 +30,8 @@ from keyquorum_core.encoding.names import JOB_ID, KEY_ID, SHA256_HEX, check, wit
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.options import EGRESS, MAX_DATA_SETS
+from keyquorum_core.job.options import EGRESS, MAX_DATA_SETS, MAX_NODES
+from keyquorum_core.job.ranks import attempt_digest
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import AHEAD, compared
 from keyquorum_core.release.slots import MAX_SLOTS
@@ -111,6 +112,8 @@ class Leaf:
     """The number of slots in a key request. The member is left out if there are none."""
     delegate_sha256: str = ""
     """Who acted in the owner's place. The member is left out if the owner did."""
+    ranks: tuple[str, ...] = ()
+    """For a worker of a job on several machines: the ``recipient_sha256`` of each rank. Left out otherwise."""
 
     NO_EVIDENCE = hashlib.sha256(b"").hexdigest()
 
@@ -124,6 +127,8 @@ class Leaf:
             check(SHA256_HEX, digest, "digest of a data set")
         if self.delegate_sha256:
             check(SHA256_HEX, self.delegate_sha256, "delegate_sha256")
+        if self.ranks:
+            self._check_ranks()
         check(KEY_ID, self.key_id, "key id")
         within(self.epoch, "epoch")
         within(self.time, "time")
@@ -143,16 +148,33 @@ class Leaf:
                 actual=f"{self.recipient} with evidence digest {self.evidence_sha256[:16]}…",
             )
 
+    def _check_ranks(self) -> None:
+        for digest in self.ranks:
+            check(SHA256_HEX, digest, "digest of a rank's key")
+        # A coordinator could let one machine count as several.
+        if not 2 <= len(set(self.ranks)) == len(self.ranks) <= MAX_NODES:
+            raise MalformedError(Reason.LEAF, "bad ranks in a leaf", expected=f"2…{MAX_NODES} different keys")
+        # It could have the key of an attempt released to a machine that is not in it.
+        if self.recipient_sha256 not in self.ranks:
+            raise MalformedError(Reason.LEAF, "the leaf's recipient is none of its ranks")
+
+    @property
+    def run(self) -> str:
+        """What a grant counts as one run of the job: the worker's key, or the keys of all ranks together."""
+        return attempt_digest(self.ranks) if self.ranks else self.recipient_sha256
+
     def to_bytes(self) -> bytes:
         """RFC 8785 JSON. Written by hand because this is on the release path. No value needs escaping."""
         data = '"data":["' + '","'.join(self.data) + '"],' if self.data else ""
         data += f'"delegate_sha256":"{self.delegate_sha256}",' if self.delegate_sha256 else ""
         egress = '"egress":["' + '","'.join(self.egress) + '"],' if self.egress else ""
+        ranks = '"ranks":["' + '","'.join(self.ranks) + '"],' if self.ranks else ""
         slots = f'"slots":{self.slots},' if self.slots else ""
         return (
             f'{{{data}"development":{"true" if self.development else "false"},{egress}"epoch":{self.epoch},'
             f'"evidence_sha256":"{self.evidence_sha256}","job_id":"{self.job_id}",'
-            f'"key_id":"{self.key_id}","manifest_sha256":"{self.manifest_sha256}","recipient":"{self.recipient}",'
+            f'"key_id":"{self.key_id}","manifest_sha256":"{self.manifest_sha256}",{ranks}'
+            f'"recipient":"{self.recipient}",'
             f'"recipient_sha256":"{self.recipient_sha256}",{slots}'
             f'"time":{self.time},"type":"{self.type}"}}'  # for programs
         ).encode()
@@ -187,6 +209,7 @@ class Leaf:
             delegate_sha256=fields.text("delegate_sha256") if "delegate_sha256" in fields else "",
             egress=EGRESS.read(fields, "egress") if "egress" in fields else (),
             data=fields.texts("data", max_items=MAX_DATA_SETS) if "data" in fields else (),
+            ranks=fields.texts("ranks", max_items=MAX_NODES) if "ranks" in fields else (),
             slots=fields.integer("slots") if "slots" in fields else 0,
         )
         fields.done()

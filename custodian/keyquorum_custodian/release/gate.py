@@ -30,9 +30,11 @@ from keyquorum_core.crypto.hpke import seal, suite_of
 from keyquorum_core.crypto.signing import MAX_ENVELOPE, PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput
+from keyquorum_core.derivation import encode_contributions
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job import manifest
 from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.ranks import attempt_context
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_core.release.key_request import KeyRequest, open_owned, peek_request
@@ -603,7 +605,7 @@ class Gate:
         """Each grant that limits its runs has one left for this job and worker key, and the ledger has decided so.
 
         This check is last, because the coordinator enters a run only for a request that has passed all others."""
-        run = case.verified.job_id, case.leaf.recipient_sha256
+        run = case.verified.job_id, case.leaf.run
         limited = [grant for _, grant in case.data.sets if grant is not None and grant.runs]
         for grant in limited:
             # A grantee could learn the data by running more jobs than the grant allows.
@@ -642,7 +644,11 @@ class Gate:
         contributions = contributions_of(epoch, context, computed)
         if case.falsify is not None:
             contributions = case.falsify(contributions)
-        return encode_share(contributions, terms) + self._data_sets.open(case.data, computed)
+        share = encode_share(contributions, terms)
+        if case.leaf.ranks:  # only a worker's leaf has them
+            attempt = attempt_context(epoch.key_id, epoch.epoch, case.verified.subject, case.leaf.ranks)
+            share += encode_contributions(contributions_of(epoch, attempt, computed))
+        return share + self._data_sets.open(case.data, computed)
 
     def _record(self, case: _Case, answer: Answer) -> tuple[Group, bool]:
         """Add the release, and a worker's lease, to the keystore's next commit. The second value is whether it counts

@@ -37,17 +37,20 @@ def check_names_request(
     _require_same(Reason.WRONG_JOB, "manifest", expected=manifest_sha256, actual=leaf.manifest_sha256)
     check_size("evidence", evidence, MAX_DOCUMENT_BYTES)
     data_sets: tuple[str, ...] = ()
+    nodes = 1
     evidence_sha256 = Leaf.NO_EVIDENCE
     if evidence:
         evidence_sha256 = hashlib.sha256(evidence).hexdigest()
         if isinstance(signed, Manifest):
-            data_sets = signed.options.data_sets
+            data_sets, nodes = signed.options.data_sets, signed.options.nodes
     elif granted and isinstance(signed, KeyRequest):
         data_sets = (signed.name,)
     # A coordinator could hide from a data set's owner that the data was used.
     _require_same(Reason.LEAF, "list of data sets", expected=data_sets, actual=leaf.data)
     # It could show auditors one machine, and have the key released to another.
     _require_same(Reason.LEAF, "evidence", expected=evidence_sha256, actual=leaf.evidence_sha256)
+    # It could run a job on another number of machines, or have the key of the ranks' network released to the owner.
+    _require_same(Reason.LEAF, "number of machines", expected=nodes, actual=len(leaf.ranks) or 1)
     # It could hide who acted for the owner.
     _require_same(Reason.LEAF, "delegate", expected=delegate_sha256(signed), actual=leaf.delegate_sha256)
     # It could hide which key and epoch were used.

@@ -64,6 +64,9 @@ def job_trial(
     if options.egress and not trust:  # the job could send the samples there
         note(f"The job cannot connect to {', '.join(options.egress)}. {_TRUST}")
         options = replace(options, egress=())
+    if options.nodes > 1:
+        note(f"A trial runs on one machine, not on {options.nodes}. It has no network of ranks and no rank.")
+        options = replace(options, nodes=1)
     manifest, key = (
         _manifest(replace(found, settings=replace(found.settings, options=options))),
         secrets.token_bytes(32),

@@ -44,6 +44,7 @@ class Checkpoints:
         self._snapshots = snapshots
         self._tell = tell
         self._saved: Listing = {}
+        self._kinds: tuple[str, ...] = CHECKPOINT_KINDS
         self._kept = ""  # the artifact with the last good checkpoint
         self._count = 0
         self._cpu_seconds = 0.0
@@ -79,13 +80,12 @@ class Checkpoints:
         due, restless = 0.0, 0
         while True:
             await asyncio.sleep(_LOOK_SECONDS)
-            if time.monotonic() < due and not self._with.draining():
+            if not await self._wanted(due):
                 continue
             self._cpu_seconds = pause = 0.0
             try:
-                with tempfile.TemporaryFile(dir=spool) as file:
-                    if await self._save(file):
-                        pause, restless = _SHORTEST_PAUSE, 0
+                if await self._save_once(spool):
+                    pause, restless = _SHORTEST_PAUSE, 0
             except ChangedError:
                 restless += 1
                 if restless == _RESTLESS_TRIES:
@@ -98,7 +98,18 @@ class Checkpoints:
                 self._tell(f"checkpoint not saved: {error.strerror}")
             due = time.monotonic() + min(_LONGEST_PAUSE, max(pause, _PAUSE_FACTOR * self._cpu_seconds))
 
-    async def _save(self, file: io.BufferedRandom) -> bool:
+    async def _wanted(self, due: float) -> bool:
+        return time.monotonic() >= due or self._with.draining()
+
+    async def _save_once(self, spool: Path) -> bool:
+        with tempfile.TemporaryFile(dir=spool) as file:
+            stored = await self._store(file)
+        if stored is not None:
+            self._keep(*stored)
+        return stored is not None
+
+    async def _store(self, file: io.BufferedRandom) -> tuple[Listing, str] | None:
+        """Upload a snapshot. Returns its listing and its artifact."""
         sealing = asyncio.get_running_loop().run_in_executor(None, self._seal, file)
         try:
             sealed = await asyncio.shield(sealing)
@@ -107,24 +118,29 @@ class Checkpoints:
             await asyncio.gather(sealing, return_exceptions=True)
             raise
         if sealed is None:
-            return False
+            return None
         listing, size, sha256 = sealed
-        kind = next(each for each in CHECKPOINT_KINDS if each != self._kept)
+        kind = next(each for each in self._kinds if each != self._kept)
         await upload(self._with.link, self._job_id, kind, file, size, sha256, until=self._until, waits=self._waits)
+        return listing, kind
+
+    def _keep(self, listing: Listing, kind: str) -> None:
         self._saved, self._kept = listing, kind
         self._count += 1
         self._tell(
             f"checkpoint {self._count} saved" + (", without links and special files" * bool(self._snapshots.left_out))
         )
-        return True
+
+    def _snapshot(self, file: io.BufferedRandom) -> Listing | None:
+        """None if there is nothing new. An empty folder replaces no checkpoint: the job may be writing the next."""
+        return None if self._snapshots.listing() in ({}, self._saved) else self._snapshots.seal(file)
 
     def _seal(self, file: io.BufferedRandom) -> tuple[Listing, int, bytes] | None:
-        """None if there is nothing new. An empty folder replaces no checkpoint: the job may be writing the next."""
         began = time.thread_time()
         try:
-            if self._snapshots.listing() in ({}, self._saved):
+            listing, size = self._snapshot(file), file.tell()
+            if listing is None:
                 return None
-            listing, size = self._snapshots.seal(file), file.tell()
             file.seek(0)
             return listing, size, hashlib.file_digest(file, "sha256").digest()
         finally:

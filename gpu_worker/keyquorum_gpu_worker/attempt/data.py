@@ -10,7 +10,7 @@ from pathlib import Path
 
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
-from keyquorum_core.datasets.parts import DataInput, Parts, job_inputs
+from keyquorum_core.datasets.parts import DataInput, Parts, inputs_digest, job_inputs
 from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
@@ -49,6 +49,8 @@ class JobData:
         """The data owners who see the result first."""
         self._completed = False
         self.mounts: dict[str, Path] = {}
+        self.inputs = b""
+        """The digest of the headers and grants of the first release."""
 
     async def parts(self, documents: JobDocuments) -> Parts | None:
         """The collector for the next release. It gets parts only if custodians have checked exactly these grants."""
@@ -74,7 +76,7 @@ class JobData:
         if reviewers and options.egress:  # a connection would carry the data past the review
             raise RefusedError(Reason.GRANT, "a grant has the results reviewed, so it allows no connections")
         if not self._asked:
-            self.reviewers = reviewers
+            self.reviewers, self.inputs = reviewers, inputs_digest(inputs)
             self._asked, self._first, self.granted, self.limits = True, parts, bool(grants), _limits(grants)
             self.fixed_modes = any(grant.fixes_modes for grant in grants)
         elif _limits(grants) != self.limits or reviewers != self.reviewers:

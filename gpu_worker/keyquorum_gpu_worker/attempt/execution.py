@@ -62,6 +62,8 @@ class Execution:
         self._interim = interim
         self._data = data
         self._begun = False
+        # The coordinator's store accepts a log that is only a little larger than the output limit.
+        self._log_bytes = min(around.log_bytes, (documents.manifest.resources.output_mib + 3) << 20)
 
     async def run(self, files: ExitStack) -> dict[str, Sealed]:
         """Returns the encrypted artifacts; ``files`` closes them. Afterwards, there is no plaintext any more."""
@@ -86,11 +88,13 @@ class Execution:
                     await self._install(environment)
                 await data.decrypt(self._documents, folder, user, around.waits(self._beat, "downloading"))
                 holder = await asyncio.to_thread(self._holder, folder, files) if data.reviewers else None
+                await self._prepared(environment)
                 self._enter("running")
                 log, checkpoints = not data.restricted, not data.granted
                 async with self._interim.during(self._key, folder, user, log=log, checkpoints=checkpoints):
                     end.take(await self._run(folder, user, environment))
                 self._enter("uploading")
+                await self._ended(folder)
                 if holder is None:
                     sealed["result"] = await self._seal_output(folder, files)
                 elif end.outcome == "cancelled":  # the grantee chose this moment, so there is nothing to review
@@ -109,13 +113,40 @@ class Execution:
                 if end.outcome == "refused" and error.reason in _OF_THIS_MACHINE:
                     raise error from None
                 end.refuse(error)
+        await self._last_words(sealed)
         # The log's ciphertext stays in memory, so that this works even if the job's folder was full. An empty log is
         # uploaded, too. Owners refuse a statement without a log, so a log cannot be withheld.
-        bound = binding(self._documents.job_id, "log", end.maker)
-        sealed["log"] = await asyncio.to_thread(
-            seal_log, self._key.purpose_key("telemetry"), end.log, bound, io.BytesIO()
-        )
+        key, bound = self._sealing("log")
+        sealed["log"] = await asyncio.to_thread(seal_log, key, end.log, bound, io.BytesIO())
         return sealed
+
+    # -- the steps that a rank of a job on several machines changes ---------------------------------------------------
+
+    async def _prepared(self, environment: Environment) -> None:
+        """The job's files and data are in place."""
+
+    def _setup(self, setup: Setup) -> Setup:
+        return setup
+
+    def _stopped_because(self) -> str:
+        """Why the program was stopped, if its log and its output are still wanted."""
+        return "the job was cancelled while it ran" if self._beat.cancelled else ""
+
+    async def _ended(self, folder: ScratchFolder) -> None:
+        """The job's program has ended."""
+
+    def _outputs(self, folder: ScratchFolder) -> Outputs:
+        return self._data.allowed(collect_outputs(folder, self._documents.manifest.resources.output_mib << 20))
+
+    async def _last_words(self, sealed: dict[str, Sealed]) -> None:
+        """Only the log is left to encrypt."""
+
+    def _sealing(self, kind: str) -> tuple[bytes, bytes]:
+        """The key and the associated data of the ``result`` or the ``log``."""
+        key = self._key.purpose_key("telemetry" if kind == "log" else "result")
+        return key, binding(self._documents.job_id, kind, self._end.maker)
+
+    # -- inside -------------------------------------------------------------------------------------------------------
 
     def _enter(self, step: str) -> None:
         self._beat.enter(step)
@@ -170,12 +201,11 @@ class Execution:
                 manifest.resources,
                 user=user,
                 cancelled=self._stop,
-                # The coordinator's store accepts a log that is only a little larger than the output limit.
-                log_bytes=min(self._with.log_bytes, (manifest.resources.output_mib + 3) << 20),
+                log_bytes=self._log_bytes,
                 confined=self._confined,
                 using=(lambda used: None) if self._data.restricted else self._telemetry.usage,
                 printed=self._interim.printed,
-                setup=environment.complete(setup, self._end.log),
+                setup=self._setup(environment.complete(setup, self._end.log)),
             ),
         )
         try:
@@ -190,8 +220,8 @@ class Execution:
         how = {} if self._data.reviewers else {"outcome": run.outcome, "exit_code": run.exit_code}
         self._with.said("job ended", {**how, "seconds": run.seconds})
         lapsed = self._stop.lease is not None and self._stop.lease.over
-        if run.outcome == "cancelled" and self._beat.cancelled and not lapsed:
-            run.reason = "the job was cancelled while it ran"
+        if run.outcome == "cancelled" and not lapsed and (why := self._stopped_because()):
+            run.reason = why
         elif run.outcome == "cancelled":
             wipe(run.log)
             raise JobLostError(Reason.STATE, run.reason)
@@ -201,7 +231,7 @@ class Execution:
         self._begun = True
         self._with.said("job confined", {"layers": layers})
 
-    def _holder(self, folder: ScratchFolder, files: ExitStack) -> Holder:
+    def _holder(self, folder: ScratchFolder, files: ExitStack) -> Holder | None:
         documents, data = self._documents, self._data
         try:
             sink = cast(BinaryIO, files.enter_context(tempfile.TemporaryFile(dir=folder.path)))  # noqa: SIM115
@@ -213,7 +243,7 @@ class Execution:
         """Encrypt the output for review. Whatever is wrong with it, only the reviewers learn it."""
         end, output = self._end, Outputs({}, "", too_large=False)
         try:
-            output = self._data.allowed(collect_outputs(folder, self._documents.manifest.resources.output_mib << 20))
+            output = self._outputs(folder)
             end.take_outputs(output.summary, too_large=output.too_large)
         except KeyquorumError as error:
             end.refuse(error)
@@ -225,10 +255,10 @@ class Execution:
         """Encrypt the job's output. A failed job's output may show the cause, so it is delivered, too."""
 
         def seal(sink: BinaryIO) -> Sealed:
-            output = self._data.allowed(collect_outputs(folder, self._documents.manifest.resources.output_mib << 20))
+            output = self._outputs(folder)
             self._end.take_outputs(output.summary, too_large=output.too_large)
-            bound = binding(self._documents.job_id, "result", self._end.maker)
-            return seal_output(self._key.purpose_key("result"), output.files, bound, sink)[0]
+            key, bound = self._sealing("result")
+            return seal_output(key, output.files, bound, sink)[0]
 
         try:
             # The file has no name. It remains until it is closed, also when the folder has been removed.

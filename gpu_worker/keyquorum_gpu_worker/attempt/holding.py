@@ -17,7 +17,7 @@ from typing import BinaryIO, Final, cast
 from keyquorum_core.datasets.review import HELD, HeldEnd, Reviewer, framed, make_lock, write_start
 from keyquorum_core.errors import KeyquorumError, printable
 from keyquorum_core.job.artifact import EncryptingWriter, binding, ciphertext_size
-from keyquorum_core.job.bundle import BundleLimits, bundle_size, write_bundle
+from keyquorum_core.job.bundle import BLOCK_BYTES, BundleLimits, bundle_size, write_bundle
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_gpu_worker.keys import wipe
@@ -51,7 +51,9 @@ class Holder:
         self._start = write_start(lock)
         self._room = (manifest.resources.output_mib << 20) + _HEADER_BYTES
         if limits is not None:
-            self._room = min(self._room, bundle_size(limits.items()))
+            # Each other rank can have a file of each name: a header, and the rest of its last block.
+            others = (manifest.options.nodes - 1) * len(limits) * 2 * BLOCK_BYTES
+            self._room = min(self._room, bundle_size(limits.items()) + others)
         self._padded = 8 + HeldEnd.MAX_BYTES + _LOG_BYTES + self._room
         self._size = len(self._start) + ciphertext_size(self._padded)
         os.posix_fallocate(sink.fileno(), 0, self._size)

@@ -82,11 +82,14 @@ class Interim:
             if tasks:
                 await asyncio.wait(tasks)
 
-    async def _restored(self, key: DerivedKey, folder: ScratchFolder, user: int | None) -> Checkpoints:
+    def _checkpoints(self, key: DerivedKey, folder: ScratchFolder) -> Checkpoints:
         documents = self._documents
         most_bytes = documents.manifest.resources.output_mib << 20
         snapshots = Snapshots(folder, key.purpose_key("result"), checkpoint_binding(documents.job_id), most_bytes)
-        checkpoints = Checkpoints(self._with, documents, snapshots, self._tell)
+        return Checkpoints(self._with, documents, snapshots, self._tell)
+
+    async def _restored(self, key: DerivedKey, folder: ScratchFolder, user: int | None) -> Checkpoints:
+        checkpoints = self._checkpoints(key, folder)
         if await checkpoints.restore(to_verify(self._job).checkpoints.stored, user):
             self._telemetry.note("progress", {"step": "restored"})
         return checkpoints

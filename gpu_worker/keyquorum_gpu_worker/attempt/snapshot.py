@@ -93,9 +93,9 @@ class Snapshots:
             raise ChangedError from None
         return out
 
-    def seal(self, sink: BinaryIO) -> Listing:
+    def seal(self, sink: BinaryIO, expected: Listing | None = None) -> Listing:
         """Write the encrypted folder to ``sink``. Raises as :meth:`listing` does, and ``BUNDLE`` for a name or a size
-        that a bundle cannot have."""
+        that a bundle cannot have. The folder must have the listing ``expected``, or else not be empty."""
         held: dict[str, Path] = {}
 
         def hold(path: str, folder: int, name: str, found: os.stat_result) -> None:
@@ -114,7 +114,8 @@ class Snapshots:
         self._private.mkdir(mode=0o700)
         try:
             listing = self.listing(hold)
-            if not listing or self.listing() != listing or self.ended.wait(_QUIET_SECONDS):
+            wrong = not listing if expected is None else listing != expected
+            if wrong or self.listing() != listing or self.ended.wait(_QUIET_SECONDS):
                 raise ChangedError
             require_unchanged()
             with EncryptingWriter(self._key, sink, self._bound, progress=require_running) as writer:

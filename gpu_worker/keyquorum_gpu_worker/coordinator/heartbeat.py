@@ -36,9 +36,11 @@ class Heartbeat:
         cancel: Callable[[], None],
         *,
         every: float = HEARTBEAT_SECONDS,
+        seat: str = "",
     ) -> None:
         self._link = link
         self._job_id = job_id
+        self._seat = seat
         self._lost = lost
         self._cancel = cancel
         self.cancelled = False
@@ -76,7 +78,9 @@ class Heartbeat:
     async def _beat(self) -> None:
         while True:
             self._changed.clear()
-            request = pb.ReportRequest(job_id=self._job_id, state=self._state, detail=self._detail, keeps_output=True)
+            request = pb.ReportRequest(
+                job_id=self._job_id, state=self._state, detail=self._detail, keeps_output=True, seat=self._seat
+            )
             try:
                 response = hint(await self._link.once(self._link.workers.Report, request, timeout=self._every))
             except KeyquorumError as error:

@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 import secrets
 import time
-from collections.abc import AsyncGenerator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
 
@@ -18,7 +18,7 @@ import grpc.aio
 
 from keyquorum_core.attestation.evidence import EvidenceDocument, WindowNonce
 from keyquorum_core.datasets.parts import Parts
-from keyquorum_core.derivation import Combination
+from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.answers import Answers
@@ -119,11 +119,14 @@ async def obtain_key(
     lease_clock: Callable[[], float] = boottime,
     patience: float = 30.0,
     parts: Parts | None = None,
+    ranks: tuple[str, ...] = (),
+    attempt_keys: Callable[[Sequence[DerivedKey]], None] = lambda keys: None,
     said: Callable[[str, dict[str, object]], None] = lambda event, values: None,
 ) -> tuple[Combination, QuorumLease]:
     """Ask the custodians for the job's key until a quorum has answered. Returns the key and its lease.
 
-    ``parts`` collects the parts of the job's data sets from the same answers.
+    ``parts`` collects the parts of the job's data sets from the same answers. ``attempt_keys`` gets the possible keys
+    of the attempt that has these ``ranks``.
 
     The worker tries again for up to ``patience`` seconds. The lease starts when this function is called.
     ``said(event, values)`` writes to the log and never gets a secret. Raises the error of :meth:`Answers.failure`, and
@@ -141,11 +144,13 @@ async def obtain_key(
         candidates=documents.opening.candidates,
         terms=documents.terms,
         parts=parts,
+        ranks=ranks,
     )
     asked_at = lease_clock()
     found = await gather(
         link, answers, documents.job_id, roster, keys, sources, clock=clock, patience=patience, said=said
     )
+    attempt_keys(answers.attempt_keys)
     return found, QuorumLease(asked_at, answers.lease())
 
 

@@ -92,7 +92,7 @@ class Pool:
     async def _run(self, job: Claimed[pb.Job], ended: Callable[[JobEnd], None]) -> None:
         said = b""
         try:
-            await self._worker.report(hint(job).job_id, "attesting")  # gives the process time to start
+            await self._worker.report(hint(job).job_id, "attesting", seat=hint(job).seat)  # the process needs time
             said = await self._in_process(job, self._shares[hint(job).job_id])
         except OSError as error:
             logger().error("cannot start a process for the job", job=hint(job).job_id[:32], why=error.strerror)
@@ -100,7 +100,7 @@ class Pool:
             if not said:
                 await asyncio.to_thread(self._worker.sweep)
             if not said and self._draining:
-                await self._worker.report(hint(job).job_id, "returned", draining=True)
+                await self._worker.report(hint(job).job_id, "returned", draining=True, seat=hint(job).seat)
             del self._shares[hint(job).job_id]
         if said:
             ended(JobEnd(**json.loads(said)))

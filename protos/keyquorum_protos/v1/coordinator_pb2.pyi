@@ -1087,6 +1087,8 @@ class Job(_message.Message):
     PRIORITY_FIELD_NUMBER: _builtins.int
     CHECKPOINTS_FIELD_NUMBER: _builtins.int
     SEALED_NAME_FIELD_NUMBER: _builtins.int
+    RANK_FIELD_NUMBER: _builtins.int
+    SEAT_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     state: _builtins.str
     owner: _builtins.str
@@ -1107,6 +1109,11 @@ class Job(_message.Message):
     priority: _builtins.int
     sealed_name: _builtins.bytes
     """As in SubmitRequest."""
+    rank: _builtins.int
+    """Only for the workers of a job on several machines (docs/spec/ranks.md). `seat` is random, and names this rank of
+    this attempt in the worker's later calls.
+    """
+    seat: _builtins.str
     @_builtins.property
     def error(self) -> _status_pb2.Status: ...
     @_builtins.property
@@ -1137,14 +1144,105 @@ class Job(_message.Message):
         priority: _builtins.int = ...,
         checkpoints: Global___Checkpoints | None = ...,
         sealed_name: _builtins.bytes = ...,
+        rank: _builtins.int = ...,
+        seat: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoints", b"checkpoints", "error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "checkpoints", b"checkpoints", "created_at", b"created_at", "epoch", b"epoch", "error", b"error", "job_id", b"job_id", "key_id", b"key_id", "manifest", b"manifest", "opening", b"opening", "owner", b"owner", "priority", b"priority", "rosters", b"rosters", "sealed_name", b"sealed_name", "state", b"state", "updated_at", b"updated_at", "waits_for", b"waits_for", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "checkpoints", b"checkpoints", "created_at", b"created_at", "epoch", b"epoch", "error", b"error", "job_id", b"job_id", "key_id", b"key_id", "manifest", b"manifest", "opening", b"opening", "owner", b"owner", "priority", b"priority", "rank", b"rank", "rosters", b"rosters", "sealed_name", b"sealed_name", "seat", b"seat", "state", b"state", "updated_at", b"updated_at", "waits_for", b"waits_for", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Job: _TypeAlias = Job  # noqa: Y015
+
+@_typing.final
+class MeetRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_ID_FIELD_NUMBER: _builtins.int
+    SEAT_FIELD_NUMBER: _builtins.int
+    CARD_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    WANTS_CARDS_FIELD_NUMBER: _builtins.int
+    job_id: _builtins.str
+    seat: _builtins.str
+    card: _builtins.bytes
+    """The rank's card. It cannot be changed."""
+    number: _builtins.int
+    """Grows with each new note, so that a late call replaces no newer one."""
+    wants_cards: _builtins.bool
+    """Whether the answer must have the cards."""
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
+        """Its newest note, sealed under each key that may be the attempt's. Empty if there is nothing new."""
+
+    def __init__(
+        self,
+        *,
+        job_id: _builtins.str = ...,
+        seat: _builtins.str = ...,
+        card: _builtins.bytes = ...,
+        notes: _abc.Iterable[_builtins.bytes] | None = ...,
+        number: _builtins.int = ...,
+        wants_cards: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "job_id", b"job_id", "notes", b"notes", "number", b"number", "seat", b"seat", "wants_cards", b"wants_cards"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeetRequest: _TypeAlias = MeetRequest  # noqa: Y015
+
+@_typing.final
+class MeetResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RANKS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def ranks(self) -> _containers.RepeatedCompositeFieldContainer[Global___RankSaid]:
+        """By rank."""
+
+    def __init__(
+        self,
+        *,
+        ranks: _abc.Iterable[Global___RankSaid] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ranks", b"ranks"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___MeetResponse: _TypeAlias = MeetResponse  # noqa: Y015
+
+@_typing.final
+class RankSaid(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CARD_FIELD_NUMBER: _builtins.int
+    NOTES_FIELD_NUMBER: _builtins.int
+    DONE_FIELD_NUMBER: _builtins.int
+    card: _builtins.bytes
+    done: _builtins.bool
+    """Whether it has stored its output and its log for the first rank."""
+    @_builtins.property
+    def notes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    def __init__(
+        self,
+        *,
+        card: _builtins.bytes = ...,
+        notes: _abc.Iterable[_builtins.bytes] | None = ...,
+        done: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "done", b"done", "notes", b"notes"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RankSaid: _TypeAlias = RankSaid  # noqa: Y015
 
 @_typing.final
 class Checkpoints(_message.Message):
@@ -1732,6 +1830,7 @@ class Outcome(_message.Message):
     STATEMENT_FIELD_NUMBER: _builtins.int
     LEAF_PROOF_FIELD_NUMBER: _builtins.int
     DECISIONS_FIELD_NUMBER: _builtins.int
+    RANKS_FIELD_NUMBER: _builtins.int
     leaf: _builtins.bytes
     """The release to the worker that signed the statement."""
     evidence: _builtins.bytes
@@ -1748,6 +1847,10 @@ class Outcome(_message.Message):
     def decisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """For a result that is held for review: the signed decisions of the data's owners for the caller."""
 
+    @_builtins.property
+    def ranks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Outcome]:
+        """For a job on several machines: the releases to the ranks from 1 on, without `job` and `statement`."""
+
     def __init__(
         self,
         *,
@@ -1758,10 +1861,11 @@ class Outcome(_message.Message):
         statement: _builtins.bytes = ...,
         leaf_proof: _builtins.bytes = ...,
         decisions: _abc.Iterable[_builtins.bytes] | None = ...,
+        ranks: _abc.Iterable[Global___Outcome] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["decisions", b"decisions", "evidence", b"evidence", "job", b"job", "leaf", b"leaf", "leaf_proof", b"leaf_proof", "receipts", b"receipts", "statement", b"statement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["decisions", b"decisions", "evidence", b"evidence", "job", b"job", "leaf", b"leaf", "leaf_proof", b"leaf_proof", "ranks", b"ranks", "receipts", b"receipts", "statement", b"statement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2260,6 +2364,7 @@ class ReportRequest(_message.Message):
     DETAIL_FIELD_NUMBER: _builtins.int
     DRAINING_FIELD_NUMBER: _builtins.int
     KEEPS_OUTPUT_FIELD_NUMBER: _builtins.int
+    SEAT_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     state: _builtins.str
     """attesting, downloading, running, uploading; or returned: the worker stops before the job has ended, and has deleted
@@ -2270,6 +2375,8 @@ class ReportRequest(_message.Message):
     """Whether the worker takes no more jobs after this one."""
     keeps_output: _builtins.bool
     """Whether the worker understands ReportResponse.cancelled."""
+    seat: _builtins.str
+    """As in Job."""
     def __init__(
         self,
         *,
@@ -2278,10 +2385,11 @@ class ReportRequest(_message.Message):
         detail: _builtins.str = ...,
         draining: _builtins.bool = ...,
         keeps_output: _builtins.bool = ...,
+        seat: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "draining", b"draining", "job_id", b"job_id", "keeps_output", b"keeps_output", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "draining", b"draining", "job_id", b"job_id", "keeps_output", b"keeps_output", "seat", b"seat", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2318,9 +2426,12 @@ class CompleteRequest(_message.Message):
     JOB_ID_FIELD_NUMBER: _builtins.int
     STATEMENT_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
+    SEAT_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     statement: _builtins.bytes
     """DSSE envelope of the result statement, signed with the worker's attested signing key."""
+    seat: _builtins.str
+    """As in Job. The statement of another rank than the first ends only that rank."""
     @_builtins.property
     def error(self) -> _status_pb2.Status:
         """Set if the worker cannot run the job and signs no statement. If another worker may be able to run it, the job becomes
@@ -2333,10 +2444,11 @@ class CompleteRequest(_message.Message):
         job_id: _builtins.str = ...,
         statement: _builtins.bytes = ...,
         error: _status_pb2.Status | None = ...,
+        seat: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "job_id", b"job_id", "statement", b"statement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "job_id", b"job_id", "seat", b"seat", "statement", b"statement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

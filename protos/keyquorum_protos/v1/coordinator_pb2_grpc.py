@@ -1552,6 +1552,11 @@ class WorkersStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogResponse.FromString,
                 _registered_method=True)
+        self.Meet = channel.unary_unary(
+                '/keyquorum.v1.Workers/Meet',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.MeetRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.MeetResponse.FromString,
+                _registered_method=True)
         self.Complete = channel.unary_unary(
                 '/keyquorum.v1.Workers/Complete',
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.CompleteRequest.SerializeToString,
@@ -1606,6 +1611,13 @@ class WorkersServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Meet(self, request, context):
+        """Stores what one rank of a job on several machines says, and returns what all ranks have said. Idempotent.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def Complete(self, request, context):
         """Ends the job with the worker's signed statement about the result. Idempotent.
         """
@@ -1645,6 +1657,11 @@ def add_WorkersServicer_to_server(servicer, server):
                     servicer.AppendLog,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogResponse.SerializeToString,
+            ),
+            'Meet': grpc.unary_unary_rpc_method_handler(
+                    servicer.Meet,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.MeetRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.MeetResponse.SerializeToString,
             ),
             'Complete': grpc.unary_unary_rpc_method_handler(
                     servicer.Complete,
@@ -1815,6 +1832,33 @@ class Workers:
             '/keyquorum.v1.Workers/AppendLog',
             keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.AppendLogResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Meet(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Workers/Meet',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.MeetRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.MeetResponse.FromString,
             options,
             channel_credentials,
             insecure,

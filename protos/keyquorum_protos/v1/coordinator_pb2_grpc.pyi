@@ -535,6 +535,8 @@ class WorkersStub:
     """Stores a batch of telemetry. It must be the next one of its chain, or one that is already stored."""
     AppendLog: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.AppendLogRequest, _coordinator_pb2.AppendLogResponse]
     """Stores the next piece of the job's live log. Idempotent."""
+    Meet: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.MeetRequest, _coordinator_pb2.MeetResponse]
+    """Stores what one rank of a job on several machines says, and returns what all ranks have said. Idempotent."""
     Complete: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.CompleteRequest, _coordinator_pb2.Job]
     """Ends the job with the worker's signed statement about the result. Idempotent."""
 
@@ -557,6 +559,8 @@ class WorkersAsyncStub(WorkersStub):
     """Stores a batch of telemetry. It must be the next one of its chain, or one that is already stored."""
     AppendLog: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.AppendLogRequest, _coordinator_pb2.AppendLogResponse]  # type: ignore[assignment]
     """Stores the next piece of the job's live log. Idempotent."""
+    Meet: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.MeetRequest, _coordinator_pb2.MeetResponse]  # type: ignore[assignment]
+    """Stores what one rank of a job on several machines says, and returns what all ranks have said. Idempotent."""
     Complete: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.CompleteRequest, _coordinator_pb2.Job]  # type: ignore[assignment]
     """Ends the job with the worker's signed statement about the result. Idempotent."""
 
@@ -612,6 +616,14 @@ class WorkersServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.AppendLogResponse, _abc.Awaitable[_coordinator_pb2.AppendLogResponse]]:
         """Stores the next piece of the job's live log. Idempotent."""
+
+    @_abc_1.abstractmethod
+    def Meet(
+        self,
+        request: _coordinator_pb2.MeetRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.MeetResponse, _abc.Awaitable[_coordinator_pb2.MeetResponse]]:
+        """Stores what one rank of a job on several machines says, and returns what all ranks have said. Idempotent."""
 
     @_abc_1.abstractmethod
     def Complete(

@@ -68,6 +68,7 @@ NAMES = [
     "PublicIdentity",
     "Reason",
     "RefusedError",
+    "Rank",
     "Resources",
     "Result",
     "ResultFiles",

@@ -44,6 +44,12 @@ def create(
         list[str] | None, typer.Option(help="Allow only workers with this image of the reference values. Repeatable.")
     ] = None,
     runs: Annotated[int, typer.Option(min=0, help="Allow only this many runs. 0 is no limit.")] = 0,
+    nodes: Annotated[
+        int,
+        typer.Option(
+            min=0, max=64, help="Allow this many machines in one job. Default: 1 with --output or --review-outputs."
+        ),
+    ] = 0,
     review_outputs: Annotated[
         bool, typer.Option("--review-outputs", help="Encrypt results to you, so that you see them first.")
     ] = False,
@@ -71,6 +77,7 @@ def create(
             identity=identity,
             images=image or None,
             runs=runs,
+            nodes=nodes,
             review_outputs=review_outputs,
             decrypt=decrypt,
             legacy=legacy,
@@ -120,6 +127,8 @@ def list_grants(profile: output.ProfileOption = None, as_json: output.JsonOption
             ("runs", f"{grant.runs} in all, including those already used" if grant.runs else ""),
         ):
             output.line(f"  {label:<8} {limit or 'any'}")
+        if grant.nodes:
+            output.line(f"  machines at most {grant.nodes} in one job")
         if grant.review_outputs:
             output.line(f"  results  go to {each.owner} first")
         for gap in grant.gaps if each.state == "active" else ():

@@ -73,6 +73,7 @@ def submit(
             " day, or more if the job may run longer."
         ),
     ] = None,
+    nodes: Annotated[int | None, typer.Option(min=1, max=64, help="Run the job on this many machines.")] = None,
     priority: Annotated[int, typer.Option(min=-100, max=100, help="Your jobs with a higher priority run first.")] = 0,
     name: Annotated[str, typer.Option(help="A name to find the job by. Only you can read it.")] = "",
     array: Annotated[
@@ -108,6 +109,7 @@ def submit(
         "provenance": provenance or (),
         "not_before": moment(not_before, now),
         "not_after": moment(not_after, now),
+        "nodes": nodes,
         "priority": priority,
         "name": name,
     }
@@ -226,6 +228,7 @@ def _show_job(job: Job) -> None:
         ("key", f"{job.key_id}, epoch {job.epoch}"),
         ("classification", job.manifest.classification),
         ("regions", ", ".join(job.manifest.regions)),
+        *([("machines", str(job.manifest.options.nodes))] if job.manifest.options.nodes > 1 else []),
         ("worker", job.worker or "-"),
         ("created", output.when(job.created_at)),
         ("updated", output.when(job.updated_at)),
@@ -344,6 +347,7 @@ def _finish(client: Client, job: str, out: Path | None, timeout: float | None, a
             "custodians": list(found.custodians),
             "ledger_decided": found.decided,
             "evidence": list(found.evidence),
+            "ranks": [each.as_dict() for each in found.ranks],
             "development": found.development,
             "confirmed": found.confirmed,
             "doubts": found.doubts,
@@ -375,6 +379,8 @@ def _show_result(found: Result, saved: list[str]) -> None:
         ("release in the ledger", "yes" if found.decided else _UNDECIDED),
         ("worker's evidence", ", ".join(found.evidence)),
     ]
+    if len(ranks := found.ranks) > 1:
+        rows += [(f"rank {each.rank}", f"{', '.join(each.evidence)}, {each.evidence_sha256[:16]}") for each in ranks]
     rows += [("file", f"{name} ({found.files.size(name)} bytes)") for name in found.files]
     rows += [("note", found.statement.reason)] if found.statement.reason else []
     rows += [("doubt", f"{name}: {why}") for name, why in found.doubts.items()]

@@ -86,7 +86,7 @@ async def find_uses(roster: Roster, digests: Collection[str], log: str | None, c
 
     def see(index: int, leaf: Leaf) -> None:
         for digest in set(leaf.data).intersection(digests):
-            found.setdefault((digest, leaf.job_id, leaf.recipient_sha256), []).append((index, leaf))
+            found.setdefault((digest, leaf.job_id, leaf.run), []).append((index, leaf))
 
     await _scan(roster, b'"data":', see, log, ca)
     uses = []

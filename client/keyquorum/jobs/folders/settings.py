@@ -58,6 +58,7 @@ class JobSettings:
         purposes: Sequence[str] | None = None,
         resources: Resources | None = None,
         env: Mapping[str, str] | None = None,
+        nodes: int | None = None,
     ) -> JobSettings:
         """The settings with the caller's arguments in place of the folder's. Raises :class:`MalformedError` if the
         entrypoint, the classification or the regions are still missing."""
@@ -69,7 +70,11 @@ class JobSettings:
             "evidence_types": None if evidence_types is None else tuple(evidence_types),
             "purposes": None if purposes is None else tuple(purposes),
             "resources": resources,
-            "options": replace(self.options, env={**self.options.env, **(env or {})}),
+            "options": replace(
+                self.options,
+                env={**self.options.env, **(env or {})},
+                nodes=self.options.nodes if nodes is None else nodes,
+            ),
         }
         given = {name: value for name, value in changes.items() if value is not None}
         out = replace(self, **given)  # type: ignore[arg-type]
@@ -228,5 +233,6 @@ _OPTIONS: _Readers = {
     # Each of these becomes the member of JobOptions with the same name.
     "env": _variables,
     "egress": _egress,
+    "nodes": _whole,
     "worker_images": lambda fields, name: tuple(sorted(set(_words(fields, name)))),
 }

@@ -58,6 +58,7 @@ class GrantMethods:
         review_outputs: bool = False,
         legacy: bool | None = None,
         decrypt: bool = False,
+        nodes: int = 0,
     ) -> GrantRecord:
         """Let jobs of the owner ``to`` open your pushed data set. ``data`` is its name or digest.
 
@@ -69,6 +70,9 @@ class GrantMethods:
         With ``review_outputs``, results are encrypted to you. ``legacy`` writes the format of release 0.2, which has
         none of these four. It is the default while the roster permits that release, if the arguments fit it.
 
+        ``nodes`` is the most machines of one job. Without it, ``outputs`` and ``review_outputs`` allow only one: a job
+        can tell their hosts something through the sizes and times of its packets.
+
         With ``decrypt``, ``to`` can also pull and decrypt the data itself. Such a grant can have no other limit.
 
         The grant ends your earlier grants of this data set that a job of ``to`` could use in its place.
@@ -79,12 +83,12 @@ class GrantMethods:
                 raise wrong(name, "a value that is not empty; leave it out for no limit", value)
         check(PRINCIPAL, to, "name of the grantee")
         fits_legacy = not (
-            decrypt or identity or images or runs or review_outputs or is_complete(entrypoint_sha256 or "")
+            decrypt or identity or images or runs or nodes or review_outputs or is_complete(entrypoint_sha256 or "")
         )
         if legacy is None:
             legacy = fits_legacy and self._permits_legacy()
         if legacy and not fits_legacy:
-            expected = "no identity, images, runs or review, and a digest from `grant digest --legacy`"
+            expected = "no identity, images, runs, nodes or review, and a digest from `grant digest --legacy`"
             raise wrong("legacy", expected, legacy)
         owner, header = await self._session.unlocked("owner"), await find_data(self._session, data)
         await require_own(self._session, header)
@@ -102,6 +106,7 @@ class GrantMethods:
             to_identity=fingerprint,
             images=(images,) if isinstance(images, str) else tuple(sorted(words(images, "images") or ())),
             runs=runs,
+            nodes=nodes,
             review_outputs=owner.recipient.public if review_outputs else b"",
             decrypt=decrypt,
             listed=not legacy and bool(self._session.profile.roster.cluster_id),

@@ -45,6 +45,7 @@ class GrantRecord:
             "to_identity": grant.to_identity,
             "images": list(grant.images),
             "runs": grant.runs,
+            "nodes": grant.most_nodes,
             "decrypt": grant.decrypt,
             "review_outputs": bool(grant.review_outputs),
         }

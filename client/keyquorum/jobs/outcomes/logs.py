@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final
 
 from keyquorum.cluster.connection import Connection
@@ -17,11 +19,12 @@ from keyquorum.jobs.outcomes.results import JobFailedError, Result
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.interim import open_piece
+from keyquorum_core.job.ranks import line_start
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["LogReader", "read_log"]
+__all__ = ["LogReader", "RanksLogReader", "read_log"]
 
 NEXT_ATTEMPT: Final = b"\n[keyquorum: the job was started again]\n"
 UNFINISHED: Final = b"\n[keyquorum: no worker delivered the end of this log]\n"
@@ -68,20 +71,62 @@ class LogReader:
         return RefusedError(Reason.ARTIFACT, f"the live log is invalid: {why}", details={"job": self._job_id})
 
 
+class RanksLogReader:
+    """As :class:`LogReader`, for a job on several machines. It mixes whole lines, which begin with their rank."""
+
+    def __init__(self, job_id: str) -> None:
+        self.pieces = 0
+        self._job_id = job_id
+        self._readers: dict[str, LogReader] = {}
+        self._unfinished: dict[str, bytes] = {}
+        self._ranks: set[bytes] = set()
+
+    def take(self, key: bytes, piece: pb.LogPiece) -> bytes:
+        """The lines that the next piece completes."""
+        self.pieces += 1
+        return self._lines(piece.signer, lambda reader: reader.take(key, piece))
+
+    def finish(self, signers: Sequence[str], log: bytes) -> bytes:
+        """The lines of the signed log that did not come in pieces. ``signers`` has the key of each rank."""
+        rest = b""
+        for rank, signer in enumerate(signers):
+            own = b"".join(re.findall(b"^" + re.escape(line_start(rank)) + b".*\n", log, re.MULTILINE))
+            rest += self._lines(signer, partial(LogReader.finish, signer=signer, log=own))
+        return rest + self.rest()
+
+    def rest(self) -> bytes:
+        """The lines that no piece has completed."""
+        lines, self._unfinished = self._unfinished.values(), {}
+        return b"".join(each + b"\n" for each in lines if each)
+
+    def _lines(self, signer: str, read: Callable[[LogReader], bytes]) -> bytes:
+        new, marker = signer not in self._readers, b""
+        text = self._unfinished.pop(signer, b"") + read(self._readers.setdefault(signer, LogReader(self._job_id)))
+        if new and text:
+            rank = text.partition(b"]")[0]
+            if rank in self._ranks:
+                marker, self._ranks = self.rest() + NEXT_ATTEMPT, set()
+            self._ranks.add(rank)
+        whole, end, self._unfinished[signer] = text.rpartition(b"\n")
+        return marker + whole + end
+
+
 async def read_log(
     connection: Connection,
     job_id: str,
-    job_key: Callable[[], Awaitable[DerivedKey]],
+    job_key: Callable[[], Awaitable[tuple[int, DerivedKey]]],
     result: Callable[[], Awaitable[Result]],
     *,
     follow: bool,
     seconds: float,
 ) -> AsyncGenerator[bytes]:
     """The log in parts, until the job has ended. Without ``follow``, the job must have ended already.
+    ``job_key`` gives the job's number of machines and its key.
 
     Raises :class:`UnavailableError` (``TIMEOUT``) if a followed job has not ended after ``seconds``."""
     until = time.time() + seconds
-    reader, key, ended = LogReader(job_id), b"", False
+    reader: LogReader | RanksLogReader = LogReader(job_id)
+    key, ended = b"", False
     while not ended:
         request = pb.ReadLogRequest(job_id=job_id, after=reader.pieces)
         try:
@@ -97,8 +142,11 @@ async def read_log(
                 raise
             break  # an older coordinator has only the signed log
         for piece in page.pieces:
-            key = key or (await job_key()).purpose_key("telemetry")
-            yield reader.take(key, piece)
+            if not key:
+                nodes, derived = await job_key()
+                key, reader = derived.purpose_key("telemetry"), RanksLogReader(job_id) if nodes > 1 else reader
+            if text := reader.take(key, piece):
+                yield text
         ended = page.ended
     try:
         found = await result()
@@ -107,8 +155,12 @@ async def read_log(
     except StateError:
         if not reader.pieces:
             raise
-        yield UNFINISHED
+        yield (reader.rest() if isinstance(reader, RanksLogReader) else b"") + UNFINISHED
         return
     with found:
-        if rest := reader.finish(found.statement.worker, found.log):
+        if isinstance(reader, RanksLogReader):
+            rest = reader.finish([each.worker for each in found.ranks], found.log)
+        else:
+            rest = reader.finish(found.statement.worker, found.log)
+        if rest:
             yield rest

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from keyquorum.jobs.job import FINAL_STATES, Job
 from keyquorum.jobs.outcomes.verify import OutcomeBytes
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -15,13 +17,17 @@ __all__ = ["no_statement", "outcome_from_wire"]
 def outcome_from_wire(claimed: Claimed[pb.Outcome]) -> OutcomeBytes:
     """The parts of the coordinator's answer. None of them is verified yet."""
     message = to_verify(claimed)
+    return replace(_release(message, message.job), ranks=tuple(_release(each, message.job) for each in message.ranks))
+
+
+def _release(message: pb.Outcome, job: pb.Job) -> OutcomeBytes:
     receipts = tuple(
         (Receipt(r.custodian, r.key_id, r.epoch, r.window, r.sealed_sha256, r.signature), r.window_statement)
         for r in message.receipts
     )
     return OutcomeBytes(
-        message.job.manifest,
-        message.job.opening,
+        job.manifest,
+        job.opening,
         message.leaf,
         message.leaf_proof,
         message.evidence,

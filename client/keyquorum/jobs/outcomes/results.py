@@ -9,6 +9,7 @@ import reprlib
 import tempfile
 import weakref
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from types import TracebackType
@@ -24,7 +25,7 @@ from keyquorum_core.job.artifact import DecryptingReader, binding, plaintext_siz
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_core.job.manifest import ArtifactDigest, Manifest, ResultStatement
 
-__all__ = ["JobFailedError", "Result", "ResultFiles", "fetch_result"]
+__all__ = ["JobFailedError", "Rank", "Result", "ResultFiles", "fetch_result"]
 
 MAX_LOG = 64 << 20
 _COPY_BYTES = 1 << 20
@@ -91,6 +92,32 @@ class ResultFiles(Mapping[str, bytes]):
             self._finalizer()
 
 
+@dataclass(frozen=True, slots=True)
+class Rank:
+    """One machine that ran a job. The members mean the same as those of :class:`Result`."""
+
+    rank: int
+    worker: str
+    """The fingerprint of its signing key."""
+    evidence: tuple[str, ...]
+    evidence_sha256: str
+    """The digest under which the ledger names its evidence."""
+    custodians: tuple[str, ...]
+    development: bool
+    proof: bytes
+
+    def as_dict(self) -> dict[str, object]:
+        """The same data as a dictionary for JSON, without the proof."""
+        return {
+            "rank": self.rank,
+            "worker": self.worker,
+            "evidence": list(self.evidence),
+            "evidence_sha256": self.evidence_sha256,
+            "custodians": list(self.custodians),
+            "development": self.development,
+        }
+
+
 class Result:
     """A job's result, verified and decrypted. Close it, or use it in a ``with`` block, to delete the plaintext
     early."""
@@ -137,6 +164,22 @@ class Result:
         return tuple(sorted(item.type for item in self._outcome.evidence.items))
 
     @property
+    def ranks(self) -> tuple[Rank, ...]:
+        """Every machine that ran the job, each with a verified release. Rank 0 has signed the result."""
+        return tuple(
+            Rank(
+                rank=number,
+                worker=each.signer.fingerprint,
+                evidence=tuple(sorted(item.type for item in each.evidence.items)),
+                evidence_sha256=each.leaf.evidence_sha256,
+                custodians=each.custodians,
+                development=each.leaf.development,
+                proof=each.proof.encode(),
+            )
+            for number, each in enumerate(self._outcome.ranks)
+        )
+
+    @property
     def proof(self) -> bytes:
         """Proof that the ledger contains the release of this job's key to the worker. Store it for audits.
 
@@ -154,8 +197,8 @@ class Result:
 
     @property
     def development(self) -> bool:
-        """Whether the worker ran on development hardware. Then there is no proof that the data stayed secret."""
-        return self._outcome.leaf.development
+        """Whether a worker ran on development hardware. Then there is no proof that the data stayed secret."""
+        return self._outcome.leaf.development or any(each.leaf.development for each in self._outcome.ranks)
 
     @property
     def doubts(self) -> dict[str, str]:

@@ -10,6 +10,8 @@ The checks form a chain:
 5. This key signed the result statement.
 6. The statement names the artifacts: always a log, and a result if the job completed.
 
+On several machines, steps 2 to 4 hold for each rank, and every rank's leaf lists the keys of all.
+
 The artifacts decrypt only with the job's key, and only as artifacts of this signing key. So a worker without the job's
 key cannot make a valid result. The coordinator transports all these documents, but none of the checks relies on it.
 """
@@ -18,6 +20,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 from keyquorum.cluster.keys import MadeFor
@@ -35,6 +38,7 @@ from keyquorum_core.job.manifest import (
     open_result,
     subject,
 )
+from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.ledger.merkle import verify_inclusion
 from keyquorum_core.ledger.tlog_proof import TlogProof
@@ -70,6 +74,8 @@ class OutcomeBytes:
     evidence: bytes
     receipts: tuple[tuple[Receipt, bytes], ...]
     statement: bytes
+    ranks: tuple[OutcomeBytes, ...] = ()
+    """The releases to the ranks from 1 on."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +98,8 @@ class VerifiedOutcome:
     custodians: tuple[str, ...]
     doubts: dict[str, KeyquorumError]
     decided: bool
+    ranks: tuple[VerifiedRelease, ...] = ()
+    """The release to each rank. A job on one machine has only rank 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +148,9 @@ def verify_outcome(
     statement = open_result(outcome.statement, found.signer, job)
     # Only an artifact shows that the signer had the job's key.
     _check_artifacts(statement)
+    verify = partial(verify_release, job=job, owner=owner, roster=roster, made_for=made_for, now=now)
+    ranks = (found, *map(verify, outcome.ranks[:MAX_NODES]))
+    _check_ranks(ranks, found.manifest.options.nodes)
     return VerifiedOutcome(
         manifest=found.manifest,
         binding=found.binding,
@@ -151,8 +162,21 @@ def verify_outcome(
         statement=statement,
         custodians=found.custodians,
         doubts=found.doubts,
-        decided=found.decided,
+        decided=all(each.decided for each in ranks),
+        ranks=ranks,
     )
+
+
+def _check_ranks(releases: Sequence[VerifiedRelease], nodes: int) -> None:
+    """Check that the releases are those of one attempt, in the order of the ranks. The first has signed the result."""
+    # A coordinator could hide a machine that saw the data.
+    if len(releases) != nodes:
+        message = "the coordinator did not show one release for each machine of the job"
+        raise RefusedError(Reason.LEAF, message, expected=nodes, actual=len(releases))
+    keys = tuple(each.leaf.recipient_sha256 for each in releases) if nodes > 1 else ()
+    # It could show the machine of another attempt, or pass off one rank's part as the whole result.
+    if any(each.leaf.ranks != keys for each in releases):
+        raise RefusedError(Reason.LEAF, "the releases are not those of the ranks that made the result")
 
 
 def verify_release(

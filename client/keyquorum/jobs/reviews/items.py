@@ -174,6 +174,11 @@ def describe_request(terms: Terms, draft: Manifest, code: str) -> tuple[list[tup
             warnings.append("Nothing limits the results. The code can copy your data into them.")
     if options.egress:
         warnings.append("The job opens network connections. It can send your data through them.")
+    if options.nodes > 1:
+        warnings.append(
+            f"The job runs on {options.nodes} machines. It can tell your data to their hosts, through the sizes and "
+            "times of its packets."
+        )
     if terms.note:
         facts.append(("sender's note", terms.note))
     return facts, warnings

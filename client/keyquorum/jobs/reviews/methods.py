@@ -202,6 +202,7 @@ class ReviewMethods:
                 outputs=terms.outputs,
                 to_identity=request.sender_identity.fingerprint,
                 runs=terms.runs,
+                nodes=nodes if (nodes := review.manifest.options.nodes) > 1 else 0,
                 review_outputs=me.recipient.public if terms.review_outputs or review_outputs else b"",
                 listed=bool(self._session.profile.roster.cluster_id),
             )

@@ -6,7 +6,8 @@ meantime, the job goes to the next one.
 
 Of the workers that can run a job, it chooses the one that has cached most of its inputs, then the one with the fewest
 GPUs to spare. If the job fits only when running jobs have ended, one such worker is kept for it. Otherwise small jobs
-could keep a large one waiting permanently.
+could keep a large one waiting permanently. For the same reason, free workers are kept for a job on several machines if
+enough of this coordinator's workers can run it.
 """
 
 from __future__ import annotations
@@ -14,12 +15,13 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Mapping
-from contextlib import aclosing
+from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+from contextlib import aclosing, suppress
 from typing import Any
 
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.dispatching.causes import Cause, cause_of, naming_clock
+from keyquorum_coordinator.jobs.dispatching.gathering import LOOK_SECONDS, Gathering
 from keyquorum_coordinator.jobs.dispatching.matching import Lack, Machine, Needs, Room, Wait, why_not
 from keyquorum_coordinator.jobs.dispatching.queue import Queue, Queued
 from keyquorum_coordinator.jobs.dispatching.workers import Pause, WorkerRecord, Workers
@@ -47,6 +49,7 @@ class Dispatcher:
         self, jobs: JobStore, quorum: Quorum, stopping: asyncio.Event, *, clock: Callable[[], float] = time.time
     ) -> None:
         self.workers = Workers(clock)
+        self.gathering = Gathering(jobs, clock)
         self._jobs = jobs
         self._queue = Queue(jobs.database)
         self._quorum = quorum
@@ -67,7 +70,8 @@ class Dispatcher:
         time.
 
         Raises :class:`RefusedError` (``QUARANTINED``), and :class:`UnavailableError` if the coordinator stops."""
-        job = await self._jobs.resume(worker, room.running if room else ())
+        running = room.running if room else ()
+        job = await self.gathering.resume(worker, running) or await self._jobs.resume(worker, running)
         self.workers.arrive(worker, machine, room)
         if job is not None:
             self.workers.begin(worker, job.job_id)
@@ -97,6 +101,12 @@ class Dispatcher:
             calls.remove(future)
         if not calls:
             self._waiting.pop(worker, None)
+            if self.gathering.active:
+                self._in_background(self._withdraw(worker))
+
+    async def _withdraw(self, worker: str) -> None:
+        with suppress(KeyquorumError):  # an offer soon ends by itself
+            await self.gathering.leave(worker)
 
     # -- matching -----------------------------------------------------------------------------------------------------
 
@@ -115,7 +125,8 @@ class Dispatcher:
                 if len(self._waiting) > _MANY:  # otherwise each arrival would start a round that looks at all of them
                     await asyncio.wait([stopping], timeout=len(self._waiting) * _PAUSE_EACH)
                 woken = asyncio.create_task(self._woken.wait())
-                await asyncio.wait([woken, stopping], timeout=_LOOK_SECONDS, return_when=asyncio.FIRST_COMPLETED)
+                pause = LOOK_SECONDS if self.gathering.active else _LOOK_SECONDS
+                await asyncio.wait([woken, stopping], timeout=pause, return_when=asyncio.FIRST_COMPLETED)
                 woken.cancel()
         finally:
             stopping.cancel()
@@ -133,10 +144,16 @@ class Dispatcher:
         if not free:
             return
         chosen: dict[str, str] = {}
+        offers: dict[str, list[str]] = {}
+        gathered: dict[str, Queued] = {}
         machines = {each.machine for each in free.values()}  # most workers have the same machine
         async with aclosing(self._queue.in_turn(int(now))) as jobs:
             async for job in jobs:
                 if all(why_not(job.needs, machine) for machine in machines):
+                    continue
+                if job.needs.nodes > 1:
+                    gathered[job.job_id] = job
+                    self._offer(job, free, offers, now)
                     continue
                 worker = self._choose(job, free.values(), now)
                 if worker is None:
@@ -152,6 +169,30 @@ class Dispatcher:
             self._deliver(handed)
             if len(handed) < len(chosen):  # a job was cancelled or taken meanwhile
                 self._woken.set()
+        offers = {worker: jobs for worker, jobs in offers.items() if worker not in chosen and worker in self._waiting}
+        seated = await self.gathering.offer(offers, {job_id: job.needs.nodes for job_id, job in gathered.items()})
+        # A worker that does not wait any more gets its rank with its next call.
+        self._deliver({name: job for name, job in seated.items() if self._asks_for(name, job.job_id)})
+        for job_id in gathered.keys() & {job.job_id for job in seated.values()}:
+            self._queue.served(gathered[job_id])
+
+    def _asks_for(self, worker: str, job_id: str) -> bool:
+        waits = not all(future.done() for future in self._waiting.get(worker, []))
+        return waits and job_id not in self.workers.hear(worker).jobs
+
+    def _offer(self, job: Queued, free: dict[str, WorkerRecord], offers: dict[str, list[str]], now: float) -> None:
+        """Offer the free workers to a job on several machines. Those that are kept for it leave ``free``."""
+        held_up = self._held_up.get(job.job_id)
+        if held_up is not None and now < held_up.until:
+            return
+        able = [each for each in self.workers.live() if not each.why_not(job.job_id, job.needs, now)]
+        waiting = [each for each in able if each.name in free and job.job_id not in each.jobs]
+        fitting = [each for each in waiting if each.room is None or each.room.fits(job.needs)]
+        for each in fitting:
+            offers.setdefault(each.name, []).append(job.job_id)
+        if len(able) >= job.needs.nodes:
+            for each in [*fitting, *(each for each in waiting if each not in fitting)][: job.needs.nodes]:
+                del free[each.name]
 
     def _choose(self, job: Queued, free: Iterable[WorkerRecord], now: float) -> WorkerRecord | None:
         held_up = self._held_up.get(job.job_id)
@@ -180,7 +221,10 @@ class Dispatcher:
 
     def _take_back(self, job: StoredJob) -> None:
         """Give a job that its worker did not take to the next one."""
-        task = asyncio.create_task(self._return_untaken(job))
+        self._in_background(self._return_untaken(job))
+
+    def _in_background(self, work: Coroutine[Any, Any, None]) -> None:
+        task = asyncio.create_task(work)
         self._returning.add(task)
         task.add_done_callback(self._returning.discard)
 
@@ -291,6 +335,10 @@ class _WaitReasons:
         if not self._workers:
             return Lack(Wait.ANY_WORKER, "a worker: none is connected to this coordinator")
         lacks = [record.why_not(job_id, needs, self._now) for record in self._workers]
+        if needs.nodes > 1 and None in lacks:
+            able = lacks.count(None)
+            kind = Wait.FREE_WORKER if able >= needs.nodes else Wait.ANY_WORKER
+            return Lack(kind, f"{needs.nodes} free workers at the same time: {able} of {len(lacks)} can run it")
         if None in lacks:
             return Lack(Wait.FREE_WORKER, f"a free worker: {lacks.count(None)} of {len(lacks)} can run it")
         reasons = Counter(lack for lack in lacks if lack).most_common(_MAX_REASONS)

@@ -47,6 +47,7 @@ class Needs:
     regions: tuple[str, ...]
     features: frozenset[str]
     inputs: frozenset[str]
+    nodes: int = 1
 
     @staticmethod
     def of(manifest: Manifest) -> Needs:
@@ -59,6 +60,7 @@ class Needs:
             regions=manifest.regions,
             features=manifest.needs,
             inputs=frozenset({manifest.software_id, *options.data_sets} - {""}),
+            nodes=options.nodes,
         )
 
 

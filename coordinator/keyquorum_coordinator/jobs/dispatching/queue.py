@@ -154,4 +154,4 @@ def _shared(needs: Needs) -> Needs:
 
 
 def _weight(needs: Needs) -> int:
-    return max(1, needs.gpus)
+    return max(1, needs.gpus) * needs.nodes

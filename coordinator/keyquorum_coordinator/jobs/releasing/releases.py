@@ -11,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any
 
@@ -24,6 +24,7 @@ from keyquorum_coordinator.jobs.admission import AdmittedRequest, facts_of
 from keyquorum_coordinator.jobs.releasing.evidence import keep
 from keyquorum_coordinator.jobs.releasing.grants import Grants
 from keyquorum_coordinator.jobs.releasing.runs import enter_runs, lacks_only_runs, new_runs
+from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
@@ -32,10 +33,13 @@ from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database, JobRow, ReceiptRow, ReleaseRow
+from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
+from keyquorum_core.job.telemetry import worker_digest
 from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.quorum import Quorum
@@ -43,6 +47,7 @@ from keyquorum_core.release.key_request import delegate_sha256
 from keyquorum_core.release.presentation import MAX_PRESENTATION
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.v1.coordinator_pb2 import Outcome, Receipt
 from keyquorum_runtime.system.logs import logger
 
 __all__ = ["ProvenLeaf", "ReceiptRecord", "ReleaseRecord", "Releases"]
@@ -164,7 +169,7 @@ class Releases:
         release.conclude()
 
     async def to_worker(
-        self, job: StoredJob, evidence: bytes, presentation: bytes
+        self, job: StoredJob, evidence: bytes, presentation: bytes, ranks: tuple[str, ...] = ()
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """As :meth:`to_owner`, for the worker that holds the job. Custodians verify its signed ``presentation``.
 
@@ -187,6 +192,7 @@ class Releases:
             hashlib.sha256(evidence).hexdigest(),
             data=facts.manifest.options.data_sets,
             development=claims_development(document),
+            ranks=ranks,
         )
         entry, shown = await self._enter(leaf)
         self._spawn(self._keep_evidence(job.job_id, evidence))
@@ -228,6 +234,13 @@ class Releases:
             await asyncio.wait([pending])
         return await self._database.read(lambda session: _load(session, job_id))
 
+    async def of_ranks(self, job_id: str) -> dict[int, ReleaseRecord]:
+        """As :meth:`recorded`, for each rank of the latest attempt."""
+        pending = self._recording.get(job_id)
+        if pending is not None:
+            await asyncio.wait([pending])
+        return await self._database.read(lambda session: _load_ranks(session, job_id))
+
     async def proof(self, record: ReleaseRecord) -> bytes:
         """The release's inclusion proof (C2SP tlog-proof) in the newest checkpoint that a quorum of witnesses cosigned.
         Empty while that checkpoint is older than the leaf."""
@@ -264,6 +277,7 @@ class Releases:
         *,
         data: tuple[str, ...] = (),
         development: bool = False,
+        ranks: tuple[str, ...] = (),
     ) -> bytes:
         named = job.request if isinstance(job, AdmittedRequest) else facts_of(job).manifest
         return Leaf(
@@ -278,6 +292,7 @@ class Releases:
             recipient=recipient,
             data=data,
             development=development,
+            ranks=ranks,
             slots=job.request.slot_count if isinstance(job, AdmittedRequest) else 0,
             delegate_sha256=delegate_sha256(named),
         ).to_bytes()
@@ -388,8 +403,10 @@ def _receipt(arrival: Arrival) -> ReceiptRecord:
     )
 
 
-def _store(session: Session, record: _Record, receipts: Iterable[ReceiptRecord], now: int) -> None:
+def _store(session: Session, record: _Record, receipts: Sequence[ReceiptRecord], now: int) -> None:
     job = record.job
+    if job.seat and not _store_rank(session, record, receipts):
+        return
     present = session.get(JobRow, job.job_id)
     if present is None or present.worker != job.worker:
         return  # the job was taken from this worker meanwhile, so another worker's release will count
@@ -418,6 +435,32 @@ def _store(session: Session, record: _Record, receipts: Iterable[ReceiptRecord],
                 window_statement=receipt.window_statement,
             )
         )
+
+
+def _store_rank(session: Session, record: _Record, receipts: Sequence[ReceiptRecord]) -> bool:
+    """Record the release in its rank's seat. Returns whether it is also the job's own release."""
+    job = record.job
+    seat = session.get(SeatRow, (job.job_id, job.rank))
+    if seat is None or seat.seat != job.seat:
+        return False  # another attempt has begun
+    seat.leaf, seat.leaf_index, seat.evidence = record.leaf, record.leaf_index, record.evidence
+    seat.signer = worker_digest(PublicIdentity.from_bytes(EvidenceDocument.parse(record.evidence).signing_key))
+    seat.receipts = Outcome(receipts=[Receipt(**asdict(each)) for each in receipts]).SerializeToString()
+    return job.rank == 0
+
+
+def _load_ranks(session: Session, job_id: str) -> dict[int, ReleaseRecord]:
+    def receipts(stored: bytes) -> tuple[ReceiptRecord, ...]:
+        return tuple(
+            ReceiptRecord(r.custodian, r.key_id, r.epoch, r.window, r.sealed_sha256, r.signature, r.window_statement)
+            for r in Outcome.FromString(stored).receipts
+        )
+
+    return {
+        seat.rank: ReleaseRecord(seat.worker, seat.leaf, seat.leaf_index, seat.evidence, receipts(seat.receipts))
+        for seat in seats.of_job(session, job_id)
+        if seat.signer
+    }
 
 
 def _load(session: Session, job_id: str) -> ReleaseRecord | None:

@@ -27,7 +27,7 @@ async def new_runs(sequencer: Sequencer, data: Iterable[pb.DataInput], release: 
         if not grant.runs:
             continue
         leaf = Leaf.parse(release)
-        run = Run(grant_id=grant.id, job_id=leaf.job_id, recipient_sha256=leaf.recipient_sha256, time=leaf.time)
+        run = Run(grant_id=grant.id, job_id=leaf.job_id, recipient_sha256=leaf.run, time=leaf.time)
         if await sequencer.find(_request_id(run)) is None:
             runs.append(run)
     return runs

@@ -11,6 +11,7 @@
 - ``artifacts``: encrypted uploads and results
 - ``uploads``: an upload in progress
 - ``interim``: live logs and checkpoints
+- ``seats``: the ranks of a job on several machines
 - ``held``: for whom a result is held
 - ``storage_health``: whether database and artifact store work
 """

@@ -41,6 +41,7 @@ from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import RETRY_AFTER, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.attachments import SHARED_KIND
+from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.times import duration
 
 __all__ = ["CHECKPOINTS", "CHUNK", "KINDS", "PART", "ArtifactState", "ArtifactStore", "Upload", "WriteRight"]
@@ -189,7 +190,7 @@ class ArtifactStore:
         """Delete one artifact of a job that has ended, or all of them."""
 
         def of(table: type[ArtifactRow | ArtifactPartRow]) -> ColumnElement[bool]:
-            return (table.job_id == job_id) & table.kind.in_([kind] if kind else KINDS)
+            return (table.job_id == job_id) & table.kind.in_([kind] if kind else [*KINDS, *RANK_KINDS])
 
         def forget(session: Session) -> None:
             for table in (ArtifactPartRow, ArtifactRow):
@@ -286,5 +287,5 @@ class ArtifactStore:
 
 
 def _check_kind(kind: str) -> None:
-    if kind not in KINDS:
+    if kind not in KINDS and kind not in RANK_KINDS:
         raise MalformedError(Reason.MALFORMED, "unknown kind of artifact", expected=", ".join(KINDS), actual=kind[:16])

@@ -8,11 +8,13 @@ from typing import Final
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import moves
+from keyquorum_coordinator.jobs.stored import moves, seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import HELD, WAITING, JobState
 from keyquorum_coordinator.storage.database import Database, JobRow
+from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.errors import UnavailableError
+from keyquorum_core.times import duration
 
 __all__ = ["Deadlines"]
 
@@ -53,7 +55,14 @@ class Deadlines:
             (JobRow.state == JobState.CLAIMED) & (JobRow.heartbeat_at < now - self._patience(JobState.CLAIMED))
         )
 
+        # Ranks can share a name, so each has its own sign of life.
+        silent &= ~select(SeatRow.rank).where(SeatRow.job_id == JobRow.job_id).exists()
+        since = now - self._timeout
+        lost = seats.at_work().where(SeatRow.heartbeat_at < (since if self._started < since else 0))
+
         def look(session: Session) -> bool:
+            if session.scalars(lost.limit(1)).first() is not None:
+                return True
             if session.scalar(select(JobRow.job_id).where(due).limit(1)) is not None:
                 return True
             found = session.execute(select(JobRow.job_id, JobRow.worker, JobRow.state).where(silent))
@@ -68,6 +77,11 @@ class Deadlines:
                 if overdue(row.job_id, row.worker, row.state):
                     moves.take_away(session, row, now, self._patience(row.state))
                     out.append(job_of(row))
+            ranks = {each.job_id: f"rank {each.rank} on {each.worker}" for each in session.scalars(lost)}
+            for job_id, rank in ranks.items():
+                row = moves.row_of(session, job_id)
+                moves.lose_rank(session, row, now, f"{rank} was silent for {duration(self._timeout)}")
+                out.append(job_of(row))
             return out
 
         try:

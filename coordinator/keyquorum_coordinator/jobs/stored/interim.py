@@ -15,6 +15,7 @@ from keyquorum_core.encoding.names import SHA256_HEX, check, within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import ciphertext_size
 from keyquorum_core.job.interim import CHECKPOINT_KINDS, MAX_PIECE
+from keyquorum_core.job.ranks import kind_of
 
 __all__ = [
     "LogPiece",
@@ -57,7 +58,10 @@ def append_piece(session: Session, job_id: str, piece: LogPiece) -> None:
     """Store a piece, unless it is stored already. Raises :class:`RefusedError` (``TOO_LARGE``)."""
     newest = select(LogPieceRow).where(LogPieceRow.job_id == job_id).order_by(LogPieceRow.number.desc())
     last = session.scalars(newest.limit(1)).first()
-    if last is not None and last.signer == piece.signer and piece.offset <= last.offset:
+    own = last
+    if last is not None and last.signer != piece.signer:  # a new attempt, or another rank
+        own = session.scalars(newest.where(LogPieceRow.signer == piece.signer).limit(1)).first()
+    if own is not None and piece.offset <= own.offset:
         return
     number = 1 + (last.number if last else 0)
     total = len(piece.content) + (last.total if last else 0)
@@ -92,10 +96,12 @@ def drop_pieces(session: Session, job_id: str, signer: str) -> None:
     session.execute(delete(LogPieceRow).where(LogPieceRow.job_id == job_id, LogPieceRow.signer == signer))
 
 
-def checkpoints_of(session: Session, job_id: str) -> list[ArtifactState]:
-    """The job's complete checkpoints, the newest first. Workers leave more than a second between two of them."""
-    kinds = select(ArtifactRow.kind).where(*_checkpoints(job_id))
-    return [state_of(session, job_id, kind) for kind in session.scalars(kinds.order_by(ArtifactRow.updated_at.desc()))]
+def checkpoints_of(session: Session, job_id: str, rank: int = 0) -> list[ArtifactState]:
+    """The job's complete checkpoints, the newest first. Workers leave more than a second between two of them.
+
+    Each rank gets its own parts of them, in the same order, even if a part is not complete."""
+    kinds = select(ArtifactRow.kind).where(*_checkpoints(job_id)).order_by(ArtifactRow.updated_at.desc())
+    return [state_of(session, job_id, kind_of(kind, rank)) for kind in session.scalars(kinds).all()]
 
 
 def made_progress(session: Session, job_id: str) -> bool:

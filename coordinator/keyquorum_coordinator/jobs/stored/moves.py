@@ -5,9 +5,12 @@ Every change of state is recorded as an event, and the end of a job also as a le
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from sqlalchemy import event, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.interim import distrust_checkpoints, made_progress
 from keyquorum_coordinator.jobs.stored.leaves import result_leaf
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
@@ -15,6 +18,7 @@ from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, MAX_ATTEMPTS, 
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
+from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.times import duration, moment
 from keyquorum_runtime import tracing
@@ -28,6 +32,7 @@ __all__ = [
     "claim_again",
     "expired",
     "is_news",
+    "lose_rank",
     "move",
     "not_held",
     "quarantine_of",
@@ -62,11 +67,13 @@ def check_quarantine(session: Session, worker: str) -> None:
         )
 
 
-def claim(session: Session, row: JobRow, worker: str, now: int) -> StoredJob:
+def claim(session: Session, row: JobRow, worker: str, now: int, others: Sequence[str] = ()) -> StoredJob:
+    """``others`` are the workers of the ranks from 1 on."""
     row.worker = worker
     row.attempts += 1
     row.heartbeat_at = now
-    move(session, row, JobState.CLAIMED, now, f"by {worker}, attempt {row.attempts} of {MAX_ATTEMPTS}")
+    names = ", ".join([worker, *others])
+    move(session, row, JobState.CLAIMED, now, f"by {names}, attempt {row.attempts} of {MAX_ATTEMPTS}")
     return job_of(row)
 
 
@@ -84,6 +91,8 @@ def move(
         to, detail, error = JobState.CANCELLED, row.cancelling, None
         row.cancelling = None
     check_move(row.job_id, JobState(row.state), to)
+    if to is JobState.READY and row.state in HELD:
+        seats.clear(session, row.job_id)
     row.state = to
     row.updated_at = now
     if error is not None and to in FINAL:
@@ -195,6 +204,20 @@ def take_away(session: Session, row: JobRow, now: int, seconds: int) -> None:
         move(session, row, to, now, "", error)
 
 
+def lose_rank(session: Session, row: JobRow, now: int, what: str) -> None:
+    """Take the job from all of its ranks, because one is gone."""
+    if row.state in (JobState.RUNNING, JobState.UPLOADING):
+        _credit_progress(session, row)
+    to = vacate(row, now)
+    no_attempts = UnavailableError(
+        Reason.JOB_FAILED,
+        f"{what}, and the job has no attempts left",
+        next_step="Look at the workers' logs, then submit the job again",
+    )
+    error = {JobState.FAILED: no_attempts, JobState.EXPIRED: expired(row, now)}.get(to)
+    move(session, row, to, now, f"{what}, so all ranks stop", error)
+
+
 def vacate(row: JobRow, now: int, *, counts: bool = True) -> JobState:
     """Take the job from its worker before its end. Returns its next state, to which the caller moves it.
 
@@ -211,7 +234,8 @@ def vacate(row: JobRow, now: int, *, counts: bool = True) -> JobState:
 
 def take_all(session: Session, worker: str, why: KeyquorumError, now: int) -> list[StoredJob]:
     """Take all jobs from a worker because of ``why``. Jobs with attempts left become ready again."""
-    held = session.scalars(select(JobRow).where(JobRow.worker == worker, JobRow.state.in_(HELD)))
+    seated = JobRow.job_id.in_(select(SeatRow.job_id).where(SeatRow.worker == worker))
+    held = session.scalars(select(JobRow).where((JobRow.worker == worker) | seated, JobRow.state.in_(HELD))).all()
     out = []
     for row in held:
         distrust_checkpoints(session, row.job_id)

@@ -33,6 +33,9 @@ class StoredJob:
     cancelling: bool = False
     """Whether the owner has cancelled it, and its worker still delivers the log and the output."""
     sealed_name: bytes = b""
+    rank: int = 0
+    seat: str = ""
+    """Set if this is the job as one of its ranks has it. ``worker`` is then the worker of that rank."""
 
 
 @dataclass(frozen=True, slots=True)

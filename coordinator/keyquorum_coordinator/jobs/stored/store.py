@@ -10,14 +10,14 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate
 from weakref import WeakValueDictionary
 
 from sqlalchemy import func, select, tuple_
 from sqlalchemy.orm import Session
 
-from keyquorum_coordinator.jobs.stored import moves, uncommitted
+from keyquorum_coordinator.jobs.stored import moves, seats, uncommitted
 from keyquorum_coordinator.jobs.stored.deadlines import Deadlines
 from keyquorum_coordinator.jobs.stored.heartbeats import Heartbeats
 from keyquorum_coordinator.jobs.stored.interim import drop_pieces
@@ -296,6 +296,8 @@ class JobStore:
                 except RefusedError as error:
                     out[worker] = error
                     continue
+                if not seats.withdraw(session, worker):
+                    continue
                 row = session.scalars(select(JobRow).where(waiting).with_for_update(skip_locked=True)).first()
                 if row is not None:
                     out[worker] = moves.claim(session, row, worker, now)
@@ -346,7 +348,7 @@ class JobStore:
 
         def work(session: Session) -> StoredJob:
             row = moves.row_of(session, job_id)
-            if row.worker != worker or row.state not in HELD:
+            if not seats.holds(session, row, worker):
                 return job_of(row)
             to = moves.vacate(row, now, counts=counts)
             moves.move(session, row, to, now, detail, moves.expired(row, now) if to is JobState.EXPIRED else error)
@@ -356,9 +358,12 @@ class JobStore:
 
     async def held(self, job_id: str, worker: str) -> StoredJob:
         """The job, if this worker holds it. Counts as a sign of life. Raises :class:`RefusedError` (``ROLE``)."""
-        job = await self.get(job_id)
-        if job.worker != worker or job.state not in HELD:
-            raise moves.not_held(job_id, job.state, job.worker, worker)
+
+        def work(session: Session) -> StoredJob:
+            self.check_output_write(session, job_id, worker)
+            return replace(job_of(moves.row_of(session, job_id)), worker=worker)
+
+        job = await self.database.read(work)
         self.touch(job_id, worker)
         return job
 
@@ -380,7 +385,7 @@ class JobStore:
 
         Raises :class:`RefusedError` (``ROLE``)."""
         row = moves.row_of(session, job_id)
-        if row.worker != worker or row.state not in HELD:
+        if not seats.holds(session, row, worker):
             raise moves.not_held(job_id, JobState(row.state), row.worker or "", worker)
 
     # -- reports ------------------------------------------------------------------------------------------------------
@@ -445,12 +450,12 @@ class JobStore:
             row = moves.row_of(session, job_id)
             if row.worker == worker and row.state == state and (row.statement or b"") == statement:
                 return job_of(row)
-            if row.worker != worker or row.state not in HELD:
-                raise moves.not_held(job_id, JobState(row.state), row.worker or "", worker)
+            self.check_output_write(session, job_id, worker)
             if row.cancelling is not None and state is JobState.COMPLETED:  # the owner was told otherwise
                 raise StateError(Reason.STATE, f"job {job_id} was cancelled", details={"sign_as": "cancelled"})
             row.statement = statement or None
-            drop_pieces(session, job_id, signer)
+            if not seats.of_job(session, job_id):  # the pieces of ranks are mixed, and readers need them without gaps
+                drop_pieces(session, job_id, signer)
             moves.move(session, row, state, now, detail, error)
             return job_of(row)
 

@@ -27,6 +27,7 @@ from keyquorum_coordinator.ledger.setup import create_ledger, open_log
 from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, encode_log_key, load_log_key
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database, JobRow, ReleaseRow
+from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
 from keyquorum_core.leaves.continuation import continue_from
 from keyquorum_core.leaves.types import Change, JobSubmitted
@@ -218,10 +219,12 @@ def _releases(log: Log, jobs: Database) -> None:
         some = names[start : start + _BATCH]
 
         def move(session: Session, some: list[str] = some) -> None:
-            rows = list(session.scalars(select(ReleaseRow).where(ReleaseRow.job_id.in_(some))))
-            entries = _add(log, [(release_id(bytes(row.leaf)), bytes(row.leaf)) for row in rows])
-            for row, entry in zip(rows, entries, strict=True):
-                row.leaf_index = entry.index
+            own = session.scalars(select(ReleaseRow).where(ReleaseRow.job_id.in_(some))).all()
+            ranks = session.scalars(select(SeatRow).where(SeatRow.job_id.in_(some), SeatRow.signer != "")).all()
+            for rows in (own, ranks):
+                entries = _add(log, [(release_id(bytes(row.leaf)), bytes(row.leaf)) for row in rows]) if rows else []
+                for row, entry in zip(rows, entries, strict=True):
+                    row.leaf_index = entry.index
 
         jobs.run_write(move)
 

@@ -1,0 +1,152 @@
+"""Starts all ranks of a job on several machines in one transaction.
+
+A waiting worker *offers* itself to every such job that it can run, and stays free. A job starts when it has enough
+offers, from any coordinator. So no job ever holds some workers while it waits for others.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final
+
+from sqlalchemy import delete, select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.jobs.stored import moves, seats
+from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
+from keyquorum_coordinator.jobs.stored.states import FINAL, JobState, illegal
+from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.storage.rank_tables import OfferRow, SeatRow
+
+__all__ = ["LOOK_SECONDS", "Gathering"]
+
+LOOK_SECONDS: Final = 0.5
+"""How often a coordinator whose workers have made offers looks whether another one has started a job with them."""
+_OFFER_SECONDS: Final = 4
+_MOST_JOBS: Final = 256
+
+
+class Gathering:
+    """The offers of this coordinator's workers."""
+
+    def __init__(self, jobs: JobStore, clock: Callable[[], float]) -> None:
+        self._jobs = jobs
+        self._database = jobs.database
+        self._clock = clock
+        self._offered: dict[str, str] = {}
+        self._written_at = 0
+
+    @property
+    def active(self) -> bool:
+        """Whether a worker of the queue has made an offer."""
+        return bool(self._offered)
+
+    async def offer(self, offers: Mapping[str, Sequence[str]], nodes: Mapping[str, int]) -> dict[str, StoredJob]:
+        """Replace the offers of the queue's workers, and start the jobs in ``nodes`` that can start, in this order.
+
+        Returns the ranks that these workers now have, by worker."""
+        now = int(self._clock())
+        new = {worker: " ".join(jobs[:_MOST_JOBS]) for worker, jobs in offers.items()}
+        before = self._offered
+        if not new and not before:
+            return {}
+
+        def work(session: Session) -> list[StoredJob]:
+            session.execute(delete(OfferRow).where(OfferRow.worker.in_(before), OfferRow.instance == ""))
+            for worker, jobs in new.items():
+                _offer(session, worker, "", jobs, now)
+            return _start(session, nodes, now)
+
+        if new != before or now != self._written_at:
+            self._jobs.heard(await self._database.write(work))
+            self._offered, self._written_at = new, now
+        return await self._database.read(lambda session: _waiting_for(session, {*new, *before}))
+
+    async def leave(self, worker: str, instance: str = "") -> None:
+        """Withdraw the offer of a worker that no longer waits."""
+        if instance or self._offered.pop(worker, None):
+            own = delete(OfferRow).where(OfferRow.worker == worker, OfferRow.instance == instance)
+            await self._database.write(lambda session: session.execute(own))
+
+    async def offer_named(self, worker: str, instance: str, job_id: str, nodes: int) -> StoredJob | None:
+        """Offer a worker that was started for this job. Returns its rank, or None while the job waits or runs without
+        it. Raises :class:`StateError` if the job has ended, and :class:`RefusedError` (``QUARANTINED``)."""
+        now = int(self._clock())
+        own = seats.at_work().where(SeatRow.job_id == job_id, SeatRow.worker == worker, SeatRow.instance == instance)
+
+        def work(session: Session) -> tuple[StoredJob | None, list[StoredJob]]:
+            moves.check_quarantine(session, worker)
+            changed = _abandon(session, session.scalars(own).all(), now)
+            row = moves.row_of(session, job_id)
+            if row.state in FINAL and not changed:
+                raise illegal(job_id, JobState(row.state), [JobState.READY], "be claimed")
+            _offer(session, worker, instance, job_id, now)
+            changed += _start(session, {job_id: nodes}, now)
+            seat = session.scalars(own).first()
+            return None if seat is None else seats.as_seated(session, seat), changed
+
+        job, changed = await self._database.write(work)
+        self._jobs.heard(changed)
+        return job
+
+    async def resume(self, worker: str, running: Collection[str]) -> StoredJob | None:
+        """The rank that waits for this worker of the queue. If it had begun one and is not ``running`` it, the worker
+        was restarted, and the job starts again."""
+        own = seats.at_work().where(SeatRow.worker == worker, SeatRow.job_id.not_in(running))
+        if await self._database.read(lambda session: session.scalars(own.limit(1)).first() is None):
+            return None
+
+        def work(session: Session) -> tuple[StoredJob | None, list[StoredJob]]:
+            changed = _abandon(session, session.scalars(own).all(), int(self._clock()))
+            seat = session.scalars(own).first()
+            return None if seat is None else seats.as_seated(session, seat), changed
+
+        job, changed = await self._database.write(work)
+        self._jobs.heard(changed)
+        return job
+
+
+def _offer(session: Session, worker: str, instance: str, jobs: str, now: int) -> None:
+    """Store an offer, unless another coordinator has just given this worker a rank."""
+    seated = seats.at_work().where(SeatRow.worker == worker, SeatRow.instance == instance, ~SeatRow.begun)
+    if session.scalars(seated.limit(1)).first() is None and moves.quarantine_of(session, worker) is None:
+        session.merge(OfferRow(worker=worker, instance=instance, jobs=jobs, until=now + _OFFER_SECONDS))
+
+
+def _start(session: Session, nodes: Mapping[str, int], now: int) -> list[StoredJob]:
+    """Give each job that has enough offers its workers. Those that were started for it come first."""
+    session.flush()
+    session.execute(delete(OfferRow).where(OfferRow.until < now))
+    offers = list(session.scalars(select(OfferRow).order_by(OfferRow.instance == "", OfferRow.worker)))
+    started = []
+    for job_id, count in nodes.items():
+        chosen = [each for each in offers if job_id in each.jobs][:count]
+        row = moves.row_of(session, job_id) if len(chosen) == count else None
+        if row is None or row.state != JobState.READY or row.not_after <= now:
+            continue
+        seats.clear(session, job_id)  # a coordinator of an earlier release leaves them
+        for rank, each in enumerate(chosen):
+            seat = SeatRow(job_id=job_id, rank=rank, seat=secrets.token_hex(16), heartbeat_at=now)
+            seat.worker, seat.instance = each.worker, each.instance
+            session.add(seat)
+            session.delete(each)
+            offers.remove(each)
+        started.append(moves.claim(session, row, chosen[0].worker, now, [each.worker for each in chosen[1:]]))
+    session.flush()
+    return started
+
+
+def _waiting_for(session: Session, workers: Collection[str]) -> dict[str, StoredJob]:
+    waiting = seats.at_work().where(SeatRow.worker.in_(workers), SeatRow.instance == "", ~SeatRow.begun)
+    return {seat.worker: seats.as_seated(session, seat) for seat in session.scalars(waiting)}
+
+
+def _abandon(session: Session, own: Sequence[SeatRow], now: int) -> list[StoredJob]:
+    """End the attempts that a worker had begun before it asked for a job again."""
+    changed = []
+    for job_id, what in {each.job_id: f"rank {each.rank} on {each.worker}" for each in own if each.begun}.items():
+        row = moves.row_of(session, job_id)
+        moves.lose_rank(session, row, now, f"{what} was restarted")
+        changed.append(job_of(row))
+    return changed

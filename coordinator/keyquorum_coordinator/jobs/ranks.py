@@ -1,0 +1,93 @@
+"""Answers the calls of a job's ranks. The coordinator cannot read their notes (docs/spec/ranks.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import time
+from collections.abc import Callable, Sequence
+
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.jobs.admission import check_statement
+from keyquorum_coordinator.jobs.releasing.releases import ReleaseRecord, Releases
+from keyquorum_coordinator.jobs.stored import moves, seats
+from keyquorum_coordinator.jobs.stored.records import StoredJob
+from keyquorum_coordinator.jobs.stored.states import HELD, JobState
+from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_core.attestation.evidence import EvidenceDocument
+from keyquorum_core.derivation import MOST_KEYS
+from keyquorum_core.encoding.names import within
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.job.ranks import MAX_SEALED_NOTE, Card
+
+__all__ = ["Ranks"]
+
+
+class Ranks:
+    """Its methods raise :class:`RefusedError` (``ROLE``) for a caller without a rank in the job's present attempt."""
+
+    def __init__(self, jobs: JobStore, releases: Releases, clock: Callable[[], float] = time.time) -> None:
+        self._database = jobs.database
+        self._releases = releases
+        self._clock = clock
+
+    async def seated(self, job_id: str, worker: str, seat: str) -> StoredJob | None:
+        """The job as this rank has it, or None. Counts as the rank's sign of life."""
+
+        def work(session: Session) -> StoredJob | None:
+            try:
+                own = _held(session, job_id, worker, seat)
+            except RefusedError:
+                return None
+            own.begun, own.heartbeat_at = True, int(self._clock())
+            return seats.as_seated(session, own)
+
+        return await self._database.write(work)
+
+    async def meet(
+        self, job_id: str, worker: str, seat: str, card: bytes, notes: Sequence[bytes], number: int
+    ) -> list[seats.Said]:
+        """Store what the rank says, and return what all ranks have said."""
+        if card:
+            Card.parse(card)
+        within(number, "number of a note")
+        if len(notes) > MOST_KEYS or any(len(each) > MAX_SEALED_NOTE for each in notes):
+            expected = f"at most {MOST_KEYS} of {MAX_SEALED_NOTE} bytes"
+            raise MalformedError(Reason.TOO_LARGE, "a rank's notes are too large", expected=expected)
+
+        def work(session: Session) -> list[seats.Said]:
+            own = _held(session, job_id, worker, seat)
+            if card or notes:
+                seats.say(own, card, notes, number)
+            return [seats.said(each) for each in seats.of_job(session, job_id)]
+
+        return await (self._database.write if card or notes else self._database.read)(work)
+
+    async def asking(self, job_id: str, worker: str, evidence: bytes) -> tuple[StoredJob, tuple[str, ...]]:
+        """The job as the rank with this evidence has it, and the member ``ranks`` for its release."""
+        recipient = hashlib.sha256(EvidenceDocument.parse(evidence).hpke_key).hexdigest()
+        return await self._database.read(lambda session: seats.listed(session, job_id, worker, recipient))
+
+    async def finish(self, job: StoredJob, statement: bytes) -> None:
+        """Note that a rank has stored its part. Raises as :func:`check_statement`, so that its release is on record."""
+        record = (await self._releases.of_ranks(job.job_id)).get(job.rank)
+        await asyncio.to_thread(check_statement, job, statement, record and record.evidence, None)
+
+        def work(session: Session) -> None:
+            _held(session, job.job_id, job.worker, job.seat).done = True
+
+        await self._database.write(work)
+
+    async def others(self, job_id: str) -> list[tuple[ReleaseRecord, bytes]]:
+        """The recorded releases to the ranks from 1 on, each with its proof as in :meth:`Releases.proof`."""
+        records = [each for rank, each in (await self._releases.of_ranks(job_id)).items() if rank]
+        return [(each, await self._releases.proof(each)) for each in records]
+
+
+def _held(session: Session, job_id: str, worker: str, seat: str) -> SeatRow:
+    row = moves.row_of(session, job_id)
+    if row.state not in HELD:
+        raise moves.not_held(job_id, JobState(row.state), "", worker)
+    return seats.taken(session, job_id, worker, seat)

@@ -1,0 +1,110 @@
+"""The ranks of jobs on several machines. Call each function inside a transaction.
+
+A *seat* is one rank of one attempt. The worker of rank 0 is also the job's ``worker``. When a job becomes ready again,
+all of its seats are deleted together. Workers can share a name, so only a seat's random name says which rank calls.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+from sqlalchemy import Select, delete, select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
+from keyquorum_coordinator.jobs.stored.states import HELD
+from keyquorum_coordinator.storage.database import JobRow
+from keyquorum_coordinator.storage.rank_tables import OfferRow, SeatRow
+from keyquorum_core.datasets.review import framed, read_frame
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.ranks import MAX_SEALED_NOTE, Card
+
+__all__ = ["Said", "as_seated", "at_work", "clear", "holds", "listed", "of_job", "said", "say", "taken", "withdraw"]
+
+
+@dataclass(frozen=True, slots=True)
+class Said:
+    """What one rank has said so far."""
+
+    card: bytes
+    notes: tuple[bytes, ...]
+    done: bool
+
+
+def at_work() -> Select[tuple[SeatRow]]:
+    """The seats whose workers have not finished their part of a job that is held."""
+    held = select(JobRow.job_id).where(JobRow.state.in_(HELD))
+    return select(SeatRow).where(SeatRow.job_id.in_(held), ~SeatRow.done)
+
+
+def holds(session: Session, row: JobRow, worker: str) -> bool:
+    """Whether a worker with this name has the job, or one of its ranks."""
+    if row.state not in HELD:
+        return False
+    seated = select(SeatRow.rank).where(SeatRow.job_id == row.job_id, SeatRow.worker == worker).limit(1)
+    return row.worker == worker or session.scalar(seated) is not None
+
+
+def of_job(session: Session, job_id: str) -> Sequence[SeatRow]:
+    """The job's seats by rank. None for a job on one machine."""
+    return session.scalars(select(SeatRow).where(SeatRow.job_id == job_id).order_by(SeatRow.rank)).all()
+
+
+def taken(session: Session, job_id: str, worker: str, seat: str) -> SeatRow:
+    """The caller's seat. Raises :class:`RefusedError` (``ROLE``), also for the seat of an earlier attempt."""
+    own = select(SeatRow).where(SeatRow.job_id == job_id, SeatRow.worker == worker, SeatRow.seat == seat)
+    found = session.scalars(own).first()
+    if found is None:
+        raise _no_rank(job_id, worker)
+    return found
+
+
+def as_seated(session: Session, seat: SeatRow) -> StoredJob:
+    """The job as the worker in this seat has it."""
+    return replace(job_of(session.get_one(JobRow, seat.job_id)), worker=seat.worker, rank=seat.rank, seat=seat.seat)
+
+
+def listed(session: Session, job_id: str, worker: str, recipient_sha256: str) -> tuple[StoredJob, tuple[str, ...]]:
+    """The job as the rank with this key has it, and the keys of all ranks. Raises :class:`RefusedError` (``ROLE``)."""
+    seats = of_job(session, job_id)
+    ranks = tuple(Card.parse(each.card).recipient_sha256 for each in seats if each.card)
+    if len(ranks) != len(seats) or recipient_sha256 not in ranks:
+        raise _no_rank(job_id, worker)
+    own = seats[ranks.index(recipient_sha256)]
+    if own.worker != worker:
+        raise _no_rank(job_id, worker)
+    return as_seated(session, own), ranks
+
+
+def say(seat: SeatRow, card: bytes, notes: Sequence[bytes], number: int) -> None:
+    """Keep a rank's first card and its newest notes."""
+    seat.begun, seat.card = True, seat.card or card
+    if notes and number > seat.number:
+        seat.number, seat.notes = number, b"".join(map(framed, notes))
+
+
+def said(seat: SeatRow) -> Said:
+    source, notes = io.BytesIO(seat.notes), []
+    while source.tell() < len(seat.notes):
+        notes.append(read_frame(source, MAX_SEALED_NOTE))
+    return Said(seat.card, tuple(notes), seat.done)
+
+
+def clear(session: Session, job_id: str) -> None:
+    session.execute(delete(SeatRow).where(SeatRow.job_id == job_id))
+
+
+def withdraw(session: Session, worker: str) -> bool:
+    """Delete the offer of a worker that is about to get another job. False if a rank waits for it instead."""
+    session.execute(delete(OfferRow).where(OfferRow.worker == worker))
+    return session.scalars(at_work().where(SeatRow.worker == worker, ~SeatRow.begun).limit(1)).first() is None
+
+
+def _no_rank(job_id: str, worker: str) -> RefusedError:
+    return RefusedError(
+        Reason.ROLE,
+        f"worker {worker} has no rank in the present attempt of job {job_id}",
+        next_step="Stop, wipe the job's data, and claim again",
+    )

@@ -1,0 +1,214 @@
+"""The live log and the checkpoints of one rank.
+
+A checkpoint has a part for each rank. Every rank first lists its folder. Only when all have done so, each takes a
+snapshot, which must still have that listing. So there was one moment at which all folders were as the parts say.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import os
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.errors import KeyquorumError, UnavailableError
+from keyquorum_core.job.interim import CHECKPOINT_KINDS
+from keyquorum_core.job.ranks import kind_of, line_start, rank_checkpoint_binding
+from keyquorum_gpu_worker.attempt.checkpoints import Checkpoints
+from keyquorum_gpu_worker.attempt.interim import Interim
+from keyquorum_gpu_worker.attempt.ranks.meeting import Meeting
+from keyquorum_gpu_worker.attempt.snapshot import ChangedError, Listing, Snapshots
+from keyquorum_gpu_worker.attempt.surroundings import Surroundings
+from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
+from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
+from keyquorum_gpu_worker.coordinator.transfer import download_through
+from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure, remove_tree
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.claimed import Claimed
+
+__all__ = ["Lines", "RankInterim", "log_room"]
+
+_LABEL_BYTES: Final = 32
+
+
+def log_room(around: Surroundings, documents: JobDocuments) -> int:
+    """The most bytes of one rank's log. The logs of all ranks together have the room of one job's log."""
+    manifest = documents.manifest
+    return min(around.log_bytes, (manifest.resources.output_mib + 3) << 20) // manifest.options.nodes
+
+
+class Lines:
+    """Begins each line of a log with its rank. The pieces give the same bytes as the whole, at most ``room``."""
+
+    def __init__(self, rank: int, room: int) -> None:
+        self._start = line_start(rank)
+        self._room = room
+        self._fresh = True
+
+    def marked(self, data: bytes | bytearray) -> bytes:
+        if not data:
+            return b""
+        text = self._start * self._fresh + bytes(data[:-1]).replace(b"\n", b"\n" + self._start) + data[-1:]
+        text, self._fresh = text[: self._room], data.endswith(b"\n")
+        self._room -= len(text)
+        return text
+
+    def whole(self, log: bytes | bytearray) -> bytearray:
+        """The marked log, which ends with a complete line."""
+        text = bytearray(self.marked(log))
+        if text and not text.endswith(b"\n"):
+            last = text[text.rfind(b"\n") + 1 :]
+            text += self._start[len(last) :] + b"\n"
+        return text
+
+
+class RankInterim(Interim):
+    def __init__(
+        self,
+        around: Surroundings,
+        job: Claimed[pb.Job],
+        documents: JobDocuments,
+        signer: str,
+        beat: Heartbeat,
+        telemetry: TelemetrySender,
+        meeting: Meeting,
+    ) -> None:
+        super().__init__(around, job, documents, signer, beat, telemetry)
+        self._meeting = meeting
+        self._lines = Lines(meeting.rank, log_room(around, documents))
+
+    def printed(self, data: bytes) -> None:
+        super().printed(self._lines.marked(data))
+
+    def _checkpoints(self, key: DerivedKey, folder: ScratchFolder) -> Checkpoints:
+        return _RankCheckpoints(self._with, self._documents, key, folder, self._tell, self._meeting)
+
+
+class _RankCheckpoints(Checkpoints):
+    """A stored part is the checkpoint's label, followed by the artifact."""
+
+    def __init__(
+        self,
+        around: Surroundings,
+        documents: JobDocuments,
+        key: DerivedKey,
+        folder: ScratchFolder,
+        tell: Callable[[str], None],
+        meeting: Meeting,
+    ) -> None:
+        most_bytes = documents.manifest.resources.output_mib << 20
+
+        def snapshots_of(label: bytes) -> Snapshots:
+            bound = rank_checkpoint_binding(documents.job_id, meeting.rank, label)
+            return Snapshots(folder, key.purpose_key("result"), bound, most_bytes)
+
+        super().__init__(around, documents, snapshots_of(b""), tell)
+        self._kinds = tuple(kind_of(each, meeting.rank) for each in CHECKPOINT_KINDS)
+        self._snapshots_of = snapshots_of
+        self._folder = folder
+        self._meeting = meeting
+        self._stage = 0
+        self._listing: Listing | None = None
+        self._label = b""
+
+    async def restore(self, stored: Sequence[pb.ArtifactState], user: int | None) -> bool:
+        """Continue from the first checkpoint of which every rank has its part."""
+        meeting, offered = self._meeting, [each for each in stored[:2] if each.kind in self._kinds]
+        labels: tuple[str, ...] = ()
+        for at, each in enumerate(offered):
+            label = await self._fetch(each, user) if each.complete else ""
+            meeting.tell(restored=(labels := (*labels, label)))
+            if not label:
+                continue
+            tried = await meeting.all(lambda note, at=at: len(note.restored) > at)  # type: ignore[misc]
+            # The coordinator could offer each rank another checkpoint, or none to some.
+            if tried and all(note.restored[at] == label for note in meeting.notes):
+                self._kept = each.kind
+                self._tell("continues from a checkpoint")
+                return True
+            await asyncio.to_thread(self._empty, user)
+        meeting.tell(restored=(*labels, "", "")[:2])
+        return False
+
+    async def _fetch(self, stored: pb.ArtifactState, user: int | None) -> str:
+        def unpack(source: Source) -> tuple[str, Listing]:
+            label = bytearray(_LABEL_BYTES)
+            fill(source, memoryview(label))
+            return label.hex(), self._snapshots_of(bytes(label)).restore(source, user)
+
+        link, size, sha256 = self._with.link, stored.size, stored.sha256
+        try:
+            label, self._saved = await download_through(
+                link, self._job_id, stored.kind, size, sha256, unpack, until=self._until, waits=self._waits
+            )
+        except UnavailableError:
+            raise
+        except KeyquorumError as error:
+            self._tell(f"a stored checkpoint was refused: {error.reason}")
+            await asyncio.to_thread(self._empty, user)
+            return ""
+        return label
+
+    def _empty(self, user: int | None) -> None:
+        folder, self._saved = self._folder.checkpoint, {}
+        try:
+            remove_tree(folder)
+            folder.mkdir(mode=0o700)
+            if user is not None:
+                os.chown(folder, user, user)
+        except OSError as error:
+            raise failure("the checkpoint could not be removed", error) from None
+
+    async def _wanted(self, due: float) -> bool:
+        """Whether another rank has begun a checkpoint, or this rank's folder has changed."""
+        if any(note.stage > self._stage for note in self._meeting.notes):
+            return True
+        if time.monotonic() < due and not self._with.draining():
+            return False
+        return await asyncio.to_thread(self._look) not in (None, self._saved)
+
+    def _look(self) -> Listing | None:
+        """None if the folder cannot be saved now. An emptied folder replaces no checkpoint."""
+        try:
+            listing = self._snapshots.listing()
+        except (ChangedError, KeyquorumError, OSError):
+            return None
+        return None if self._saved and not listing else listing
+
+    async def _step(self, *, saved: bool = False) -> bool:
+        self._stage += 1
+        self._meeting.tell(stage=self._stage, **({"saved": self._stage} if saved else {}))
+        return await self._meeting.all(lambda note: note.stage >= self._stage)
+
+    async def _save_once(self, spool: Path) -> bool:
+        stored = None
+        await self._step()
+        self._listing = await asyncio.to_thread(self._look)
+        listed = await self._step()
+        self._label = self._meeting.attempt.label(self._stage)
+        self._snapshots = self._snapshots_of(self._label)
+        try:
+            if listed:
+                with tempfile.TemporaryFile(dir=spool) as file:
+                    stored = await self._store(file)
+        except (ChangedError, KeyquorumError, OSError):
+            await self._step()  # the others wait for this rank
+            raise
+        await self._step(saved=stored is not None)
+        if stored is None or any(note.saved != self._stage for note in self._meeting.notes):
+            raise ChangedError
+        self._keep(*stored)
+        return True
+
+    def _snapshot(self, file: io.BufferedRandom) -> Listing | None:
+        if self._listing is None:
+            return None
+        file.write(self._label)
+        return self._snapshots.seal(file, self._listing)

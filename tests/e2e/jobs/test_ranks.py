@@ -1,0 +1,231 @@
+"""Jobs on several machines, with real processes and a real network between the ranks."""
+
+import json
+import os
+import shutil
+import sqlite3
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+import keyquorum
+from keyquorum import Reason
+from keyquorum.cli import run
+from keyquorum.jobs.outcomes.logs import NEXT_ATTEMPT
+from tests.support import forked
+from tests.support.ceremonies import refused
+from tests.support.cluster import eventually
+from tests.support.custodian import PASSPHRASE
+from tests.support.processes.scheduling import idle, other_worker
+from tests.support.processes.two_owners import add_hospital
+
+KEY = "ranks"
+HEAD = """import os, socket, sys, time
+from pathlib import Path
+RANK, OUT = int(os.environ["KEYQUORUM_RANK"]), Path(os.environ["KEYQUORUM_OUTPUT"])
+
+def exchange(text):
+    if RANK == 0:
+        link = socket.create_server(("", 7000)).accept()[0]
+    else:
+        while (link := socket.socket()).connect_ex((os.environ["MASTER_ADDR"], 7000)):
+            time.sleep(0.05)
+    link.sendall(text.encode())
+    return link.recv(100).decode()
+"""
+RESUMING = """
+state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "state")
+before = state.read_text() if state.exists() else "nothing"
+print("continues from", before, flush=True)
+if before == "nothing":
+    exchange("both are here")
+    Path(f"{state}.tmp").write_text(f"step of {RANK}")
+    os.rename(f"{state}.tmp", state)
+    time.sleep(100)
+(OUT / "other").write_text(exchange(before))
+"""
+soak = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="make soak runs it")
+
+
+@pytest.fixture(scope="module")
+def second(running, tmp_path_factory):
+    with running.connect() as client:
+        client.key_create(KEY, policy=keyquorum.KeyPolicy(lease_seconds=60, reattest_seconds=6))
+    with other_worker(running, tmp_path_factory.mktemp("second")) as worker:
+        if "nodes" not in worker_features(running):
+            pytest.skip("this machine cannot make a job's private network")
+        yield worker
+
+
+def worker_features(running):
+    with running.connect() as client:
+        eventually(lambda: any(each.name == "gpu-2" for each in client.workers()), "the second worker waits")
+        return next(each.features for each in client.workers() if each.name == "gpu-2")
+
+
+@pytest.fixture
+def client(running, second):
+    with running.connect() as connected:
+        yield connected
+
+
+def submit(running, client, folder, script, key=KEY, **options):
+    (folder / "main.py").write_text(HEAD + script)
+    return client.submit(folder, key=key, regions=running.region, nodes=2, **options)
+
+
+def lines(client, job, count):
+    """Wait for the first lines of the live log."""
+    found = b""
+    with closing(client.logs(job, follow=True, timeout=90)) as parts:
+        while found.count(b"\n") < count:
+            found += next(parts)
+    return sorted(found.splitlines())
+
+
+def has_both_steps(running, job):
+    """A first checkpoint can be from the moment at which only one rank had written. Its parts differ in size."""
+    with closing(sqlite3.connect(running.layout.coordinator / "coordinator.db", timeout=30)) as database:
+        query = "SELECT kind, committed FROM artifacts WHERE job_id = ? AND complete ORDER BY updated_at DESC"
+        sizes = dict(database.execute(query, [job.id]))
+    newest = next((kind for kind in sizes if kind in ("ckpt-a", "ckpt-b")), None)
+    return newest is not None and sizes[newest] == sizes.get(f"{newest}1")
+
+
+def command(running, capsys, *arguments):
+    layout = running.layout
+    assert (
+        run([*map(str, arguments), f"--profile={layout.profile}", f"--passphrase-file={layout.owner_passphrase}"]) == 0
+    )
+    return capsys.readouterr().out
+
+
+def test_the_ranks_talk_and_the_result_has_the_output_log_and_evidence_of_each(running, client, job, capsys):
+    script = "print('got', exchange(f'from {RANK}')); (OUT / 'rank-1').write_text(str(RANK)); print('end', end='')"
+    submitted = submit(running, client, job, script)
+    with client.result(submitted, timeout=120) as result:
+        assert dict(result.files) == {"rank-0/rank-1": b"0", "rank-1/rank-1": b"1"}
+        assert result.log == b"[rank 0] got from 1\n[rank 0] end\n[rank 1] got from 0\n[rank 1] end\n"
+        assert result.ranks[0].worker == result.statement.worker != result.ranks[1].worker
+        assert sorted(b"".join(client.logs(submitted)).splitlines()) == sorted(result.log.splitlines())
+    shown = json.loads(command(running, capsys, "job", "result", submitted.id, "--json"))
+    assert [each["evidence_sha256"] for each in shown["ranks"]] == [each.evidence_sha256 for each in result.ranks]
+    assert "ended" in [each.event for each in client.telemetry(submitted).records]
+    assert client.delete(submitted)
+
+
+def test_a_rank_that_fails_stops_the_others(running, client, job):
+    script = "print('begun', flush=True); exchange('x'); time.sleep(100) if RANK == 0 else sys.exit(3)"
+    with refused(Reason.JOB_FAILED, client.result, submit(running, client, job, script)).result as result:
+        assert (result.statement.outcome, result.exit_code) == ("failed", 3)
+        assert result.statement.reason.startswith("rank 1")
+        assert result.log == b"[rank 0] begun\n[rank 1] begun\n"
+
+
+def test_a_cancelled_job_keeps_the_output_of_every_rank(running, client, job):
+    submitted = submit(running, client, job, "(OUT / 'half').touch(); print('begun', flush=True); time.sleep(100)")
+    assert lines(client, submitted, 2) == [b"[rank 0] begun", b"[rank 1] begun"]
+    client.cancel(submitted)
+    with refused(Reason.JOB_FAILED, client.result, submitted).result as result:
+        assert (result.statement.outcome, set(result.files)) == ("cancelled", {"half", "rank-1/half"})
+
+
+def test_after_a_rank_is_killed_all_continue_from_one_checkpoint(running, second, client, job):
+    submitted = submit(running, client, job, RESUMING)
+    lines(client, submitted, 2)
+    eventually(lambda: has_both_steps(running, submitted), "a checkpoint with the steps of both ranks", 90)
+    client.key_rotate(KEY)  # the next attempt gets its keys from the retired epoch
+    second.kill()
+    second.launch()
+    with client.result(submitted, timeout=120) as result:
+        assert dict(result.files) == {"other": b"step of 1", "rank-1/other": b"step of 0"}
+    first, last = b"".join(client.logs(submitted)).split(NEXT_ATTEMPT)
+    assert b"[rank 1] continues from nothing\n" in first
+    assert b"[rank 1] continues from step of 1\n" in last
+
+
+def test_the_limits_of_a_grant_hold_for_the_sum_of_all_ranks(running, client, job, tmp_path):
+    with keyquorum.connect(add_hospital(running.layout, "clinic"), passphrase=PASSPHRASE) as clinic:
+        (tmp_path / "ages").write_text("0123456789")
+        clinic.encrypt(KEY, tmp_path / "ages", tmp_path / "ages.kqs", classification="research", name="ages")
+        clinic.data_push(tmp_path / "ages.kqs")
+        with (job / "job.toml").open("a") as file:
+            file.write('[data]\n"clinic/ages" = "/data/ages"\n')
+        script = "ages = open('/data/ages').read(); print(ages); (OUT / 'copy').write_text(ages)\n"
+        script += "(OUT / 'mean').write_text(ages[RANK * 5 :][: int(os.environ['SIZE'])])"
+
+        def grant(**limits):
+            clinic.grant_create("ages", to="alice", until="1h", outputs={"mean": 8}, **limits)
+
+        grant()
+        refused(Reason.GRANT, submit, running, client, job, script)
+        grant(nodes=2, runs=1)  # both ranks are one run
+        too_much = submit(running, client, job, script, env={"SIZE": "5"})
+        with refused(Reason.JOB_FAILED, client.result, too_much).result as result:
+            assert (result.statement.outcome, dict(result.files)) == ("output-too-large", {})
+        grant(nodes=2, review_outputs=True)
+        held = submit(running, client, job, script, env={"SIZE": "4"})
+        refused(Reason.APPROVAL, client.result, held)
+        clinic.grant_approve(held.id, clinic.grant_review(held.id).digest)
+        with client.result(held) as result:
+            assert dict(result.files) == {"mean": b"0123", "rank-1/mean": b"5678"}
+            assert b"0123" not in result.log + b"".join(client.logs(held))
+
+
+@soak
+def test_a_packed_job_runs_on_workers_that_were_started_for_it(
+    running, second, client, job, tmp_path, capsys, monkeypatch
+):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("KEYQUORUM_PASSPHRASE", running.layout.owner_passphrase.read_text())
+    monkeypatch.chdir(tmp_path)
+    (job / "main.py").write_text(HEAD + "(OUT / 'other').write_text(exchange(str(RANK)))")
+    (job / "job.toml").write_text("nodes = 2\n" + (job / "job.toml").read_text())
+    inside = f"--to key.kqpub --identity {running.layout.root}/alice.key.json"
+    assert run(f"key export {KEY} --out key.kqpub --profile {running.layout.profile}".split()) == 0
+    assert run(f"job pack job --region {running.region} --out job.kqj {inside}".split()) == 0
+    with idle(running):
+        second.stop()
+        try:
+            packed = client.submit_packed("job.kqj")
+            line = [*running.cluster.worker.command, "--job", packed.id]
+            with ThreadPoolExecutor(2) as threads:  # they share a name
+                ended = list(threads.map(lambda _: forked.run(line, capture_output=True, check=False), range(2)))
+        finally:
+            second.launch()
+    assert [each.returncode for each in ended] == [0, 0], ended
+    client.fetch_packed(packed.id, "result.kqr")
+    assert run(f"job unpack job.kqj result.kqr --out out {inside}".split()) == 0
+    assert [(tmp_path / "out" / name).read_text() for name in ("other", "rank-1/other")] == ["1", "0"]
+
+
+@soak
+def test_the_ranks_outlast_a_restart_of_the_coordinator_and_a_pool_takes_a_rank(running, second, client, job, tmp_path):
+    script = "print('begun', flush=True); time.sleep(15); (OUT / 'other').write_text(exchange(str(RANK)))"
+    with idle(running):
+        pool = replace(running.cluster.worker, command=[*running.cluster.worker.command, "--jobs", "2"], popen=None)
+        pool.launch()
+        try:
+            submitted = submit(running, client, job, script)
+            lines(client, submitted, 2)
+            running.cluster.coordinator.kill()
+            running.cluster.start([running.cluster.coordinator])
+            with client.result(submitted, timeout=120) as result:
+                assert dict(result.files) == {"other": b"1", "rank-1/other": b"0"}
+        finally:
+            pool.stop()
+    assert NEXT_ATTEMPT not in b"".join(client.logs(submitted))
+
+
+@soak
+def test_a_rank_whose_evidence_is_refused_starts_no_program_and_is_replaced(running, second, client, job, tmp_path):
+    folder = shutil.copytree(running.layout.worker, tmp_path / "changed")
+    (folder / "platform" / "measurement").write_text("0" * 96)
+    with idle(running):
+        submitted = submit(running, client, job, "print(exchange(str(RANK)))")
+        done = forked.run([*running.cluster.worker.command[:-1], str(folder), "--job", submitted.id], check=False)
+        assert done.returncode == 126
+        eventually(lambda: client.job(submitted).state == "ready", "the job waits again")
+    assert sorted(b"".join(client.logs(submitted, timeout=120)).splitlines()) == [b"[rank 0] 1", b"[rank 1] 0"]

@@ -1,0 +1,162 @@
+"""The ranks of a job start together or not at all, and leave together."""
+
+import asyncio
+import secrets
+import time
+
+import pytest
+
+from keyquorum_coordinator.jobs.stored.moves import take_all
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.ranks import Card
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.errors import to_status
+from tests.support.scenes.coordinator import Running, refusal
+
+
+@pytest.fixture
+async def running(tmp_path, committee, monkeypatch):
+    """A coordinator whose clock a test can put forward. The fake committee's roster has no cluster id."""
+    ahead = [0]
+    running = await Running.start(tmp_path / "coordinator", committee, clock=lambda: time.time() + ahead[0])
+    running.ahead, running.checked = ahead, running.server.job_requests.require_releasable
+    monkeypatch.setattr(running.server.job_requests, "require_releasable", lambda envelope: asyncio.sleep(0))
+    yield running
+    await running.stop()
+
+
+async def ready(owner, caller, nodes, priority=0):
+    job, manifest = owner.manifest(options=JobOptions(nodes=nodes))
+    await caller.jobs.Submit(pb.SubmitRequest(manifest=manifest, priority=priority))
+    await caller.upload(job, "bundle", b"x")
+    await caller.jobs.Commit(pb.CommitRequest(job_id=job, opening=owner.opening(job, b"x")))
+    return job
+
+
+async def ask(worker, wait=60, job="", features=("nodes",)):
+    machine = pb.Machine(evidence_types=["sev-snp"], features=features, instance=secrets.token_hex(8))
+    got = (await worker.workers.Claim(pb.ClaimRequest(job_id=job, machine=machine, wait_seconds=wait))).job
+    assert await proceeds(worker, got, "attesting")
+    return got
+
+
+async def proceeds(worker, job, state="running"):
+    return (await worker.workers.Report(pb.ReportRequest(job_id=job.job_id, state=state, seat=job.seat))).proceed
+
+
+def workers(running, count, first=0):
+    return [running.caller("worker", f"w{first + n}") for n in range(count)]
+
+
+async def state(alice, job):
+    return await alice.jobs.Get(pb.GetJobRequest(job_id=job))
+
+
+async def started(running, owner, alice, nodes=2):
+    job, machines = await ready(owner, alice, nodes), workers(running, nodes)
+    ranks = sorted(zip(machines, await asyncio.gather(*map(ask, machines)), strict=True), key=lambda each: each[1].rank)
+    assert [(each.job_id, each.rank) for _, each in ranks] == [(job, rank) for rank in range(nodes)]
+    assert await proceeds(*ranks[0])
+    return job, ranks
+
+
+async def test_a_roster_that_permits_older_releases_refuses_the_job(running, owner):
+    with pytest.raises(RefusedError, match="cluster id"):
+        await running.checked(owner.manifest(options=JobOptions(nodes=2))[1])
+
+
+async def test_too_few_workers_get_no_rank_and_stay_free_for_other_jobs(running, owner, alice):
+    large, (first, second, old) = await ready(owner, alice, 3, priority=1), workers(running, 3)
+    errors = await asyncio.gather(refusal(ask(first, 1)), refusal(ask(second, 1)), refusal(ask(old, 1, features=())))
+    assert {each.reason for each in errors} == {Reason.NOT_FOUND}
+    assert (await state(alice, large)).waits_for == "3 free workers at the same time: 2 of 3 can run it"
+    small = await ready(owner, alice, 1)
+    assert (await ask(first)).job_id == small
+
+
+async def test_small_jobs_do_not_starve_a_job_on_several_machines(running, owner, alice):
+    busy, (first, second) = await ready(owner, alice, 1), workers(running, 2)
+    await ask(first)
+    large, _ = await ready(owner, alice, 2, priority=1), await ready(owner, alice, 1)
+    assert (await refusal(ask(second, 0))).reason is Reason.NOT_FOUND
+    waiting = asyncio.ensure_future(ask(second))
+    await alice.jobs.Cancel(pb.CancelJobRequest(job_id=busy))
+    assert {each.job_id for each in await asyncio.gather(waiting, ask(first))} == {large}
+
+
+async def test_two_jobs_at_two_coordinators_do_not_block_each_other(running, committee, owner, alice):
+    jobs = {await ready(owner, alice, 2), await ready(owner, alice, 2)}
+    requests = running.server.job_requests
+    dispatchers = [
+        requests.dispatcher,
+        type(requests.dispatcher)(requests.jobs, requests.fanout.quorum, asyncio.Event()),
+    ]
+    machine = type(requests.dispatcher.workers.hear("w0").machine)(features=frozenset({"nodes"}))
+    ran = set()
+    for _ in jobs:  # each coordinator has one worker, and only both together can run a job
+        got = await asyncio.gather(*(each.claim(f"w{n}", machine, 60) for n, each in enumerate(dispatchers)))
+        assert (got[0].job_id, {each.rank for each in got}) == (got[1].job_id, {0, 1})
+        ran.add(got[0].job_id)
+        await alice.jobs.Cancel(pb.CancelJobRequest(job_id=got[0].job_id))
+    assert ran == jobs
+
+
+async def test_workers_for_one_job_can_share_a_name_and_a_spare_replaces_a_lost_one(running, owner, alice, worker):
+    job = await ready(owner, alice, 2)
+    assert (await refusal(ask(worker, 0, job))).details["nodes"] == "2"
+    running.ahead[0] += 10  # that worker is gone, and its offer ends
+    first, lost = sorted(await asyncio.gather(ask(worker, job=job), ask(worker, job=job)), key=lambda each: each.rank)
+    spare = asyncio.ensure_future(ask(worker, job=job))
+    running.ahead[0] += 31
+    assert await proceeds(worker, first)
+    await running.server.jobs.sweep()
+    assert not await proceeds(worker, first)
+    again = await asyncio.gather(spare, ask(worker, job=job))
+    assert {each.rank for each in again} == {0, 1}
+    assert not await proceeds(worker, lost)
+    meeting = worker.workers.Meet(pb.MeetRequest(job_id=job, seat=lost.seat))
+    assert (await refusal(meeting)).reason is Reason.ROLE
+
+
+@pytest.mark.parametrize("how", ["error", "restart", "stopped", "quarantine"])
+async def test_all_ranks_lose_the_job_with_one_of_them(running, owner, alice, how):
+    job, (*others, (last, its)) = await started(running, owner, alice, 3)
+    full = UnavailableError(Reason.STORAGE, "no space left")
+    if how == "error":
+        await last.workers.Complete(pb.CompleteRequest(job_id=job, seat=its.seat, error=to_status(full)))
+    elif how == "restart":
+        await refusal(ask(last, 0))
+    elif how == "stopped":
+        await proceeds(last, its, "returned")
+    else:
+        await running.server.database.write(lambda session: take_all(session, its.worker, full, int(time.time())))
+    assert (await state(alice, job)).state == "ready"
+    assert [await proceeds(*each) for each in others] == [False, False]
+
+
+async def test_the_ranks_keep_their_places_when_the_coordinator_restarts(running, committee, owner, alice):
+    job, ranks = await started(running, owner, alice)
+    card = Card("ab" * 32, bytes(32), "127.0.0.1:1").payload()
+    await ranks[1][0].workers.Meet(pb.MeetRequest(job_id=job, seat=ranks[1][1].seat, card=card, notes=[b"2"], number=2))
+    await ranks[1][0].workers.Meet(pb.MeetRequest(job_id=job, seat=ranks[1][1].seat, notes=[b"late"], number=1))
+    await running.stop()
+    again = await Running.again(running.config, committee)
+    running.server, running.callers = again.server, again.callers
+    first = again.caller("worker", ranks[0][1].worker)
+    said = await first.workers.Meet(pb.MeetRequest(job_id=job, seat=ranks[0][1].seat, wants_cards=True))
+    assert [(each.card, each.notes) for each in said.ranks] == [(b"", []), (card, [b"2"])]
+
+
+async def test_only_a_rank_reaches_what_the_ranks_store(running, owner, alice):
+    job, (_, (second, its)) = await started(running, owner, alice)
+    await second.upload(job, "part-1", b"output")
+    stranger, request = running.caller("worker", "other"), pb.MeetRequest(job_id=job, seat=its.seat)
+    refused = [
+        stranger.workers.Meet(request),
+        alice.workers.Meet(request),
+        stranger.upload(job, "part-1", b"mine"),
+        second.upload(job, "part-2", b"no such rank"),
+        alice.artifacts.Download(pb.DownloadRequest(job_id=job, kind="part-1")).read(),
+    ]
+    assert [(await refusal(each)).reason for each in refused] == [Reason.ROLE] * 5
