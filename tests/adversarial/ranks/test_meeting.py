@@ -17,6 +17,7 @@ from keyquorum_core.job.interim import seal_piece
 from keyquorum_core.job.ranks import Attempt, Card, Note, attempt_context
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.attempt.ranks import interim, meeting
+from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
 from keyquorum_gpu_worker.attempt.snapshot import ChangedError
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -359,3 +360,19 @@ def test_the_owner_gets_whole_lines_and_refuses_a_live_log_that_was_not_signed()
     assert reader.finish([again, "33" * 32], b"[rank 0] d\n[rank 0] e\n[rank 1] f\n") == b"[rank 0] e\n[rank 1] f\n"
     with pytest.raises(RefusedError, match="differs"):
         reader.finish([again], b"[rank 0] other\n")
+
+
+async def test_a_rank_that_hears_late_of_the_start_passes_on_no_log_that_a_review_would_hold():
+    board = Board()
+    async with running(board) as (first, second):
+        first.around.log_bytes, first.around.waits = 1 << 20, lambda *_: None
+        reviewed = SimpleNamespace(granted=True, restricted=True)
+        execution = RankExecution(first.meeting, first.around, DOCUMENTS, *[None] * 6, reviewed)
+        execution._parts.fetch_ends = lambda: pytest.fail("the other rank's log was fetched for the grantee")
+        execution._end = SimpleNamespace(log=bytearray())
+        second.meeting.tell(step=meeting.ENDED, failed=True)
+        await until(lambda: first.meeting.failed)
+        with pytest.raises(RefusedError, match="another rank has failed"):
+            await execution._prepared(None)
+        await execution._last_words({})
+        assert execution._end.log == b""

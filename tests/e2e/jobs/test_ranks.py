@@ -16,7 +16,7 @@ from keyquorum.cli import run
 from keyquorum.jobs.outcomes.logs import NEXT_ATTEMPT
 from tests.support import forked
 from tests.support.ceremonies import refused
-from tests.support.cluster import eventually
+from tests.support.cluster import deciding, eventually, operator_of
 from tests.support.custodian import PASSPHRASE
 from tests.support.processes.scheduling import idle, other_worker
 from tests.support.processes.two_owners import add_hospital
@@ -229,3 +229,10 @@ def test_a_rank_whose_evidence_is_refused_starts_no_program_and_is_replaced(runn
         assert done.returncode == 126
         eventually(lambda: client.job(submitted).state == "ready", "the job waits again")
     assert sorted(b"".join(client.logs(submitted, timeout=120)).splitlines()) == [b"[rank 0] 1", b"[rank 1] 0"]
+
+
+@soak
+def test_a_policy_sees_the_number_of_machines(running, client, job):
+    rule = '@id("alone") forbid (principal, action, resource is Job) when { resource.nodes > 1 };'
+    with deciding(running, operator_of(running), rule, *(name for name, _ in running.layout.custodians)):
+        assert "alone" in str(refused(Reason.POLICY, submit, running, client, job, ""))

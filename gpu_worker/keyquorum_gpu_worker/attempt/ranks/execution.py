@@ -55,10 +55,11 @@ class RankExecution(Execution):
         meeting = self._meeting
         if not self._data.granted:
             await self._install(environment)
+        # The others can now start, read granted data and fail, before the coordinator lets this rank hear of it.
+        self._begun = True
         meeting.tell(step=READY)
         if not await meeting.all(lambda note: note.step >= READY):
             raise RefusedError(Reason.JOB_FAILED, _STOPPED)
-        self._begun = True  # from now on, the logs of the others can contain granted data
 
     async def _run(self, folder: ScratchFolder, user: int | None, environment: Environment) -> JobRun:
         meeting = self._meeting
