@@ -76,7 +76,7 @@ years: $(STAMP)
 explore: $(STAMP)
 	KEYQUORUM_EXPLORE=1 $(BIN)/python -m pytest tests/explore
 
-# The commands of docs/guides/setup/install.md, with a home, an environment and a network namespace for each party.
+# The commands of docs/guides/setup/new-cluster.md, with a home, an environment and a network namespace for each party.
 .PHONY: rehearse-install
 rehearse-install: dist
 	$(BIN)/python scripts/rehearse_install.py

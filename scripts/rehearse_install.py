@@ -1,4 +1,4 @@
-"""Runs the commands of docs/guides/setup/install.md side by side, and counts them.
+"""Runs the commands of docs/guides/setup/new-cluster.md side by side, and counts them.
 
 Each party has its own home, terminals, network namespace, and environment with only its role's packages. Only the link
 and the words pass between them. The namespaces have no connection to this machine's network.
@@ -41,13 +41,18 @@ _AFTER = {
 
 
 def read_steps() -> dict[str, list[str]]:
-    """The steps of each party: commands, and files whose first line is a comment with their path."""
+    """The steps of each party: commands, and files whose first line is a comment with their path and party."""
     steps: dict[str, list[str]] = {}
     current: list[str] = []
-    page = (ROOT / "docs/guides/setup/install.md").read_text().partition("## A new cluster")[2]
+    page = (ROOT / "docs/guides/setup/new-cluster.md").read_text()
     for language, block in re.findall(r"```(\w+)\n(.*?)```", page, re.DOTALL):
-        for line in block.splitlines() if language == "sh" else [block]:
-            if language == "sh" and line.startswith("# "):
+        if language in ("text", "console"):  # what a command shows
+            continue
+        if language != "sh":  # its first line is "# PATH of PARTY"
+            steps[block.split()[3]].append(block)
+            continue
+        for line in block.splitlines():
+            if line.startswith("# "):
                 current = steps.setdefault(line[2:], [])
             else:
                 current.append(line)
@@ -181,7 +186,7 @@ class Rehearsal:
 
 
 def _install(environment: Path, program: str) -> None:
-    """Installs one role with pinned packages, as the page describes."""
+    """Installs one role with pinned packages, as docs/guides/setup/install.md describes."""
     folder, wheel = _ROLES[program]
     names = ("keyquorum_core", "keyquorum_protos", "keyquorum_runtime", wheel)
     wheels = [max(ROOT.glob(f"dist/{name}-*.whl")) for name in names]

@@ -107,7 +107,8 @@ class Issuer:
             raise RefusedError(
                 Reason.TOKEN,
                 f"the token is not signed by a key that the operators list for issuer {self.name}",
-                next_step="If the issuer has new keys, the operators must sign them: see docs/guides/owner/teams.md.",
+                next_step="If the issuer has new keys, the operators must sign them: see"
+                " docs/guides/owner/workloads.md.",
             )
         self._require_own(token)
         # Whoever has seen a token could use it with an identity of its own, or at another cluster.
@@ -166,7 +167,7 @@ class Issuers:
                 Reason.TOKEN,
                 f"the operators do not list the issuer {name}",
                 expected=", ".join(sorted(self.by_name))[:400] or "a list of issuers",
-                next_step="Ask them to add it; see docs/guides/owner/teams.md.",
+                next_step="Ask them to add it; see docs/guides/owner/workloads.md.",
             )
         return self.by_name[name]
 

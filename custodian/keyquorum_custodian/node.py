@@ -170,7 +170,7 @@ class Node:
         if self.restore_state.restored:
             out.append(
                 "RESTORED FROM A BACKUP: this custodian releases and cosigns nothing until you approve the restore and"
-                " the other custodians testify; see docs/guides/custodian/backup.md."
+                " the other custodians testify; see docs/guides/custodian/restore.md."
                 f" Now: {self.restoration.waits_for}"
             )
         if self.restore_state.unheard:

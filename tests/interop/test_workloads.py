@@ -17,7 +17,7 @@ from tests.support.outside.kubernetes import control_plane
 from tests.support.outside.programs import until
 from tests.support.processes.teams import team_cluster
 
-MANUAL = (Path(__file__).parents[2] / "docs/guides/owner/teams.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "docs/guides/owner/workloads.md").read_text()
 
 
 @pytest.fixture(scope="module")

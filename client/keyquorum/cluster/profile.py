@@ -21,7 +21,7 @@ earlier rosters, which verify the keys that were made under them::
 
 With ``acts_for = "NAME"`` in that section, or the variable ``KEYQUORUM_FOR``, the owner acts for another name.
 
-A workload has a section ``[workload]`` in its place (docs/guides/owner/teams.md).
+A workload has a section ``[workload]`` in its place (docs/guides/owner/workloads.md).
 
 An operator has a section ``[operator]`` with the same members. A profile needs at least one of the two sections. To run
 drills, add ``drill = "drill.pub.json"``: the coordinator's drill identity, which must have signed each drill report.

@@ -288,6 +288,8 @@ def restore(
         typer.echo(f"  address      {made.card.custodian.shown_address}")
         typer.echo(f"  fingerprint  {fingerprint}")
         typer.echo(_text(made.checked.statement))
+        typer.echo("If the cluster was set up with a link, run `keyquorum-custodian join` with this folder now,")
+        typer.echo("and follow docs/guides/custodian/restore.md in place of the next steps.")
         typer.echo("Next steps:")
         typer.echo(f"  1. Send {card} to the cluster's operators for the next roster.")
         typer.echo("     Read them the fingerprint over another channel, for example by telephone.")

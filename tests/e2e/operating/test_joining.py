@@ -1,4 +1,4 @@
-"""A cluster that is set up as docs/guides/setup/install.md says, and then changed only through the inbox."""
+"""A cluster that is set up as docs/guides/setup/new-cluster.md says, and then changed only through the inbox."""
 
 import asyncio
 import json

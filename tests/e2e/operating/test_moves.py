@@ -1,4 +1,4 @@
-"""The cluster of docs/guides/setup/install.md, with one custodian that has no port. Then the coordinator and a
+"""The cluster of docs/guides/setup/new-cluster.md, with one custodian that has no port. Then the coordinator and a
 custodian move.
 """
 

@@ -1,4 +1,4 @@
-"""A workload acts for an owner without a stored secret (docs/guides/owner/teams.md).
+"""A workload acts for an owner without a stored secret (docs/guides/owner/workloads.md).
 
 - ``settings``: the section ``[workload]`` of a profile
 - ``sources``: gets tokens from Kubernetes, GitHub Actions, SPIFFE or files

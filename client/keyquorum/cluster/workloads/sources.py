@@ -73,7 +73,7 @@ def _kubernetes(settings: WorkloadSettings, audience: str) -> str:
         f"{server}/api/v1/namespaces/{account[1]}/serviceaccounts/{account[2]}/token",
         own,
         f"The service account {account[2]} needs `create` on its own serviceaccounts/token; see"
-        " docs/guides/owner/teams.md.",
+        " docs/guides/owner/workloads.md.",
         {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec},
         authorities,
     )
