@@ -50,7 +50,7 @@ theme:
   name: material
   font: false
   icon: {logo: material/key-chain-variant}
-  features: [navigation.tabs, navigation.indexes, navigation.prune, navigation.footer, search.highlight, content.code.copy]
+  features: [navigation.tabs, navigation.indexes, navigation.prune, navigation.footer, search.highlight]
   palette:
     - {media: "(prefers-color-scheme: light)", scheme: default, primary: blue grey, accent: indigo}
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: blue grey, accent: indigo}

@@ -38,7 +38,12 @@ def pages() -> dict[str, str]:
 
     methods = dict(sorted(public_functions(keyquorum.Client).items()))
     rows = [(f"[`{name}`](#{name})", prose(summary(_docstring(each)))) for name, each in methods.items()]
-    client = [_BOTH, prose(_docstring(keyquorum.Client)), *_attributes(keyquorum.Client), table(("method", ""), rows)]
+    client = [
+        _BOTH,
+        prose(_docstring(keyquorum.Client)),
+        *_attributes(keyquorum.Client),
+        table(("method", "use"), rows),
+    ]
     result = {
         "api/client.md": page("The client's methods", _SOURCE, [*client, *_all(methods, 2)]),
         "api/types.md": page("Classes", _SOURCE, ["Import each from `keyquorum`.", *_all(types, 2)]),
@@ -156,10 +161,15 @@ def _type(annotation: str) -> str:
 
 
 def _signature(name: str, function: Any) -> str:
-    """The parameters as the source has them, so that defaults keep their names."""
+    """The parameters as the source has them, with the value of each constant that is a default."""
     node: Any = ast.parse(textwrap.dedent(inspect.getsource(function))).body[0]
     node.args.args = [each for each in node.args.args if each.arg not in ("self", "cls")]
     node.args.posonlyargs = [each for each in node.args.posonlyargs if each.arg != "self"]
+    for defaults in (node.args.defaults, node.args.kw_defaults):
+        for place, default in enumerate(defaults):
+            value = inspect.unwrap(function).__globals__.get(getattr(default, "id", ""))
+            if type(value) in (int, float, str):
+                defaults[place] = ast.Constant(value)
     start = f"{'async ' * isinstance(node, ast.AsyncFunctionDef)}def {name.rpartition('.')[2]}("
     end = f") -> {ast.unparse(node.returns)}"
     parameters = re.sub(r"(?<=[\w\]])=", " = ", ast.unparse(node.args))

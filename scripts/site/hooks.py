@@ -22,6 +22,7 @@ _LINK = re.compile(rf"{_CODE}|\]\((?P<path>[^)\s#:]+)(?P<anchor>#[^)\s]*)?\)", r
 _INDEX = "README.md"
 _UNSEARCHED = ("docs/adr/",)
 """Decisions describe the product of their day, so the search leaves them out."""
+_SEARCHED_LAST = ("docs/spec/", "docs/reference/api/")
 
 
 def on_config(config: MkDocsConfig) -> None:
@@ -63,6 +64,8 @@ def on_page_markdown(markdown: str, page: Page, config: MkDocsConfig, files: Fil
 
     if page.file.src_uri.startswith(_UNSEARCHED):
         page.meta["search"] = {"exclude": True}
+    elif page.file.src_uri.startswith(_SEARCHED_LAST):
+        page.meta["search"] = {"boost": 0.3}
     return _LINK.sub(to_index, markdown)
 
 

@@ -4,7 +4,9 @@ import shutil
 
 import pytest
 
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.jail import namespaces
+from keyquorum_local.layout import admit_owner, open_layout
 from tests.support.tutorials.reader import Reader
 from tests.support.vendors.vectors import VECTORS
 
@@ -22,6 +24,16 @@ def reader(tmp_path_factory):
 @pytest.mark.parametrize("name", ["shared-data", "secrets", "real-hardware"])
 def test_a_tutorial_that_continues_the_first(reader, name):
     reader.follow(name)
+
+
+@pytest.mark.parametrize(("name", "reason"), [("alice", "EXISTS"), ("profile", "EXISTS"), ("../eve", "MALFORMED")])
+def test_a_new_owner_replaces_no_file(reader, name, reason):
+    root = reader.home / "tutorial/cluster"
+    before = {each: each.read_bytes() for each in root.glob("*.*")}
+    with pytest.raises(KeyquorumError) as refused:
+        admit_owner(open_layout(root), name)
+    assert refused.value.reason == reason
+    assert {each: each.read_bytes() for each in root.glob("*.*")} == before
 
 
 @pytest.mark.skipif(not namespaces.allowed(), reason="this process may not create namespaces")

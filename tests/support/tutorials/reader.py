@@ -76,12 +76,12 @@ class Reader:
     """``offers`` names what blocks may need. Fixed ports move to a random address of the loopback network."""
 
     def __init__(self, folder, offers=()):
-        self._scratch, self._home = folder, folder / "home"
-        self._home.mkdir(parents=True)
+        self._scratch, self.home = folder, folder / "home"
+        self.home.mkdir(parents=True)
         self._offers = set(offers)
         self._address = f"127.{1 + secrets.randbelow(250)}.{secrets.randbelow(250)}.{1 + secrets.randbelow(250)}"
-        self._folder = str(self._home)
-        self._environment = {"HOME": str(self._home), "PATH": f"{_PROGRAMS}:{PATH}", "LANG": "C.UTF-8"}
+        self._folder = str(self.home)
+        self._environment = {"HOME": str(self.home), "PATH": f"{_PROGRAMS}:{PATH}", "LANG": "C.UTF-8"}
         self._environment |= {"COLUMNS": "120", "KEYQUORUM_VECTORS": str(VECTORS), "SOPS_DISABLE_VERSION_CHECK": "1"}
         self._environment |= {name: os.environ[name] for name in ("PYTHONPATH", "LD_PRELOAD") if name in os.environ}
         self._terminals, self._kept, self._count = {}, {}, 0
@@ -136,7 +136,7 @@ class Reader:
         return printable
 
     def _printable(self, output, omitted):
-        output = output.replace(str(self._home), _SHOWN_HOME).replace(self._address, "127.0.0.1")
+        output = output.replace(str(self.home), _SHOWN_HOME).replace(self._address, "127.0.0.1")
         lines = "".join(f"{line.rstrip()}\n" for line in output.splitlines())
         for pattern in omitted:
             lines = re.sub(pattern, "…\n", lines, flags=re.MULTILINE | re.DOTALL)
