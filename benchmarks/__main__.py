@@ -38,7 +38,7 @@ from benchmarks import (
     tunnel,
 )
 from benchmarks.peers import table as peers
-from benchmarks.scale import audit, capacity, changes, gate, growth, ledger, status
+from benchmarks.scale import audit, capacity, changes, gate, growth, ledger, status, streaming
 
 PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "peers": peers.measure,
@@ -51,6 +51,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "artifact": lambda scratch: artifact_rate.measure(),
     "data-sets": data_sets.measure,
     "data-store": data_store.measure,
+    "streaming": streaming.measure,
     "memory": memory.measure,
     "job": jobs.measure,
     "job-start": job_start.measure,
@@ -83,6 +84,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; default: all")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the amounts of the part growth, up to 10")
+    parser.add_argument("--gib", type=float, default=2, help="the size of the data set in the part streaming")
     parser.add_argument("--out", type=Path, default=Path("bench-results"), help="folder for the JSON")
     arguments = parser.parse_args()
     unknown = sorted(set(arguments.parts) - set(PARTS))
@@ -97,6 +99,7 @@ def main() -> None:
         progress.print(f"[dim]measuring {name} …[/]")
         with tempfile.TemporaryDirectory(prefix="keyquorum-bench-") as scratch:
             part = partial(growth.measure, scale=arguments.scale) if name == "growth" else PARTS[name]
+            part = partial(streaming.measure, gib=arguments.gib) if name == "streaming" else part
             found[name] = part(Path(scratch))
         table = Table(title=f"{name} ({time.monotonic() - started:.0f} s)", show_header=False)
         for row in flatten(found[name]):

@@ -27,7 +27,7 @@ from keyquorum_runtime.listeners.ports import choose_port
 
 KEY = "bench"
 ONE_WAY_MS = 25
-MIB = 1024
+MIB = int(os.environ.get("KEYQUORUM_BENCH_MIB", "1024"))
 _RUNS = 3
 
 
@@ -134,7 +134,7 @@ def measure_keys(scratch: Path) -> dict[str, object]:
 
 
 def measure_transfers(scratch: Path) -> dict[str, object]:
-    """The floor is ``cp``. Nothing is synced to the disk. Each figure is the best of three runs."""
+    """The floor is ``cp`` and ``sync``. Each figure is the best of three. ``KEYQUORUM_BENCH_MIB`` sets the size."""
     large, small, copy = scratch / "large", scratch / "small", scratch / "copy"
     for folder in (large, small):
         folder.mkdir()
@@ -168,13 +168,16 @@ def measure_transfers(scratch: Path) -> dict[str, object]:
         result = best(lambda: results.append(client.result(job)), lambda: results.pop().close())
         client.delete(job)
         submit = best(lambda: client.submit(large, key=KEY), lambda: client.delete(client.cancel(client.jobs()[0])))
-        command = ["cp", "--reflink=never", str(large / "data"), str(copy)]
+        client.cancel(client.submit(large, key=KEY))
+        again = best(lambda: client.submit(large, key=KEY), lambda: client.cancel(client.jobs()[0]))
+        command = ["sh", "-c", 'cp --reflink=never "$0" "$1" && sync "$1"', str(large / "data"), str(copy)]
         cp = best(lambda: subprocess.run(command, check=True), copy.unlink)["ms"]
         sha256 = MIB * _timed(cluster, lambda: hashlib.sha256(block), 200)["ms"]
     return {
         "cp_ms": cp,
         "one_sha256_ms": sha256,
-        "submit": {**submit, "speed_of_cp": cp / submit["ms"]},
-        "result": {**result, "speed_of_cp": cp / result["ms"]},
-        "target": "at least 0.5 of the speed of cp",
+        "submit": {**submit, "ratio": submit["ms"] / cp},
+        "submit_again": {**again, "ratio_to_first": again["ms"] / submit["ms"], "target": "at most 0.1"},
+        "result": {**result, "ratio": result["ms"] / cp},
+        "target": "at most 2.5 times cp and sync",
     }

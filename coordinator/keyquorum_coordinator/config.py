@@ -59,6 +59,7 @@ class CoordinatorConfig:
     """The settings in coordinator.toml. Durations are in seconds.
 
     - ``metrics_listen``, ``ledger_listen`` and ``workloads_listen``: empty to disable them
+    - ``blocks_listen``: serves the blocks of a ``store`` on local disk; ``blocks_url`` is how callers reach it
     - ``database``, ``ledger_database`` and ``ledger_checkpoint``: SQLAlchemy URLs, or paths of SQLite files
     - ``store`` and ``ledger_tiles``: URLs of object stores, or paths of folders
     - ``ledger_batch_ms``: milliseconds that the ledger waits for more leaves before a commit. With 0, a batch has the
@@ -103,6 +104,8 @@ class CoordinatorConfig:
     max_data_gib_per_owner: int = 4096
     shutdown_grace: int = 10
     workloads_listen: str = ""
+    blocks_listen: str = ""
+    blocks_url: str = ""
     drills: DrillSettings = field(default_factory=DrillSettings)
 
     def path(self, name: str) -> Path:
@@ -205,6 +208,7 @@ def load_config(directory: Path) -> CoordinatorConfig:
     parse_address(listen, f"{CONFIG_NAME}: listen")
     metrics, ledger = _optional_address(fields, "metrics_listen"), _optional_address(fields, "ledger_listen")
     workloads = _optional_address(fields, "workloads_listen")
+    blocks = _blocks(fields)
     pair = {
         name: fields.text(name, max_length=4096, allow_empty=True) if name in fields else "" for name in _LEDGER_TLS
     }
@@ -218,7 +222,7 @@ def load_config(directory: Path) -> CoordinatorConfig:
     limits = {name: fields.integer(name, low, high) for name, low, high in _LIMITS if name in fields}
     drills = _drills(fields.object("drills")) if "drills" in fields else DrillSettings()
     fields.done()
-    texts |= {"ledger_listen": ledger, "workloads_listen": workloads, **pair}
+    texts |= {"ledger_listen": ledger, "workloads_listen": workloads, **pair, **blocks}
     return CoordinatorConfig(directory.absolute(), name, cluster, listen, metrics, drills=drills, **texts, **limits)  # type: ignore[arg-type]
 
 
@@ -268,6 +272,20 @@ def _every(text: str, kind: str) -> int:
             actual=ascii(text),
         )
     return seconds
+
+
+def _blocks(fields: Fields) -> dict[str, str]:
+    listen = _optional_address(fields, "blocks_listen")
+    url = fields.text("blocks_url", max_length=300, allow_empty=True) if "blocks_url" in fields else ""
+    everywhere = listen.rpartition(":")[0] in ("0.0.0.0", "[::]")  # noqa: S104 - callers cannot use such a host
+    if (url or everywhere) and not (listen and re.fullmatch(r"https?://[A-Za-z0-9.:\[\]-]+/?", url)):
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{CONFIG_NAME}: blocks_url must say how callers reach blocks_listen",
+            expected="both settings, such as http://coordinator.example.org:7410 and 0.0.0.0:7410",
+            actual=url[:80] or "no blocks_url",
+        )
+    return {"blocks_listen": listen, "blocks_url": url}
 
 
 def _optional_address(fields: Fields, name: str) -> str:

@@ -91,8 +91,9 @@ from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.ledger.witnessing.independent_witnesses import IndependentWitnesses
 from keyquorum_coordinator.metrics import Metrics
+from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.database import Database, make_engine
-from keyquorum_coordinator.storage.objects import ObjectStorage, open_objects
+from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, open_objects
 from keyquorum_coordinator.storage.rosters import previous_roster
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.leaves.types import RosterInUse
@@ -249,6 +250,7 @@ class CoordinatorServer:
             clock=clock,
             on_bytes=lambda direction, count: self.metrics.artifact_bytes.labels(direction).inc(count),
         )
+        self._blocks: BlockListener | None = None
         self.storage = StorageHealth(self.database, self.artifacts, self._say_health)
         self.collateral = CollateralService(self.database, self.fanout, self.metrics.registry, clock)
         self.callers = Callers(config, clock)
@@ -421,6 +423,9 @@ class CoordinatorServer:
         if self.config.workloads_listen:
             self._logins, login_port = listen(delegates, self.config.workloads_listen, self._trust)
             self.workloads_address = f"{self.config.workloads_listen.rpartition(':')[0]}:{login_port}"
+        objects, blocks_at = self._objects, self.config.blocks_listen
+        if blocks_at and isinstance(objects, Objects) and objects.folder is not None:  # other stores sign their URLs
+            self._blocks = BlockListener(objects, objects.folder, blocks_at, self.config.blocks_url, self._clock)
         if self.config.metrics_listen:
             self.metrics_address = self.metrics.serve(self.config.metrics_listen)
         self.metrics.track_queue(self.job_requests.dispatcher)
@@ -553,6 +558,8 @@ class CoordinatorServer:
         await self._health.enter_graceful_shutdown()
         if self._logins is not None:
             await self._logins.stop(0)
+        if self._blocks is not None:
+            await asyncio.to_thread(self._blocks.stop)
         if self._server is not None:
             stopping = asyncio.create_task(self._server.stop(grace))
             # Running calls still need the tunnels, which never end by themselves.

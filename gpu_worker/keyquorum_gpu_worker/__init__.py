@@ -13,6 +13,7 @@ results with a signed statement.
 - ``job``: one job from its claim to its result
 - ``attempt``: the part of a job that sees plaintext
 - ``environment``: a job's packages, image, secrets and egress
+- ``streaming``: shows a data set as files while it is still in the store
 - ``job_end``: records how a job ended
 - ``coordinator``: everything that the worker exchanges with the coordinator
 - ``plaintext``: decrypts a job's bundle, and encrypts its results

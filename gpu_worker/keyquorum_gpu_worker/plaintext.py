@@ -13,13 +13,13 @@ from keyquorum_core.datasets.code import executables_digest
 from keyquorum_core.encoding.streams import Sink, Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
-from keyquorum_core.job.attachments import FOLDER, MAX_FILES, PACKS, SOFTWARE
-from keyquorum_core.job.bundle import BundleLimits, FileDigest, read_bundle, write_bundle
+from keyquorum_core.job.attachments import APART, FOLDER, MAX_FILES, PACKS, SOFTWARE, StoredPart, read_parts
+from keyquorum_core.job.bundle import BundleFile, BundleLimits, FileDigest, read_bundle, write_bundle
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure
 from keyquorum_gpu_worker.keys import wipe
 
-__all__ = ["FileWriter", "Sealed", "room_for_files", "seal_log", "seal_output", "unpack"]
+__all__ = ["FileWriter", "Sealed", "Unpacking", "room_for_files", "seal_log", "seal_output", "unpack"]
 
 _COPY_BYTES = 1 << 20
 
@@ -60,49 +60,74 @@ def unpack(
     (``STORAGE``) if the folder is full. Files that were written before an error are removed with the folder and never
     run.
     """
-    expected = {each.name: each.sha256 for each in manifest.subjects}
-    room = room_for_files(folder, manifest)
-    limits = BundleLimits(max_files=len(expected), max_file_bytes=room, max_total_bytes=room)
-    options = manifest.options
-    attached = options.packed or options.secrets or options.packages or options.image
-    skipped = {name for name in expected if skip_software and name.startswith(SOFTWARE)}
-    expected = {name: digest for name, digest in expected.items() if name not in skipped}
-    work, beside = FileWriter(folder.work, user), FileWriter(folder.path, user)
-    executable = []
-    with DecryptingReader(key, source, associated_data) as reader:
-        for file in read_bundle(reader, limits):
-            if file.name in skipped:
-                if expected:
-                    continue
-                break
-            content = _HashedSource(file.reader)
-            if options.packed and file.name.startswith(PACKS):
-                for inner in read_bundle(content, BundleLimits(max_files=MAX_FILES - work.files)):
-                    work.write(inner.name, _pieces(inner.reader, inner.size), executable=inner.executable)
-            else:
-                writer = beside if attached and file.name.startswith(FOLDER) else work
-                writer.write(file.name, _pieces(content, file.size), executable=file.executable)
-            _check_subject(expected, file.name, content.digest.hexdigest())
-            if file.executable:
-                executable.append(file.name)
-        if not reader.finished and not skipped:  # read_bundle should read to the verified end; this makes sure of it
-            raise RefusedError(Reason.ARTIFACT, "the end of the bundle is missing")
-    folder.mark_filled()
-    if expected:
-        raise RefusedError(
-            Reason.DIGEST,
-            "the bundle lacks files that the manifest names",
-            expected=", ".join(sorted(expected))[:200],
-            actual="no such files",
-        )
-    # A grantee could switch a reviewed step off with chmod.
-    if (fixed_modes or options.executables) and executables_digest(executable) != options.executables:
-        raise RefusedError(
-            Reason.DIGEST,
-            "other files are executable than the manifest states",
-            actual=", ".join(executable)[:200] or "none",
-            next_step="Give the files the modes that they had for `keyquorum grant digest`, and submit the job again.",
-        )
+    unpacking = Unpacking(folder, manifest, user, skip_software=skip_software)
+    unpacking.read(key, source, associated_data)
+    unpacking.finish(fixed_modes=fixed_modes)
+
+
+class Unpacking:
+    """:func:`unpack` in steps, for a job whose files are in several artifacts. ``parts`` names the others, after the
+    bundle was read. Nothing may run before :meth:`finish` has returned."""
+
+    def __init__(self, folder: ScratchFolder, manifest: Manifest, user: int | None, *, skip_software: bool) -> None:
+        self._folder, self._manifest = folder, manifest
+        subjects = {each.name: each.sha256 for each in manifest.subjects}
+        self._skipped = {name for name in subjects if skip_software and name.startswith(SOFTWARE)}
+        self._expected = {name: digest for name, digest in subjects.items() if name not in self._skipped}
+        self._work, self._beside = FileWriter(folder.work, user), FileWriter(folder.path, user)
+        self._executable: list[str] = []
+        self.parts: dict[str, StoredPart] = {}
+
+    def read(self, key: bytes, source: Source, associated_data: bytes) -> None:
+        """Write the files of one artifact."""
+        options, room = self._manifest.options, room_for_files(self._folder, self._manifest)
+        most = len(self._manifest.subjects) + bool(options.apart)
+        limits = BundleLimits(max_files=most, max_file_bytes=room, max_total_bytes=room)
+        with DecryptingReader(key, source, associated_data) as reader:
+            for file in read_bundle(reader, limits):
+                if file.name == APART and options.apart and not self.parts:
+                    self.parts = read_parts(file.reader.read(_COPY_BYTES) or b"", options.apart)
+                elif file.name not in self._skipped:
+                    self._write(file)
+                elif not self._expected:
+                    break
+            # read_bundle should read to the verified end; this makes sure of it
+            if not reader.finished and not self._skipped:
+                raise RefusedError(Reason.ARTIFACT, "the end of the bundle is missing")
+
+    def _write(self, file: BundleFile) -> None:
+        options, content = self._manifest.options, _HashedSource(file.reader)
+        attached = options.packed or options.secrets or options.packages or options.image
+        if options.packed and file.name.startswith(PACKS):
+            for inner in read_bundle(content, BundleLimits(max_files=MAX_FILES - self._work.files)):
+                self._work.write(inner.name, _pieces(inner.reader, inner.size), executable=inner.executable)
+        else:
+            writer = self._beside if attached and file.name.startswith(FOLDER) else self._work
+            writer.write(file.name, _pieces(content, file.size), executable=file.executable)
+        _check_subject(self._expected, file.name, content.digest.hexdigest())
+        if file.executable:
+            self._executable.append(file.name)
+
+    def finish(self, *, fixed_modes: bool) -> None:
+        """Check that the files are exactly the manifest's."""
+        options, executable = self._manifest.options, self._executable
+        self._folder.mark_filled()
+        if self._expected:
+            raise RefusedError(
+                Reason.DIGEST,
+                "the bundle lacks files that the manifest names",
+                expected=", ".join(sorted(self._expected))[:200],
+                actual="no such files",
+            )
+        # A grantee could switch a reviewed step off with chmod.
+        if (fixed_modes or options.executables) and executables_digest(executable) != options.executables:
+            raise RefusedError(
+                Reason.DIGEST,
+                "other files are executable than the manifest states",
+                actual=", ".join(executable)[:200] or "none",
+                next_step="Give the files the modes that they had for `keyquorum grant digest`, and submit the job "
+                "again.",
+            )
 
 
 def _check_subject(expected: dict[str, str], name: str, digest: str) -> None:

@@ -9,6 +9,7 @@ from keyquorum.data.sealed.file import read_sealed
 from keyquorum.jobs.folders.attachments import packages
 from keyquorum.jobs.folders.attachments.pins import parse_pins
 from keyquorum.jobs.packed.sections import framed, read_sections
+from keyquorum_coordinator.storage.block_listener import read_head
 from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.grantee import OwnerStatement
@@ -16,6 +17,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.listing import read_listing
 from keyquorum_core.datasets.parts import DataInput, Parts, inputs_digest
 from keyquorum_core.datasets.sealing_key import SealingKey
+from keyquorum_core.job.attachments import StoredPart, read_parts, write_parts
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from tests.fuzz.target import Target
 from tests.support.samples.signed_vectors import load
@@ -44,6 +46,16 @@ DATA_SETS = (
         lambda: [MAGIC + bytes(64) + trailer(_seeds("header")[0], 64)],
     ),
     Target("data-set-listing", lambda data: list(read_listing(io.BytesIO(data))), lambda: _seeds("listing")),
+    Target(
+        "block-request",
+        read_head,
+        lambda: [b"PUT /data/a/0/b?until=1&signature=%s HTTP/1.1\r\nContent-Length: 1\r\n\r\n" % (b"0" * 64)],
+    ),
+    Target(
+        "stored-parts",
+        lambda data: read_parts(data, ["inputs"]),
+        lambda: [write_parts({"inputs": StoredPart(bytes(32), 1)})],
+    ),
     Target("data-set-parts", _parts, lambda: [bytes(68)]),
     Target(
         "packed-sections",

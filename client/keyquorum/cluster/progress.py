@@ -19,6 +19,8 @@ APPROVAL = "waits for the approval of the admins of"
 class Stage(StrEnum):
     """The current part of an operation. The comments give the unit of :attr:`Progress.done` and ``total``."""
 
+    PACKAGES = "packages"  # packages that were found; ``part`` is resolving or downloading; total unknown
+    READ = "read"  # bytes of a job's files whose digests are computed
     OPEN = "open"  # custodians that have answered
     ENCRYPT = "encrypt"  # bytes of plaintext
     UPLOAD = "upload"  # bytes of ciphertext

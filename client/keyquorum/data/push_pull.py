@@ -131,7 +131,7 @@ def _read(path: Path, transfer: Transfer, index: int) -> tuple[bytes, bytes]:
     return data, transfer.layout.digest(index, data)
 
 
-def _write(path: Path, data: bytes, at: int) -> None:
+def _write(path: Path, data: bytes | memoryview, at: int) -> None:
     with open(path, "r+b", opener=open_unfollowed) as file:
         file.seek(at)
         file.write(data)

@@ -6,6 +6,7 @@
 - ``job``: the state and the history of a job
 - ``watching``: follows a job's events
 - ``queue``: priorities, and the list of jobs
+- ``apart``: large inputs and software, which the next job can use again
 - ``arrays``: many jobs from one folder
 - ``transfer``: uploads and downloads that resume
 - ``key_cache``: keys of the owner's jobs, encrypted

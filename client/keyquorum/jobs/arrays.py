@@ -10,12 +10,13 @@ import asyncio
 import itertools
 import operator
 import re
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from keyquorum.cluster.arguments import wrong
+from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.folder import FolderFile, JobFolder, read_folder
 from keyquorum.jobs.job import ARRAY_INDEX
 from keyquorum.jobs.outcomes.verify import OpenedJob
@@ -65,14 +66,17 @@ class ArrayFolder(JobFolder):
     def __fspath__(self) -> str:
         return str(self.root)
 
-    def subjects(self) -> tuple[Subject, ...]:
+    def subjects(
+        self, known: Mapping[str, str] | None = None, progress: ProgressCallback = silent
+    ) -> tuple[Subject, ...]:
         return self.hashed
 
     def uploaded_by(self, job: OpenedJob, key: DerivedKey) -> ArrayFolder:
         """The folder for further jobs, which refer to the bundle of ``job``."""
         shared = SharedBundle(key.purpose_key("bundle"), job.opening.bundle_size, job.opening.bundle_sha256)
         first = job.manifest.options
-        options = replace(self.settings.options, executables=first.executables, pins=first.pins)
+        apart = {kind: source or job.binding.job_id for kind, source in first.apart.items()}
+        options = replace(self.settings.options, executables=first.executables, pins=first.pins, apart=apart)
         settings = replace(self.settings, options=replace(options, folder_of=job.binding.job_id))
         return replace(self, files=(FolderFile.of(SHARED, shared.encode()),), settings=settings)
 

@@ -22,8 +22,10 @@ from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.sealed.opening import open_header
+from keyquorum.jobs.apart import Apart, forget_parts
 from keyquorum.jobs.arrays import ArrayFolder, indexes_of, submit_all
-from keyquorum.jobs.folders.folder import JobFolder, read_folder
+from keyquorum.jobs.folders.attachments.packages import wheels_for
+from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.folders.regions import Regions
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.grants.named_data import resolve
@@ -124,7 +126,8 @@ class JobMethods:
         end = None if not_after is None else unix_time(not_after, "not_after", self._session.clock())
         statements = [provenance] if isinstance(provenance, str | os.PathLike) else provenance
         async with self._uploads:
-            found = folder if isinstance(folder, ArrayFolder) else await asyncio.to_thread(read_folder, Path(folder))
+            read = partial(read_folder, Path(folder), partial(wheels_for, progress=report))
+            found = folder if isinstance(folder, ArrayFolder) else await asyncio.to_thread(read)
             settings = found.settings.overridden(
                 entrypoint=command(entrypoint, "entrypoint"),
                 classification=classification,
@@ -143,7 +146,9 @@ class JobMethods:
                 settings = replace(settings, regions=await self._regions.spell(connection, settings.regions))
                 settings = await GrantMethods(self._session).for_grants(found, await resolve(self._session, settings))
             await self._session.check_usable(record)
-            subjects, root = await asyncio.to_thread(found.subjects), b""
+            profile, root = self._session.profile, b""
+            apart = Apart(profile.state_dir, found, allowed=bool(profile.roster.cluster_id))
+            subjects, settings = await apart.plan(connection, owner, record, settings, report)
             if owner.delegate is not None:
                 root, settings = await seal_for_team(self._session, record, settings)
                 owner = await self._session.unlocked("owner")  # with a workload's present token
@@ -166,7 +171,7 @@ class JobMethods:
             try:
                 span = Span("client", "submit", prepared.binding.job_id, label=ROOT)
                 with span, connection.waiting(prepared.manifest.not_after):
-                    return await self._hand_in(request, prepared, found, record, report, root)
+                    return await self._hand_in(request, prepared, apart, record, report, root)
             except KeyquorumError as error:
                 error.details.setdefault("job", prepared.binding.job_id)
                 raise
@@ -208,7 +213,7 @@ class JobMethods:
         self,
         request: pb.SubmitRequest,
         prepared: PreparedJob,
-        folder: JobFolder,
+        apart: Apart,
         record: KeyRecord,
         report: ProgressCallback,
         root: bytes,
@@ -228,7 +233,7 @@ class JobMethods:
                 await gather(connection, answers, job.job_id, grace=0.0, progress=report, total=len(answers.committee))
             key = job.key_from(root)
             await asyncio.to_thread(self._cache.store, job, key, owner.recipient)
-            state = await send(connection, owner, prepared, folder, key, report, True)
+            state = await send(connection, owner, prepared, apart, key, report, True)
             return SubmittedJob(
                 job=state, custodians=(), blamed=(), suspected=(), refused={}, confirmed=True, doubt="", missing=()
             )
@@ -238,7 +243,7 @@ class JobMethods:
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
         others = candidates_of(opened) if self._session.profile.roster.cluster_id else ()  # 0.2 cannot read them
-        state = await send(connection, owner, prepared, folder, opened.key, report, opened.confirmed, others)
+        state = await send(connection, owner, prepared, apart, opened.key, report, opened.confirmed, others)
         return SubmittedJob(
             job=state,
             custodians=tuple(sorted(answers.answered)),
@@ -334,6 +339,7 @@ class JobMethods:
         request = pb.GetJobRequest(job_id=job_id, deletion=await order_deletion(self._session, JOB, job_id))
         answer = await connection.unary(connection.jobs.Delete, request, timeout=120.0)
         await asyncio.to_thread(self._cache.forget, job_id)
+        await asyncio.to_thread(forget_parts, self._session.profile.state_dir, job_id)
         return shown(answer).deleted
 
     async def watch(self, job_id: JobId, *, after: int = 0) -> AsyncGenerator[JobEvent, None]:

@@ -20,8 +20,9 @@ from keyquorum.cluster.progress import ProgressCallback, Stage
 from keyquorum.cluster.session import Session
 from keyquorum.data.sealed.opening import fetch_sealing_key
 from keyquorum.data.sealed.sealing import describe
+from keyquorum.jobs.apart import Apart
 from keyquorum.jobs.folders.bundling import EncryptedFolder
-from keyquorum.jobs.folders.folder import JobFolder, JobSettings
+from keyquorum.jobs.folders.folder import JobSettings
 from keyquorum.jobs.job import Job, job_from_wire
 from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -160,7 +161,7 @@ async def send(
     connection: Connection,
     owner: LoadedKeys,
     prepared: PreparedJob,
-    folder: JobFolder,
+    apart: Apart,
     key: DerivedKey,
     progress: ProgressCallback,
     confirmed: bool,
@@ -168,8 +169,8 @@ async def send(
 ) -> Job:
     """Encrypt and upload the folder, then sign the opening, which lets the job run."""
     job, until = prepared.binding.job_id, prepared.manifest.not_after
-    bundle_key = key.purpose_key("bundle")
-    with contextlib.closing(EncryptedFolder(folder, prepared.manifest.subjects, job, bundle_key, progress)) as bundle:
+    folder, subjects = await apart.send(connection, job, prepared.manifest, progress)
+    with contextlib.closing(EncryptedFolder(folder, subjects, job, key.purpose_key("bundle"), progress)) as bundle:
         await upload(connection, job, "bundle", bundle, progress, until=until)
     opening = Opening(
         job_id=job,
@@ -183,6 +184,7 @@ async def send(
     committed = await connection.unary(
         connection.jobs.Commit, commit, waits=waiting(Stage.UPLOAD, bundle.size, progress)
     )
+    await apart.remember(job)
     return job_from_wire(committed, owner.owner_identity, job, reader=owner.identity)
 
 

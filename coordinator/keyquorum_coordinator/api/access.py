@@ -53,7 +53,7 @@ from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
 from keyquorum_core.datasets import deletion
 from keyquorum_core.datasets.review import is_held
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.job.attachments import SHARED_KIND
+from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.job_name import SEALED_SIZE
 from keyquorum_core.job.manifest import Manifest, peek_manifest
@@ -274,6 +274,8 @@ class JobRequests:
             await asyncio.to_thread(check_opening, job, opening, bundle)
             if source := facts_of(job).manifest.options.folder_of:
                 await self.artifacts.share(job_id, peer.name, source)
+            for kind, source in facts_of(job).manifest.options.apart.items():
+                await self.artifacts.reuse(job_id, peer.name, kind, source)
         return await self.jobs.commit(job_id, opening)
 
     async def watch(self, peer: Peer, job_id: str, after: int) -> AsyncGenerator[StoredJobEvent]:
@@ -349,7 +351,7 @@ class JobRequests:
         The returned right is checked again in every transaction that changes the artifact, because an upload can take
         longer than the worker holds the job."""
         job = await self.may_stat(peer, job_id)
-        allowed = ("result", "log", *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle",)
+        allowed = ("result", "log", *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
         self._check_kind(kind, allowed, peer, "write", job)
         if peer.role == "worker":
             # The manifest's limit for output, plus room for encryption and packaging.
@@ -360,7 +362,7 @@ class JobRequests:
 
     async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
         job = await self.may_stat(peer, job_id)
-        allowed = ("bundle", SHARED_KIND, *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
+        allowed = ("bundle", SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
         self._check_kind(kind, allowed, peer, "read", job)
 
     @staticmethod

@@ -102,7 +102,8 @@ class DataStoreService(rpc.DataStoreServicer):
         blocks = await (self._own(block.data_set, context) if request.write else self._readable(block, context))
         if request.write and await self._writable(block, blocks, context):
             return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
-        return pb.LocateBlockResponse(url=await blocks.url(block.index, block.digest, write=request.write))
+        url = await blocks.url(block.index, block.digest, write=request.write)
+        return pb.LocateBlockResponse(url=url if request.sends_check or "#" not in url else "")
 
     async def Write(self, request_iterator: AsyncIterator[pb.BlockPiece], context: Context) -> pb.WriteBlockResponse:
         messages = aiter(request_iterator)

@@ -56,11 +56,11 @@ _NEEDS: Final = {
             " Keys/ListEpochs Keys/Derive Sealing/GetKey Sealing/FindOwner Changes/State Changes/Enter"
             " DataNotices/List",
         ),
-        ((SUBMIT,), "Jobs/Submit Jobs/Open Jobs/Commit Jobs/Cancel Artifacts/Upload"),
+        ((SUBMIT,), "Jobs/Submit Jobs/Open Jobs/Commit Jobs/Cancel Artifacts/Upload Artifacts/Place"),
         (
             (SUBMIT, RESULTS),
             "Jobs/Get Jobs/List Jobs/Watch Jobs/ReadLog Jobs/GetOutcome Jobs/GetRelease Jobs/GetTelemetry"
-            " Artifacts/Stat Artifacts/Download",
+            " Artifacts/Stat Artifacts/Download Artifacts/Locate",
         ),
         ((USE_DATA, DECRYPT, STORE), "Sealing/FindData Sealing/ListGrants DataStore/Get DataStore/List"),
         ((DECRYPT, STORE), "DataStore/Locate DataStore/Read"),

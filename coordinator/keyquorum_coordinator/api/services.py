@@ -35,6 +35,7 @@ from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf
 from keyquorum_coordinator.jobs.stored.artifacts import CHUNK, PART, Upload
 from keyquorum_coordinator.jobs.stored.held import decisions_for
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, checkpoints_of
+from keyquorum_coordinator.jobs.stored.places import locate, place
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.subjects import find_subject
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
@@ -96,6 +97,7 @@ READING = frozenset(
     for method in (
         "Cluster/Describe", "Cluster/Status", "Keys/List", "Keys/Get", "Keys/ListEpochs", "Keys/ListCeremonies",
         "Jobs/Get", "Jobs/List", "Jobs/Watch", "Jobs/GetOutcome", "Jobs/GetRelease", "Artifacts/Stat",
+        "Artifacts/Locate",
         "Artifacts/Download", "Revocations/Get", "Revocations/Find", "Drills/List", "Drills/GetReport",
         "Cluster/ListWorkers", "Cluster/CheckClassification", "Cluster/GetEvidence", "Jobs/ReadLog", "Changes/State",
         "DataNotices/List", "DataStore/Get", "DataStore/List", "DataStore/Locate", "DataStore/Read",
@@ -337,6 +339,22 @@ class ArtifactsService(rpc.ArtifactsServicer):
         finally:
             if upload is not None:
                 upload.close()
+
+    async def Place(self, request: pb.PlaceBlocksRequest, context: Context) -> pb.BlockPlaces:
+        peer = peer_of(context)
+        right = await self._job_requests.may_upload(peer, request.job_id, request.kind)
+        places, state = await place(self._job_requests.artifacts, request, right)
+        places.state.CopyFrom(artifact_message(state))
+        if peer.role == "worker":
+            self._job_requests.jobs.touch(request.job_id, peer.name)
+        return places
+
+    async def Locate(self, request: pb.DownloadRequest, context: Context) -> pb.BlockPlaces:
+        peer = peer_of(context)
+        await self._job_requests.may_download(peer, request.job_id, request.kind)
+        if peer.role == "worker":
+            self._job_requests.jobs.touch(request.job_id, peer.name)
+        return await locate(self._job_requests.artifacts, request.job_id, request.kind, request.offset)
 
     async def Download(self, request: pb.DownloadRequest, context: Context) -> AsyncIterator[pb.DownloadChunk]:
         peer = peer_of(context)

@@ -104,10 +104,10 @@ def find(owner: str, name: str, session: Session) -> pb.StoredDataSet:
 def layout_of(owner: str | None, name: str, session: Session) -> Layout:
     """As :func:`find`. Without an owner, ``name`` is the digest of any data set."""
     where = DataSetRow.digest == name if owner is None else _named(owner, name)
-    row = session.execute(select(DataSetRow.digest, DataSetRow.size).where(where)).first()
+    row = session.execute(select(DataSetRow.digest, DataSetRow.size, DataSetRow.header).where(where)).first()
     if row is None:
         raise _missing(name)
-    return Layout(row.digest, row.size)
+    return Layout(row.digest, row.size, DataSetHeader.open(row.header).description.block_hash)
 
 
 def page(owner: str, after: str, session: Session) -> pb.ListDataSetsResponse:

@@ -25,7 +25,7 @@ from keyquorum_coordinator.ledger.outbox import Outbox, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import ArtifactRow, Base, JobRow
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.job.attachments import SHARED_KIND
+from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.leaves.types import Result
 from keyquorum_runtime.system.logs import logger
@@ -37,10 +37,10 @@ _AT_ONCE: Final = 256
 _SHARED: Final = (
     select(ArtifactRow.generation)
     .join(JobRow)
-    .where(ArtifactRow.kind == SHARED_KIND, JobRow.state.in_(UNFINISHED))
+    .where(ArtifactRow.kind.in_((SHARED_KIND, *APART_KINDS)), JobRow.state.in_(UNFINISHED))
     .correlate(None)
 )
-"""The jobs whose bundles unfinished jobs need."""
+"""The jobs whose files unfinished jobs need."""
 
 _log = logger()
 
@@ -86,8 +86,8 @@ class Retention:
         if await self._database.read(lambda session: session.scalar(needed)):
             raise StateError(
                 Reason.STATE,
-                f"job {job_id} holds the folder of an array that has not ended, so it can't be deleted",
-                next_step="Wait for the other jobs of the array, or cancel them",
+                f"job {job_id} holds files of a job or an array that has not ended, so it can't be deleted",
+                next_step="Wait for the other jobs, or cancel them",
             )
         await self._outbox.settle(request_id(Result.TYPE, job_id))
         await self._artifacts.remove(job_id)

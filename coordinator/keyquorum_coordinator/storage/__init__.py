@@ -9,6 +9,7 @@
 - ``sealing_tables``: the tables of sealing keys and grants
 - ``service_tables``: tables about long-running services
 - ``objects``: files of ciphertext
+- ``block_listener``: signed URLs for a store on local disk
 - ``rosters``: the present roster and the earlier ones
 - ``errors``: errors as stored JSON
 - ``rank_tables``: the ranks of jobs on several machines

@@ -28,7 +28,7 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.disk.atomic import publish, sync_file, write_staged
 from keyquorum_runtime.disk.files import local_folder
 
-__all__ = ["ObjectStorage", "Objects", "cause_of", "open_objects", "stored"]
+__all__ = ["URL_SECONDS", "ObjectStorage", "Objects", "cause_of", "open_objects", "stored"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -36,7 +36,7 @@ T = TypeVar("T")
 _RETRIES: Final = 3
 _RETRY_SECONDS: Final = 20
 """When to stop repeating a request. Callers repeat the whole transfer, for much longer."""
-_URL_LIFETIME: Final = timedelta(minutes=15)
+URL_SECONDS: Final = 15 * 60
 _NOTHING: Final = "health/empty"
 _CAUSE_CHARACTERS: Final = 400
 _THREADS: Final = ThreadPoolExecutor(16, thread_name_prefix="artifact-store")
@@ -63,7 +63,8 @@ class Objects:
     def __init__(self, store: ObjectStore, folder: Path | None = None) -> None:
         """``folder`` is the folder of a store on local disk."""
         self._store = store
-        self._folder = folder
+        self.folder = folder
+        self._sign: Callable[[str, bool], str] = lambda path, write: ""
 
     def put(self, path: str, data: bytes) -> None:
         self.put_durable(path, data)
@@ -101,20 +102,20 @@ class Objects:
 
     def _require_bucket(self) -> None:
         """Stores answer 404 for a missing bucket as for a missing object. Only a listing shows the difference."""
-        if self._folder is not None:
+        if self.folder is not None:
             return
         try:
             self.sizes(_NOTHING)
         except (BaseError, OSError) as error:
             raise OSError(f"the bucket is missing or cannot be listed: {cause_of(error)}") from None
 
-    def put_durable(self, path: str, data: bytes) -> None:
+    def put_durable(self, path: str, data: bytes | memoryview) -> None:
         """Store an object, so that it is complete or absent even after a power cut. Network stores guarantee this
         when they answer. On local disk, this method syncs the file and its folders."""
-        if self._folder is None:
+        if self.folder is None:
             obstore.put(self._store, path, data, use_multipart=False)
             return
-        target = self._folder / path
+        target = self.folder / path
         target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         stage = target.with_name(f"{target.name}#{secrets.token_hex(8)}")  # like obstore's own temporary files
         try:
@@ -124,7 +125,7 @@ class Objects:
             stage.unlink(missing_ok=True)
             raise
         for folder in target.parent.parents:  # sync the folders above it too, because any could be new
-            if not folder.is_relative_to(self._folder):
+            if not folder.is_relative_to(self.folder):
                 break
             sync_file(folder)
 
@@ -137,9 +138,9 @@ class Objects:
 
     def clear(self, prefix: str) -> None:
         """Delete everything below ``prefix``, on local disk also the temporary files that a crash has left."""
-        if self._folder is not None:
+        if self.folder is not None:
             with contextlib.suppress(FileNotFoundError):
-                shutil.rmtree(self._folder / prefix)
+                shutil.rmtree(self.folder / prefix)
         elif paths := self.paths(prefix):
             self.delete(paths)
 
@@ -147,8 +148,12 @@ class Objects:
         """A URL that reads or writes this object for a short time. Empty if the store or its credentials can't sign."""
         if isinstance(self._store, S3Store | GCSStore | AzureStore):
             with contextlib.suppress(BaseError):
-                return obstore.sign(self._store, "PUT" if write else "GET", path, _URL_LIFETIME)
-        return ""
+                return obstore.sign(self._store, "PUT" if write else "GET", path, timedelta(seconds=URL_SECONDS))
+        return self._sign(path, write)
+
+    def sign_with(self, sign: Callable[[str, bool], str]) -> None:
+        """Take URLs from ``sign(path, write)``, for a store that has none of its own."""
+        self._sign = sign
 
     def delete(self, paths: list[str]) -> None:
         obstore.delete(self._store, paths)

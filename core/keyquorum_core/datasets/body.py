@@ -16,11 +16,13 @@ from collections.abc import Iterable, Iterator
 from io import RawIOBase
 from typing import TYPE_CHECKING, Final
 
+from cryptography.exceptions import InvalidTag
+
 from keyquorum_core.datasets.header import MAX_HEADER
 from keyquorum_core.encoding.streams import Source, fill
 from keyquorum_core.encoding.transcript import H, transcript
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.artifact import HEADER_BYTES, SEGMENT_BYTES, Segments
+from keyquorum_core.job.artifact import HEADER_BYTES, SEGMENT_BYTES, Segments, plaintext_size
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -30,7 +32,9 @@ __all__ = [
     "BODY_BINDING",
     "FOOTER_BYTES",
     "MAGIC",
+    "BodyCipher",
     "CommittedBody",
+    "block_digest",
     "body_digest",
     "encrypt_blocks",
     "footer",
@@ -48,9 +52,19 @@ FOOTER_BYTES: Final = _FOOTER.size
 _TAG: Final = 16
 
 
-def body_digest(blocks: Iterable[bytes]) -> str:
-    """The ``body_sha256`` of a description, from the SHA-256 of each block. Only the last block may be shorter."""
-    return H("keyquorum/v1/data-set-blocks", b"".join(blocks)).hex()
+def block_digest(block: bytes | memoryview, block_hash: str | None) -> bytes:
+    """The digest of a block, with the ``block_hash`` of its description."""
+    if block_hash is None:
+        return hashlib.sha256(block).digest()
+    from blake3 import blake3  # custodians never see a body, and do not have this package
+
+    return blake3(block).digest()
+
+
+def body_digest(blocks: Iterable[bytes], block_hash: str | None = None) -> str:
+    """The ``body_sha256`` of a description, from the digest of each block. Only the last block may be shorter."""
+    label = "keyquorum/v1/data-set-blocks" if block_hash is None else "keyquorum/v1/data-set-blake3-blocks"
+    return H(label, b"".join(blocks)).hex()
 
 
 def plaintext_before(block: int) -> int:
@@ -63,8 +77,49 @@ def _front(key: bytes) -> bytes:
     return bytes([HEADER_BYTES]) + hashlib.shake_256(transcript("keyquorum/v1/data-set-salt", key)).digest(39)
 
 
+def _require_front(key: bytes, front: bytes | memoryview) -> None:
+    if not hmac.compare_digest(front, _front(key)):
+        raise RefusedError(
+            Reason.ARTIFACT,
+            "the body of the data set was not made with the key in its header",
+            next_step="Use another copy of the data set, or seal the data again.",
+        )
+
+
+class BodyCipher:
+    """Decrypts the blocks of a body of ``size`` bytes, in any order and in any thread. Raises ``ARTIFACT``.
+
+    Use no plaintext before block 0 was decrypted: only that block shows that the body commits to this key."""
+
+    def __init__(self, key: bytes, size: int) -> None:
+        self._key, self._size = key, size
+        self._segments = Segments(key, memoryview(_front(key)), BODY_BINDING)
+        self.plaintext_size = plaintext_size(size)
+        self.count = -(-size // BLOCK_BYTES)
+
+    def decrypt(self, index: int, block: bytes | memoryview, out: memoryview) -> memoryview:
+        """The block's plaintext, at the start of ``out``."""
+        start, view, done = index * BLOCK_BYTES, memoryview(block), 0
+        if not 0 < len(view) == min(BLOCK_BYTES, self._size - start):
+            raise RefusedError(Reason.ARTIFACT, f"block {index} of the data set is cut off or too long")
+        if index == 0:
+            _require_front(self._key, view[:HEADER_BYTES])
+        for at in range(0, len(view), SEGMENT_BYTES):
+            sealed = view[at if start + at else HEADER_BYTES : at + SEGMENT_BYTES]
+            number, plain = (start + at) // SEGMENT_BYTES, out[done : done + len(sealed) - _TAG]
+            nonce = self._segments.nonce(number, last=start + at + SEGMENT_BYTES >= self._size)
+            try:
+                self._segments.cipher.decrypt_into(nonce, sealed, None, plain)
+            except InvalidTag:
+                plain[:] = bytes(len(plain))
+                message = f"segment {number} of the artifact does not verify"
+                raise RefusedError(Reason.ARTIFACT, message, next_step="It was changed. Use another copy.") from None
+            done += len(plain)
+        return out[:done]
+
+
 class CommittedBody(RawIOBase):
-    """A body that only ``key`` can open. Every reader decrypts through it. Raises ``ARTIFACT`` for another key.
+    """A body that only ``key`` can open, for readers of a stream. Raises ``ARTIFACT`` for another key.
 
     AES-GCM does not commit to its key. Without this check, an owner could give one digest two plaintexts.
     """
@@ -73,12 +128,7 @@ class CommittedBody(RawIOBase):
         self._body = body
         self._ahead = memoryview(bytearray(HEADER_BYTES))
         count = fill(body, self._ahead)
-        if not hmac.compare_digest(self._ahead[:count], _front(key)):
-            raise RefusedError(
-                Reason.ARTIFACT,
-                "the body of the data set was not made with the key in its header",
-                next_step="Use another copy of the data set, or seal the data again.",
-            )
+        _require_front(key, self._ahead[:count])
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:
         view = memoryview(buffer).cast("B")

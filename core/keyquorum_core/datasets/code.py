@@ -47,6 +47,7 @@ NOT_COVERED: Final = {
     "nonce": "it differs for each run",
     "provenance": "it is a claim about files that are covered, and the job does not get it",
     "sealed_key": "it only carries the key of a packed job",
+    "apart": "it only says where the files are stored; the worker checks them against the subjects",
     "folder_of": "it only says where the files are stored; the worker checks them against the subjects",
 }
 """The members and options of a manifest that the digest leaves out, each with the reason."""

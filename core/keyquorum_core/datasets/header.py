@@ -82,6 +82,8 @@ class Description(JsonRecord):
     layout: Annotated[str, one_of(("file", "folder", "job"))] = "file"
     body_size: Count = 0
     body_sha256: Sha256 = "0" * 64
+    block_hash: Annotated[str | None, optional(one_of(("blake3",)))] = None
+    """The hash of the body's blocks, if it is not SHA-256. Release 0.2 cannot read it."""
 
     @property
     def digest(self) -> str:

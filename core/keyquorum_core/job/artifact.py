@@ -146,9 +146,12 @@ class Segments:
             raise RefusedError(
                 Reason.ARTIFACT, "too many segments", expected=f"at most {_MAX_SEGMENTS}", actual="one more"
             )
-        nonce = self._prefix + self.count.to_bytes(4, "big") + (b"\x01" if last else b"\x00")
         self.count += 1
-        return nonce
+        return self.nonce(self.count - 1, last=last)
+
+    def nonce(self, number: int, *, last: bool) -> bytes:
+        """For readers that skip segments. Writers use :meth:`next_nonce`, which gives none twice."""
+        return self._prefix + number.to_bytes(4, "big") + (b"\x01" if last else b"\x00")
 
 
 class EncryptingWriter:

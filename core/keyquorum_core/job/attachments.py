@@ -17,6 +17,8 @@ from keyquorum_core.encoding.strict_json import Fields, canonical
 from keyquorum_core.errors import MalformedError, Reason
 
 __all__ = [
+    "APART",
+    "APART_KINDS",
     "ARCHITECTURES",
     "FOLDER",
     "IMAGE_CONFIG",
@@ -24,6 +26,7 @@ __all__ = [
     "MAX_FILES",
     "MAX_SECRET",
     "MAX_SOFTWARE",
+    "NO_DIGEST",
     "PACKS",
     "SECRETS",
     "SHARED",
@@ -33,8 +36,11 @@ __all__ = [
     "ImageConfig",
     "Secret",
     "SharedBundle",
+    "StoredPart",
     "foreign_json",
+    "read_parts",
     "read_secrets",
+    "write_parts",
     "write_secrets",
 ]
 
@@ -50,6 +56,12 @@ SHARED: Final = FOLDER + "shared"
 """The only file in the bundle of a job with the option ``folder_of``. It is not a subject."""
 SHARED_KIND: Final = "folder"
 """The artifact under which such a job's worker downloads the other job's bundle."""
+APART: Final = FOLDER + "apart"
+"""In the bundle of a job with the option ``apart``: the keys of its parts. It is not a subject."""
+APART_KINDS: Final = ("inputs", "software")
+"""The artifacts that can hold files of a job apart from its bundle."""
+NO_DIGEST: Final = bytes(32)
+"""Stands for the digest of such an artifact. It needs none: the manifest has the digest of each file in it."""
 
 MAX_FILES: Final = 200_000
 MAX_SOFTWARE: Final = 128 << 30
@@ -113,6 +125,30 @@ class SharedBundle:
     def parse(data: bytes) -> SharedBundle:
         """Raises :class:`MalformedError`."""
         return read_members(SharedBundle, canonical(data, "the shared bundle", MAX_DOCUMENT))
+
+
+@dataclass(frozen=True, slots=True)
+class StoredPart:
+    """The key and the size of an artifact with files that are stored apart. The key opens nothing else."""
+
+    key: Annotated[bytes, binary(32, 32)] = field(repr=False)
+    size: Annotated[int, integer(1)]
+
+    def __post_init__(self) -> None:
+        check_members(self, "stored part")
+
+
+def write_parts(parts: Mapping[str, StoredPart]) -> bytes:
+    """The file :data:`APART`."""
+    return jcs.dumps({kind: write_members(part) for kind, part in parts.items()})
+
+
+def read_parts(data: bytes, kinds: Collection[str]) -> dict[str, StoredPart]:
+    """Reads a file with exactly the parts ``kinds``. Raises :class:`MalformedError`."""
+    top = canonical(data, "the list of stored parts", 1024)
+    out = {kind: read_members(StoredPart, top.object(kind)) for kind in kinds}
+    top.done()
+    return out
 
 
 def foreign_json(data: bytes, what: str) -> object:

@@ -37,7 +37,7 @@ EGRESS: Final = texts(DESTINATION, 16)
 MAX_DATA_SETS: Final = 8
 MAX_NODES: Final = 64
 _LEAF_ROOM: Final = 6800  # the bytes of a release's leaf that are left for its ranks and its egress
-_OF_SERVICES: Final = {"architecture", "data", "egress", "env", "packages", "sealed_key", "service"}
+_OF_SERVICES: Final = {"architecture", "data", "egress", "env", "packages", "sealed_key", "service", "stream"}
 _ONLY_READ: Final = {"delegate": "manifest-0.3", "pins": "manifest-0.3", "worker_images": "manifest-0.3"}
 """The options on which no worker acts, each with the format that brought it. A worker of an earlier release would
 refuse such a manifest, so the job needs a worker that reads this format. Every other option is a feature of its own."""
@@ -69,10 +69,16 @@ class JobOptions:
     """Whether the bundle contains packs of small files."""
     folder_of: Annotated[str, text(f"({JOB_ID.pattern})?")] = ""
     """The job whose bundle contains this job's files."""
+    apart: Annotated[Mapping[str, str], table(text("inputs|software"), text(f"({JOB_ID.pattern})?"), 2)] = field(
+        default_factory=dict, hash=False
+    )
+    """The artifacts with files that are not in the bundle, each with the job that uploaded it, if not this one."""
     data: Annotated[Mapping[str, str], table(_MOUNT, text(SHA256_HEX), MAX_DATA_SETS)] = field(
         default_factory=dict, hash=False
     )
     """The digests of the job's data sets, by the path at which the job sees them."""
+    stream: Bool = False
+    """Whether the data sets are read from the store while the job runs. The store then sees which blocks it reads."""
     sealed_key: Annotated[bytes, binary(256 << 10, 0)] = field(default=b"", repr=False)
     """For a job that was packed without a network: its key, as the header of a data set."""
     executables: Annotated[str, text("([0-9a-f]{64})?")] = ""
@@ -93,13 +99,16 @@ class JobOptions:
             raise MalformedError(
                 Reason.TOO_LARGE, f"the names in `egress` are too long for a job on {self.nodes} machines"
             )
+        # The agent can take a mount away only from a program that it runs itself.
+        if self.stream and self.service is not None and self.service.shared:
+            raise MalformedError(Reason.MALFORMED, "a shared service cannot stream its data", expected="an entrypoint")
         if self.service is None:
             if ANYWHERE in self.egress:
                 raise MalformedError(
                     Reason.MALFORMED, "job: bad member 'egress'", expected=EGRESS.words, actual=ANYWHERE
                 )
         elif self.egress != (ANYWHERE,) or not set(write_given(self)) <= _OF_SERVICES:
-            expected = f"sealed_key, egress {ANYWHERE}, and optionally data, env, packages and architecture"
+            expected = f"sealed_key, egress {ANYWHERE}, and optionally data, stream, env, packages and architecture"
             raise MalformedError(Reason.MALFORMED, "a service has wrong options", expected=expected)
 
     @property

@@ -5,13 +5,13 @@ from __future__ import annotations
 import hashlib
 import io
 import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from keyquorum_core.datasets.parts import Parts
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.artifact import DecryptingReader, binding
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE, Secret, read_secrets
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
@@ -21,6 +21,7 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.agent.settings import Access, Placement
 from keyquorum_gpu_worker.coordinator.data_download import read_body
+from keyquorum_gpu_worker.streaming.mounting import mount_data_set
 from keyquorum_runtime.disk.data_sets import decrypt_body
 from keyquorum_runtime.system.logs import logger
 
@@ -62,9 +63,16 @@ def placements(manifest: Manifest, listed: Sequence[Placement] | None, access: A
 
 
 async def write_files(
-    top: Path, files: Sequence[Placement], contents: Contents, parts: Parts, leasing: Leasing
+    top: Path,
+    files: Sequence[Placement],
+    contents: Contents,
+    parts: Parts,
+    leasing: Leasing,
+    failed: Callable[[KeyquorumError], None],
 ) -> None:
-    """Create ``top``. Other users can enter it only when all files are complete and have their modes."""
+    """Create ``top``. Other users can enter it only when all files are complete and have their modes.
+
+    ``failed`` gets the later errors of data sets that are streamed, and must end the service."""
     manifest = leasing.manifest
     os.mkdir(top, 0o700)
     for each in files:
@@ -75,6 +83,21 @@ async def write_files(
         else:
             number = 1 + manifest.options.data_sets.index(manifest.options.data[f"/{each.name}"])
             header = parts.headers[number]
+            if manifest.options.stream and f"/{each.name}" != PACKAGES_MOUNT:
+                user = None if each.access.owner < 0 else each.access.owner
+                await mount_data_set(
+                    leasing.link,
+                    leasing.config,
+                    leasing.binding.job_id,
+                    header,
+                    parts.key(number),
+                    target,
+                    user=user,
+                    until=manifest.not_after,
+                    waits=_wait,
+                    failed=failed,
+                )
+                continue
             await read_body(
                 leasing.link,
                 leasing.config,
@@ -82,11 +105,15 @@ async def write_files(
                 header,
                 partial(decrypt_body, parts.key(number), header.description.layout, target=target),
                 until=manifest.not_after,
-                waits=lambda error: logger().warning("waiting for a data set", **error.as_dict()),
+                waits=_wait,
                 ahead=2,
             )
         _hand_over(target, each.access)
     os.chmod(top, 0o755)  # noqa: S103 - each file has its own mode
+
+
+def _wait(error: KeyquorumError) -> None:
+    logger().warning("waiting for a data set", **error.as_dict())
 
 
 def write_code(top: Path, contents: Contents, access: Access) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_gpu_worker.agent.settings import SOCKET
-from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.jail import fuse, kernel
 from keyquorum_gpu_worker.jail.scratch import file_system_of, remove_tree
 
 __all__ = ["MEMORY", "Folder"]
@@ -98,6 +98,7 @@ def _erase(top: Path) -> None:
     """Files are emptied first, so that open descriptors and mappings lose them too."""
     if not os.path.lexists(top):
         return
+    fuse.unmount_below(top)
     for _, _, names, parent in os.fwalk(top):
         for name in names:
             with suppress(OSError):

@@ -242,7 +242,7 @@ class AgentSession:
         contents = open_bundle(bundle, parts.key(0), manifest, leasing.binding)
         if self._over():  # the answers came too late
             return
-        await write_files(self._folder.next_files if earlier else top, files, contents, parts, leasing)
+        await write_files(self._folder.next_files if earlier else top, files, contents, parts, leasing, self._finish)
         if earlier:
             self._command_stopped.clear()
             self._tell(stop=True)

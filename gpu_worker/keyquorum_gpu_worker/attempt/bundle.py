@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
@@ -10,14 +10,14 @@ from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.artifact import DecryptingReader, binding
-from keyquorum_core.job.attachments import SHARED, SHARED_KIND, SharedBundle
+from keyquorum_core.job.attachments import NO_DIGEST, SHARED, SHARED_KIND, SharedBundle, StoredPart
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.transfer import download_through
 from keyquorum_runtime.caller.transfer import Waits
 
-__all__ = ["StoredBundle", "find_bundle"]
+__all__ = ["StoredBundle", "find_bundle", "stored_apart"]
 
 T = TypeVar("T")
 _REFERENCE: Final = BundleLimits(max_files=1, max_file_bytes=1024)
@@ -59,6 +59,17 @@ async def find_bundle(link: Link, documents: JobDocuments, key: DerivedKey, wait
         return own
     shared = await own.read(link, _reference, waits)
     return StoredBundle(documents, SHARED_KIND, shared.size, shared.sha256, shared.key, binding(other, "bundle"))
+
+
+def stored_apart(documents: JobDocuments, parts: Mapping[str, StoredPart]) -> list[StoredBundle]:
+    """The artifacts with the files that are not in the bundle. The caller must compare them with the manifest."""
+    sources = documents.manifest.options.apart
+    return [
+        StoredBundle(
+            documents, kind, part.size, NO_DIGEST.hex(), part.key, binding(sources[kind] or documents.job_id, kind)
+        )
+        for kind, part in parts.items()
+    ]
 
 
 def _reference(key: bytes, source: Source, bound: bytes) -> SharedBundle:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -13,7 +13,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.parts import DataInput, Parts, inputs_digest, job_inputs
 from keyquorum_core.datasets.review import Reviewer
 from keyquorum_core.encoding.streams import Source
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.attempt.outputs import Outputs
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
@@ -23,6 +23,7 @@ from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.plaintext import room_for_files
+from keyquorum_gpu_worker.streaming.mounting import mount_data_set
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1.sealing_pb2_grpc import SealingStub
 from keyquorum_runtime.caller.transfer import Waits
@@ -47,7 +48,8 @@ class JobData:
         """Whether a grant's code digest covers which files are executable."""
         self.reviewers: tuple[Reviewer, ...] = ()
         """The data owners who see the result first."""
-        self._completed = False
+        self._completed = self._streamed = False
+        self._failure: KeyquorumError | None = None
         self.mounts: dict[str, Path] = {}
         self.inputs = b""
         """The digest of the headers and grants of the first release."""
@@ -75,6 +77,12 @@ class JobData:
         reviewers = _reviewers(grants, parts.headers)
         if reviewers and options.egress:  # a connection would carry the data past the review
             raise RefusedError(Reason.GRANT, "a grant has the results reviewed, so it allows no connections")
+        # The job would choose which blocks it reads, and so send the data to whoever watches the store.
+        if options.stream and (reviewers or _limits(grants) is not None):
+            raise RefusedError(
+                Reason.GRANT, "a grant limits the outputs, so it allows no streaming", next_step="Remove `stream`."
+            )
+        self._streamed = options.stream
         if not self._asked:
             self.reviewers, self.inputs = reviewers, inputs_digest(inputs)
             self._asked, self._first, self.granted, self.limits = True, parts, bool(grants), _limits(grants)
@@ -113,10 +121,16 @@ class JobData:
     @property
     def size(self) -> int:
         """About how many bytes :meth:`decrypt` will write."""
-        return sum(each.description.body_size for each in self._first.headers) if self._first else 0
+        headers = self._first.headers if self._first and not self._streamed else ()
+        return sum(each.description.body_size for each in headers)
 
-    async def decrypt(self, documents: JobDocuments, folder: ScratchFolder, user: int | None, waits: Waits) -> None:
-        """Download and decrypt the data sets into the job's folder, set :attr:`mounts`, and forget their keys."""
+    async def decrypt(
+        self, documents: JobDocuments, folder: ScratchFolder, user: int | None, waits: Waits, stop: Callable[[], None]
+    ) -> None:
+        """Download and decrypt the data sets into the job's folder, set :attr:`mounts`, and forget their keys.
+
+        Streamed ones are only mounted, and keep their keys until the folder is removed. If one of them fails later,
+        ``stop`` is called, and :meth:`screen` raises the error."""
         parts, size, manifest = self._first, self.size, documents.manifest
         self._first = None
         if parts is None:
@@ -132,6 +146,22 @@ class JobData:
             )
         for number, header in list(enumerate(parts.headers))[parts.gives_key :]:
             target = folder.path / f"data-{number}"
+            self.mounts |= {mount: target for mount, each in manifest.options.data.items() if each == header.digest}
+            if self._streamed:
+                link, failed = self._with.link, partial(self._fail, stop)
+                await mount_data_set(
+                    link,
+                    link.config,
+                    documents.job_id,
+                    header,
+                    parts.key(number),
+                    target,
+                    user=user,
+                    until=manifest.not_after,
+                    waits=self._wait,
+                    failed=failed,
+                )
+                continue
             room = room_for_files(folder, manifest)
             write = partial(_write, parts.key(number), header.description.layout, target, user, room)
             await read_body(
@@ -143,10 +173,19 @@ class JobData:
                 until=manifest.not_after,
                 waits=waits,
             )
-            self.mounts |= {mount: target for mount, each in manifest.options.data.items() if each == header.digest}
+
+    def _wait(self, error: KeyquorumError) -> None:
+        self._with.said("waiting for a data set", error.as_dict())
+
+    def _fail(self, stop: Callable[[], None], error: KeyquorumError) -> None:
+        self._failure = self._failure or error
+        stop()
 
     def screen(self, run: JobRun) -> JobRun:
         """Remove all text and numbers that the job chose, if its outputs are limited."""
+        if self._failure is not None:
+            wipe(run.log)
+            raise self._failure
         self._completed = run.outcome == "completed" and run.exit_code == 0
         if self.limits is not None:
             wipe(run.log)

@@ -11,7 +11,7 @@ from typing import BinaryIO, cast
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
-from keyquorum_gpu_worker.attempt.bundle import find_bundle
+from keyquorum_gpu_worker.attempt.bundle import find_bundle, stored_apart
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.holding import Holder
 from keyquorum_gpu_worker.attempt.interim import Interim
@@ -28,7 +28,7 @@ from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_gpu_worker.keys import wipe
 from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
-from keyquorum_gpu_worker.plaintext import Sealed, room_for_files, seal_log, seal_output, unpack
+from keyquorum_gpu_worker.plaintext import Sealed, Unpacking, room_for_files, seal_log, seal_output
 
 __all__ = ["Execution"]
 
@@ -86,7 +86,10 @@ class Execution:
                 await self._unpack(folder, user, environment)
                 if data.granted:  # the installer handles the grantee's files, and the grantee gets its log
                     await self._install(environment)
-                await data.decrypt(self._documents, folder, user, around.waits(self._beat, "downloading"))
+                await data.decrypt(
+                    self._documents, folder, user, around.waits(self._beat, "downloading"), self._stop.set
+                )
+                await self._install(environment)
                 holder = await asyncio.to_thread(self._holder, folder, files) if data.reviewers else None
                 await self._prepared(environment)
                 self._enter("running")
@@ -155,32 +158,33 @@ class Execution:
     async def _unpack(self, folder: ScratchFolder, user: int | None, environment: Environment) -> None:
         link, waits = self._with.link, self._with.waits(self._beat, "downloading")
         bundle = await find_bundle(link, self._documents, self._key, waits)
-        await asyncio.to_thread(environment.make_room, bundle.size + self._data.size)
+        unpacking = Unpacking(folder, self._documents.manifest, user, skip_software=environment.cached)
+        await self._make_room(folder, environment, bundle.size)
+        await bundle.read(link, unpacking.read, waits)
+        for part in stored_apart(self._documents, unpacking.parts):
+            if not (part.kind == "software" and environment.cached):
+                await self._make_room(folder, environment, part.size)
+                await part.read(link, unpacking.read, waits)
+        await asyncio.to_thread(unpacking.finish, fixed_modes=self._data.fixed_modes)
+
+    async def _make_room(self, folder: ScratchFolder, environment: Environment, size: int) -> None:
+        await asyncio.to_thread(environment.make_room, size + self._data.size)
         room = room_for_files(folder, self._documents.manifest)
-        if bundle.size > room:
+        if size > room:
             raise UnavailableError(
                 Reason.STORAGE,
                 "the scratch folder is too small for the job's files",
-                expected=f"{bundle.size} free bytes besides those for its output",
+                expected=f"{size} free bytes besides those for its output",
                 actual=room,
                 next_step="Give the worker more memory, or set another `scratch` folder in worker.toml.",
             )
-        await bundle.read(
-            link,
-            lambda key, source, bound: unpack(
-                key,
-                source,
-                bound,
-                folder,
-                self._documents.manifest,
-                user,
-                skip_software=environment.cached,
-                fixed_modes=self._data.fixed_modes,
-            ),
-            waits,
-        )
 
     async def _install(self, environment: Environment) -> None:
+        if not environment.to_install:
+            return
+        self._beat.enter(
+            "downloading", f"installing the {'image' if self._documents.manifest.options.image else 'packages'}"
+        )
         installing = asyncio.get_running_loop().run_in_executor(None, environment.install, self._end.log)
         try:
             await asyncio.shield(installing)

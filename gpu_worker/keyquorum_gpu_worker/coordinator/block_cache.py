@@ -64,7 +64,7 @@ class BlockCache:
             return file.read(size) or b""
         return b""
 
-    def put(self, digest: bytes, data: bytes, needed: Collection[bytes]) -> None:
+    def put(self, digest: bytes, data: bytes | memoryview, needed: Collection[bytes]) -> None:
         """Keep a block, unless one of ``needed`` would have to be evicted for it.
 
         So a data set that is larger than the cache keeps its first blocks, instead of evicting each before its use."""

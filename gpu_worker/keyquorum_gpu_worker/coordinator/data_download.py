@@ -55,8 +55,8 @@ async def read_body(
             data = kept.get(digest, layout.size(index))
             return data if layout.digest(index, data) == digest else b""
 
-        async def fetch(index: int, digest: bytes) -> bytes:
-            data = await transfer.in_thread(cached, index, digest)
+        async def fetch(index: int, digest: bytes) -> bytes | memoryview:
+            data: bytes | memoryview = await transfer.in_thread(cached, index, digest)
             if not data:
                 data = await transfer.read(index, digest)
                 await transfer.in_thread(kept.put, digest, data, needed)
@@ -76,12 +76,12 @@ async def read_body(
 class _Body(io.RawIOBase):
     """A blocking stream over blocks that the event loop fetches in advance."""
 
-    def __init__(self, fetch: Callable[[int], Coroutine[Any, Any, bytes]], count: int, most: int) -> None:
+    def __init__(self, fetch: Callable[[int], Coroutine[Any, Any, bytes | memoryview]], count: int, most: int) -> None:
         self._most = most
         self._loop = asyncio.get_running_loop()
         self._fetch = fetch
         self._indices = iter(range(count))
-        self._ahead: deque[asyncio.Task[bytes]] = deque()
+        self._ahead: deque[asyncio.Task[bytes | memoryview]] = deque()
         self._stopped = False
         self._left = memoryview(b"")
 
@@ -95,7 +95,7 @@ class _Body(io.RawIOBase):
         buffer[:count], self._left = self._left[:count], self._left[count:]
         return count
 
-    async def _next(self) -> bytes:
+    async def _next(self) -> bytes | memoryview:
         if self._stopped:
             raise UnavailableError(Reason.UNAVAILABLE, "the download was stopped")
         while len(self._ahead) < self._most and (index := next(self._indices, None)) is not None:
@@ -105,7 +105,7 @@ class _Body(io.RawIOBase):
         await self._ahead[0]
         return self._ahead.popleft().result()
 
-    def stop(self) -> list[asyncio.Task[bytes]]:
+    def stop(self) -> list[asyncio.Task[bytes | memoryview]]:
         """Make the reader fail at its next block. Returns the cancelled tasks."""
         self._stopped = True
         for task in self._ahead:

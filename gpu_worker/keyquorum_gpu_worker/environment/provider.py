@@ -22,6 +22,7 @@ from keyquorum_gpu_worker.environment.driver import CDI_FOLDERS, PROGRAMS, Drive
 from keyquorum_gpu_worker.environment.egress import Networks, Note, Relay
 from keyquorum_gpu_worker.environment.software import install
 from keyquorum_gpu_worker.environment.software_cache import Shelf
+from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, remove_tree
 from keyquorum_gpu_worker.jail.specification import PATH, Setup
 from keyquorum_gpu_worker.network.settings import NetworkSettings
@@ -31,7 +32,7 @@ from keyquorum_runtime.disk.files import read_bytes
 __all__ = ["ALWAYS", "Environment", "Provider"]
 
 ALWAYS = frozenset(
-    {"env", "packed", "sealed_key", "folder_of", "executables", "zstd", *MANIFEST_FORMATS}
+    {"env", "packed", "sealed_key", "folder_of", "apart", "executables", "zstd", *MANIFEST_FORMATS}
     | {platform.machine(), f"python-{sys.version_info.major}.{sys.version_info.minor}"}
 )
 """The features that need nothing from the kernel."""
@@ -89,6 +90,9 @@ class Provider:
     @cached_property
     def _on_one_machine(self) -> frozenset[str]:
         proved = {check.name for check in self.checks if check.ok} & _CHECKED
+        if "data" in proved:
+            with ScratchFolder(self.scratch, None) as folder:
+                proved |= {"stream"} if fuse.works(folder.path / "data") else set()
         return frozenset({*ALWAYS, *proved, *(["cdi"] if self.driver else [])})
 
     @property
@@ -138,13 +142,18 @@ class Environment:
         self.cached = self._software is not None
         """Whether the job's packages or image are installed already."""
 
+    @property
+    def to_install(self) -> bool:
+        """Whether the job has packages or an image that are not installed yet."""
+        return self._software is None and bool(self._manifest.software_id)
+
     def make_room(self, bundle_bytes: int) -> None:
         """Remove other jobs' software if this job may need the space. This blocks."""
         self._provider.shelf.make_room(_GROWTH * bundle_bytes + (self._manifest.resources.output_mib << 20))
 
     def install(self, log: bytearray) -> ScratchFolder | None:
         """The job's packages or image, which the first call installs. It blocks and raises as :meth:`complete`."""
-        if self._software is None and self._manifest.software_id:
+        if self.to_install:
             self._software = self._install(log)
         return self._software
 

@@ -36,6 +36,7 @@ __all__ = [
     "make_mounts_private",
     "mount_overlay",
     "mount_proc",
+    "mount_read_only",
     "mount_terminals",
     "mount_tmpfs",
     "move_root",
@@ -47,6 +48,7 @@ __all__ = [
     "set_read_only",
     "set_subreaper",
     "system_call",
+    "unmount",
     "unshare",
     "write_memory",
 ]
@@ -75,6 +77,7 @@ _MS_REC = 16384
 _MS_PRIVATE = 1 << 18
 
 _MNT_DETACH = 2
+_MNT_FORCE, _UMOUNT_NOFOLLOW = 1, 8
 
 _AT_FDCWD = -100
 _AT_EMPTY_PATH = 0x1000
@@ -172,6 +175,18 @@ def mount_tmpfs(target: str, *, mode: int, size: int) -> None:
     """Mount a tmpfs of at most ``size`` bytes. It allows one inode per page, because inodes use memory, too."""
     options = f"mode={mode:o},size={size},nr_inodes={max(64, size >> 12)}"
     _mount("tmpfs", target, "tmpfs", _MS_NOSUID | _MS_NODEV, options)
+
+
+def mount_read_only(kind: str, target: str, options: str) -> None:
+    """Mount a file system that has no device."""
+    _mount(kind, target, kind, _MS_RDONLY | _MS_NOSUID | _MS_NODEV, options)
+
+
+def unmount(target: str) -> None:
+    """Remove a mount at once. Where the kernel allows it, its open files stop working too."""
+    flags = _MNT_DETACH | _UMOUNT_NOFOLLOW
+    if _libc.umount2(os.fsencode(target), ctypes.c_int(flags | _MNT_FORCE)) < 0:
+        _checked(_libc.umount2(os.fsencode(target), ctypes.c_int(flags)), f"umount {target}")
 
 
 def mount_proc(*, thread_names: bool) -> None:

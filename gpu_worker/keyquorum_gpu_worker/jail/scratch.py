@@ -26,7 +26,7 @@ from types import TracebackType
 from typing import Self
 
 from keyquorum_core.errors import Reason, UnavailableError
-from keyquorum_gpu_worker.jail import fscrypt
+from keyquorum_gpu_worker.jail import fscrypt, fuse
 
 __all__ = [
     "ScratchFolder",
@@ -233,6 +233,7 @@ def _own_key(path: Path, descriptor: int) -> bytes:
 def _destroy(path: Path, lock: int) -> None:
     """Remove a job's folder, close its descriptor, and make the kernel forget the folder's own key."""
     key = _own_key(path, lock)
+    fuse.unmount_below(path)
     try:
         remove_tree(path)
     finally:

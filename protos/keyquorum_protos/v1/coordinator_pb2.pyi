@@ -2069,6 +2069,104 @@ class DownloadRequest(_message.Message):
 Global___DownloadRequest: _TypeAlias = DownloadRequest  # noqa: Y015
 
 @_typing.final
+class PlaceBlocksRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    JOB_ID_FIELD_NUMBER: _builtins.int
+    KIND_FIELD_NUMBER: _builtins.int
+    SIZE_FIELD_NUMBER: _builtins.int
+    GENERATION_FIELD_NUMBER: _builtins.int
+    STORED_FIELD_NUMBER: _builtins.int
+    SHA256_FIELD_NUMBER: _builtins.int
+    job_id: _builtins.str
+    kind: _builtins.str
+    size: _builtins.int
+    """The size of the whole artifact."""
+    generation: _builtins.str
+    """The last name in BlockPlaces.folder. Empty to begin the artifact again."""
+    stored: _builtins.int
+    """How many blocks from the start are in the store."""
+    sha256: _builtins.bytes
+    """Only when all blocks are stored. It completes the artifact."""
+    def __init__(
+        self,
+        *,
+        job_id: _builtins.str = ...,
+        kind: _builtins.str = ...,
+        size: _builtins.int = ...,
+        generation: _builtins.str = ...,
+        stored: _builtins.int = ...,
+        sha256: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "job_id", b"job_id", "kind", b"kind", "sha256", b"sha256", "size", b"size", "stored", b"stored"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PlaceBlocksRequest: _TypeAlias = PlaceBlocksRequest  # noqa: Y015
+
+@_typing.final
+class BlockPlaces(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    FOLDER_FIELD_NUMBER: _builtins.int
+    BLOCKS_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    folder: _builtins.str
+    """The objects' names are FOLDER/NUMBER, with eight digits."""
+    @_builtins.property
+    def blocks(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlockPlace]:
+        """Empty if the store has no signed URLs."""
+
+    @_builtins.property
+    def state(self) -> Global___ArtifactState:
+        """Only for Place."""
+
+    def __init__(
+        self,
+        *,
+        folder: _builtins.str = ...,
+        blocks: _abc.Iterable[Global___BlockPlace] | None = ...,
+        state: Global___ArtifactState | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["state", b"state"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["blocks", b"blocks", "folder", b"folder", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlockPlaces: _TypeAlias = BlockPlaces  # noqa: Y015
+
+@_typing.final
+class BlockPlace(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    NUMBER_FIELD_NUMBER: _builtins.int
+    OFFSET_FIELD_NUMBER: _builtins.int
+    SIZE_FIELD_NUMBER: _builtins.int
+    URL_FIELD_NUMBER: _builtins.int
+    number: _builtins.int
+    offset: _builtins.int
+    size: _builtins.int
+    url: _builtins.str
+    def __init__(
+        self,
+        *,
+        number: _builtins.int = ...,
+        offset: _builtins.int = ...,
+        size: _builtins.int = ...,
+        url: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["number", b"number", "offset", b"offset", "size", b"size", "url", b"url"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BlockPlace: _TypeAlias = BlockPlace  # noqa: Y015
+
+@_typing.final
 class DownloadChunk(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

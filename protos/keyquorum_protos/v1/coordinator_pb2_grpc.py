@@ -1372,6 +1372,16 @@ class ArtifactsStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadChunk.FromString,
                 _registered_method=True)
+        self.Place = channel.unary_unary(
+                '/keyquorum.v1.Artifacts/Place',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.PlaceBlocksRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.BlockPlaces.FromString,
+                _registered_method=True)
+        self.Locate = channel.unary_unary(
+                '/keyquorum.v1.Artifacts/Locate',
+                request_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadRequest.SerializeToString,
+                response_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.BlockPlaces.FromString,
+                _registered_method=True)
 
 
 class ArtifactsServicer:
@@ -1399,6 +1409,20 @@ class ArtifactsServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Place(self, request, context):
+        """A large artifact goes directly to and from the store, in blocks. Place begins an upload, records stored blocks, and
+        gives URLs for the next ones. Locate gives URLs for reading. Upload and Download can continue either.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def Locate(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_ArtifactsServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -1416,6 +1440,16 @@ def add_ArtifactsServicer_to_server(servicer, server):
                     servicer.Download,
                     request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadChunk.SerializeToString,
+            ),
+            'Place': grpc.unary_unary_rpc_method_handler(
+                    servicer.Place,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.PlaceBlocksRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.BlockPlaces.SerializeToString,
+            ),
+            'Locate': grpc.unary_unary_rpc_method_handler(
+                    servicer.Locate,
+                    request_deserializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadRequest.FromString,
+                    response_serializer=keyquorum__protos_dot_v1_dot_coordinator__pb2.BlockPlaces.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -1501,6 +1535,60 @@ class Artifacts:
             '/keyquorum.v1.Artifacts/Download',
             keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadChunk.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Place(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Artifacts/Place',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.PlaceBlocksRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.BlockPlaces.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Locate(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/keyquorum.v1.Artifacts/Locate',
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.DownloadRequest.SerializeToString,
+            keyquorum__protos_dot_v1_dot_coordinator__pb2.BlockPlaces.FromString,
             options,
             channel_credentials,
             insecure,

@@ -468,6 +468,11 @@ class ArtifactsStub:
     continues at ArtifactState.committed.
     """
     Download: _grpc.UnaryStreamMultiCallable[_coordinator_pb2.DownloadRequest, _coordinator_pb2.DownloadChunk]
+    Place: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.PlaceBlocksRequest, _coordinator_pb2.BlockPlaces]
+    """A large artifact goes directly to and from the store, in blocks. Place begins an upload, records stored blocks, and
+    gives URLs for the next ones. Locate gives URLs for reading. Upload and Download can continue either.
+    """
+    Locate: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.DownloadRequest, _coordinator_pb2.BlockPlaces]
 
 @_typing.type_check_only
 class ArtifactsAsyncStub(ArtifactsStub):
@@ -482,6 +487,11 @@ class ArtifactsAsyncStub(ArtifactsStub):
     continues at ArtifactState.committed.
     """
     Download: _aio.UnaryStreamMultiCallable[_coordinator_pb2.DownloadRequest, _coordinator_pb2.DownloadChunk]  # type: ignore[assignment]
+    Place: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.PlaceBlocksRequest, _coordinator_pb2.BlockPlaces]  # type: ignore[assignment]
+    """A large artifact goes directly to and from the store, in blocks. Place begins an upload, records stored blocks, and
+    gives URLs for the next ones. Locate gives URLs for reading. Upload and Download can continue either.
+    """
+    Locate: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.DownloadRequest, _coordinator_pb2.BlockPlaces]  # type: ignore[assignment]
 
 class ArtifactsServicer(metaclass=_abc_1.ABCMeta):
     """The encrypted files of jobs. The owner writes the bundle, and reads the result and the log. The worker that has
@@ -511,6 +521,23 @@ class ArtifactsServicer(metaclass=_abc_1.ABCMeta):
         request: _coordinator_pb2.DownloadRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_coordinator_pb2.DownloadChunk], _abc.AsyncIterator[_coordinator_pb2.DownloadChunk]]: ...
+
+    @_abc_1.abstractmethod
+    def Place(
+        self,
+        request: _coordinator_pb2.PlaceBlocksRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.BlockPlaces, _abc.Awaitable[_coordinator_pb2.BlockPlaces]]:
+        """A large artifact goes directly to and from the store, in blocks. Place begins an upload, records stored blocks, and
+        gives URLs for the next ones. Locate gives URLs for reading. Upload and Download can continue either.
+        """
+
+    @_abc_1.abstractmethod
+    def Locate(
+        self,
+        request: _coordinator_pb2.DownloadRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_coordinator_pb2.BlockPlaces, _abc.Awaitable[_coordinator_pb2.BlockPlaces]]: ...
 
 def add_ArtifactsServicer_to_server(servicer: ArtifactsServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -206,8 +206,11 @@ class LocateBlockRequest(_message.Message):
 
     BLOCK_FIELD_NUMBER: _builtins.int
     WRITE_FIELD_NUMBER: _builtins.int
+    SENDS_CHECK_FIELD_NUMBER: _builtins.int
     write: _builtins.bool
     """For PUT instead of GET."""
+    sends_check: _builtins.bool
+    """The caller sends the check value that a URL with a fragment needs. Release 0.2 does not."""
     @_builtins.property
     def block(self) -> Global___BlockName: ...
     def __init__(
@@ -215,10 +218,11 @@ class LocateBlockRequest(_message.Message):
         *,
         block: Global___BlockName | None = ...,
         write: _builtins.bool = ...,
+        sends_check: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["block", b"block"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["block", b"block", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["block", b"block", "sends_check", b"sends_check", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

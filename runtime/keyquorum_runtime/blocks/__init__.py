@@ -1,6 +1,9 @@
-"""Moves the blocks of a stored data set (docs/spec/data-store.md).
+"""Moves bulk bytes as blocks (docs/spec/data-store.md).
 
 - ``layout``: the names, sizes and digests of its blocks
 - ``signed_urls``: reads and writes an object over HTTP
+- ``buffers``: memory for blocks that is used again
+- ``checks``: protects a block that is written over plain HTTP
+- ``direct``: the threads and connections that data sets and artifacts use for signed URLs
 - ``transfer``: reads and writes verified blocks, directly or through the coordinator
 """

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import hashlib
 from dataclasses import dataclass
 from typing import Final
 
-from keyquorum_core.datasets.body import BLOCK_BYTES, body_digest
+from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest
 from keyquorum_core.errors import MalformedError, Reason
 
 __all__ = ["MAX_BODY", "PIECE_BYTES", "Layout", "split_digests"]
@@ -25,6 +24,7 @@ class Layout:
 
     data_set: str
     body_size: int
+    block_hash: str | None = None
 
     def __post_init__(self) -> None:
         if not 0 < self.body_size <= MAX_BODY:
@@ -46,9 +46,11 @@ class Layout:
     def size(self, index: int) -> int:
         return 32 * index if index == self.count else min(BLOCK_BYTES, self.body_size - index * BLOCK_BYTES)
 
-    def digest(self, index: int, data: bytes) -> bytes:
+    def digest(self, index: int, data: bytes | memoryview) -> bytes:
         """The digest of a block. That of the list is the ``body_sha256`` that the owner has signed."""
-        return bytes.fromhex(body_digest([data])) if index == self.count else hashlib.sha256(data).digest()
+        if index == self.count:
+            return bytes.fromhex(body_digest([bytes(data)], self.block_hash))
+        return block_digest(data, self.block_hash)
 
     def path(self, index: int, digest: bytes) -> str:
         """The name of a block's object. Raises :class:`MalformedError` if there can be no such block."""
@@ -59,6 +61,6 @@ class Layout:
         return f"{self.prefix}/{index}/{digest.hex()}"
 
 
-def split_digests(listed: bytes) -> list[bytes]:
+def split_digests(listed: bytes | memoryview) -> list[bytes]:
     """The digests in the list of blocks."""
-    return [listed[at : at + 32] for at in range(0, len(listed), 32)]
+    return [bytes(listed[at : at + 32]) for at in range(0, len(listed), 32)]

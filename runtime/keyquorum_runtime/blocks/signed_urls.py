@@ -7,13 +7,18 @@ followed, and no credentials are sent. Errors contain neither the URL's signatur
 from __future__ import annotations
 
 import ssl
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
 from http.client import HTTPConnection, HTTPException
 from typing import Final
 from urllib.parse import urlsplit
 
+from keyquorum_core.datasets.body import BLOCK_BYTES
+from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_runtime.blocks.buffers import Buffers
+from keyquorum_runtime.blocks.checks import CHECK_HEADER, check_of
 from keyquorum_runtime.web.blocking import hang_up
 from keyquorum_runtime.web.route import Route
 
@@ -29,12 +34,13 @@ _tls = cache(ssl.create_default_context)
 class StoreConnection:
     """One connection to an object store, for one thread at a time."""
 
-    def __init__(self) -> None:
+    def __init__(self, buffers: Buffers | None = None) -> None:
+        self._buffers = buffers or Buffers()
         self._route: Route | None = None
         self._interrupted = False
         self._http: HTTPConnection | None = None
 
-    def exchange(self, url: str, path: str, size: int, data: bytes | None) -> bytes:
+    def exchange(self, url: str, path: str, size: int, data: bytes | Sequence[bytes] | None) -> bytes | memoryview:
         """Write ``data`` to the object ``path``, or read at most ``size`` bytes of it.
 
         Raises :class:`UnavailableError` (``STORAGE``)."""
@@ -48,7 +54,7 @@ class StoreConnection:
             self.close()
             raise _failed(type(error).__name__) from None
 
-    def _exchange(self, url: str, path: str, size: int, data: bytes | None) -> bytes:
+    def _exchange(self, url: str, path: str, size: int, data: bytes | Sequence[bytes] | None) -> bytes | memoryview:
         parts = urlsplit(url)
         # Google Cloud Storage's URLs encode the slashes in an object's name.
         if parts.scheme not in ("http", "https") or not parts.path.replace("%2F", "/").endswith(f"/{path}"):
@@ -58,10 +64,21 @@ class StoreConnection:
         if data is None:
             http.request("GET", target, headers=route.headers())
         else:
-            pieces = (memoryview(data)[at : at + _SEND_BYTES] for at in range(0, size, _SEND_BYTES))
-            http.request("PUT", target, pieces, {**route.headers(), **_PUT_HEADERS, "Content-Length": str(size)})
+            given = [data] if isinstance(data, bytes) else data
+            headers = {**route.headers(), **_PUT_HEADERS, "Content-Length": str(size)}
+            if parts.fragment:
+                headers[CHECK_HEADER] = check_of(bytes.fromhex(parts.fragment), given)
+            pieces = (
+                memoryview(each)[at : at + _SEND_BYTES] for each in given for at in range(0, len(each), _SEND_BYTES)
+            )
+            http.request("PUT", target, pieces, headers)
         with http.getresponse() as response:
-            body = response.read(size)
+            body: bytes | memoryview
+            if data is None and size == BLOCK_BYTES:
+                body = self._buffers.take()
+                body = body[: fill(response, body)]
+            else:
+                body = response.read(size)
             if response.will_close or not response.isclosed():
                 self.close()
         if response.status not in (200, 201):

@@ -11,8 +11,7 @@ import asyncio
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
-from typing import Final, ParamSpec, Protocol, Self, TypeVar
+from typing import Final, Protocol, TypeVar
 
 import grpc.aio
 
@@ -20,19 +19,16 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
+from keyquorum_runtime.blocks.direct import BLOCK_SECONDS, DETOUR_SECONDS, Direct
 from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout
-from keyquorum_runtime.blocks.signed_urls import StoreConnection
 from keyquorum_runtime.rpc.retry import Backoff, insist
 
 __all__ = ["CONNECTIONS", "Transfer"]
 
-P = ParamSpec("P")
 T = TypeVar("T")
 
 CONNECTIONS: Final = 8
 """The default number of blocks that are on their way at the same time. One more is in memory."""
-_BLOCK_SECONDS: Final = 900.0
-_DETOUR_SECONDS: Final = 60.0  # after a failure, until the direct way is tried again
 
 
 class Coordinator(Protocol):
@@ -44,7 +40,7 @@ class Coordinator(Protocol):
     def transient(self, error: grpc.aio.AioRpcError) -> bool: ...
 
 
-class Transfer:
+class Transfer(Direct):
     """Use it in an ``async with`` block, whose end waits for its threads.
 
     ``patience`` makes the pauses between the attempts for one block. ``waits`` gets the reason for each pause or
@@ -60,7 +56,7 @@ class Transfer:
         connections: int = CONNECTIONS,
         job_id: str = "",
     ) -> None:
-        self.layout = Layout(header.digest, header.description.body_size)
+        self.layout = Layout(header.digest, header.description.body_size, header.description.block_hash)
         self.root = bytes.fromhex(header.description.body_sha256)
         """The digest of the list of blocks."""
         self._name = header.description.name
@@ -71,20 +67,8 @@ class Transfer:
         self._job_id = job_id
         self._connections = asyncio.Semaphore(connections)
         self._lanes = connections + 1  # so that no connection is idle while a block is hashed, or on its way to disk
-        self._threads = ThreadPoolExecutor(self._lanes, thread_name_prefix="blocks")
-        self._idle: list[StoreConnection] = []
+        super().__init__(self._lanes)
         self._direct_from = 0.0
-
-    async def __aenter__(self) -> Self:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        for connection in self._idle:
-            connection.close()
-        await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
-
-    async def in_thread(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-        return await asyncio.wrap_future(self._threads.submit(work, *args, **kwargs))
 
     async def each_block(self, work: Callable[[int], Awaitable[None]]) -> None:
         """Run ``work`` for each block of the body, several at a time. The first error ends all of them."""
@@ -115,16 +99,16 @@ class Transfer:
         async def attempt() -> None:
             async with self._connections:
                 if await self._direct(block, data) is None:
-                    await self._stub.Write(pieces(), timeout=_BLOCK_SECONDS)
+                    await self._stub.Write(pieces(), timeout=BLOCK_SECONDS)
 
         await self._insist(attempt)
 
-    async def read(self, index: int, digest: bytes) -> bytes:
+    async def read(self, index: int, digest: bytes) -> bytes | memoryview:
         """The block with this digest. Raises ``DIGEST`` if the store has changed it, ``NOT_FOUND`` if it has lost it,
         and the errors of :meth:`write`."""
         block = self._block(index, digest)
 
-        async def attempt() -> bytes:
+        async def attempt() -> bytes | memoryview:
             for way in (self._direct, self._relayed):
                 async with self._connections:
                     data = await way(block)
@@ -156,7 +140,7 @@ class Transfer:
 
     async def _relayed(self, block: pb.BlockName) -> bytes | None:
         pieces, left = [], self.layout.size(block.index)
-        call = self._stub.Read(block, timeout=_BLOCK_SECONDS)
+        call = self._stub.Read(block, timeout=BLOCK_SECONDS)
         try:
             async for piece in call:
                 pieces.append(piece.data)
@@ -167,27 +151,20 @@ class Transfer:
             call.cancel()
         return b"".join(pieces)
 
-    async def _direct(self, block: pb.BlockName, data: bytes | None = None) -> bytes | None:
+    async def _direct(self, block: pb.BlockName, data: bytes | None = None) -> bytes | memoryview | None:
         """The store's answer, or None if the block has to go through the coordinator."""
         if time.monotonic() < self._direct_from:
             return None
-        located = await self._stub.Locate(pb.LocateBlockRequest(block=block, write=data is not None), timeout=60)
+        request = pb.LocateBlockRequest(block=block, write=data is not None, sends_check=True)
+        located = await self._stub.Locate(request, timeout=60)
         if not located.url:
             self._direct_from = math.inf
             return None
         path, size = self.layout.path(block.index, block.digest), self.layout.size(block.index)
-        connection = self._idle.pop() if self._idle else StoreConnection()
-        running = self._threads.submit(connection.exchange, located.url, path, size, data)
         try:
-            answer = await asyncio.wait_for(asyncio.wrap_future(running), _BLOCK_SECONDS)
-        except BaseException as error:
-            connection.interrupt()
-            running.add_done_callback(lambda _: connection.close())
-            if not isinstance(error, UnavailableError | TimeoutError):
-                raise
-            if isinstance(error, UnavailableError) and time.monotonic() >= self._direct_from:
+            return await self.exchange(located.url, path, size, data)
+        except UnavailableError as error:
+            if time.monotonic() >= self._direct_from:
                 self._waits(error)
-            self._direct_from = time.monotonic() + _DETOUR_SECONDS
+            self._direct_from = time.monotonic() + DETOUR_SECONDS
             return None
-        self._idle.append(connection)
-        return answer

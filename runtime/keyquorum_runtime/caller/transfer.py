@@ -1,5 +1,8 @@
 """Moves one artifact of a job to or from the coordinator's store.
 
+An artifact of more than one block goes directly to or from the store, if the coordinator signs URLs for it. A small one
+needs fewer round trips in the coordinator's streams, and these also continue where the direct way fails.
+
 A transfer has no time limit, but it is cancelled if it stalls. The store is not trusted: an upload succeeds only if the
 store reports the size and the digest that were sent, and a download must have those that were signed.
 """
@@ -9,16 +12,21 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import hmac
+import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol, TypeVar, cast
 
 import grpc
 import grpc.aio
 
+from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.attachments import APART_KINDS, NO_DIGEST
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.blocks.direct import DETOUR_SECONDS
+from keyquorum_runtime.caller.blocks import DetourError, read_blocks, write_blocks
 from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.ahead import ahead
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, to_verify
@@ -26,6 +34,7 @@ from keyquorum_runtime.rpc.retry import Backoff, insist
 
 __all__ = ["Pieces", "Transfer", "Waits"]
 
+_PIECE_BYTES: Final = 1 << 20
 _AHEAD: Final = 4  # pieces that are prepared while earlier ones are sent
 
 Value = TypeVar("Value")
@@ -69,7 +78,7 @@ class Transfer:
         self._backoff = backoff
         self._waits = waits
         self._stall_seconds = stall_seconds
-        self._last = 0.0
+        self._last = self._direct_from = 0.0
 
     async def upload(self, source: Pieces, attempt: Callable[[], Awaitable[pb.ArtifactState]]) -> None:
         """Repeat ``attempt``, which chooses where to continue and calls :meth:`send`.
@@ -94,7 +103,23 @@ class Transfer:
         self, source: Pieces, offset: int, sending: Callable[[int], None] = lambda offset: None
     ) -> pb.ArtifactState:
         """Send everything from ``offset`` on in one call. Raises :class:`grpc.aio.AioRpcError`, and ``TIMEOUT``."""
+        if offset == 0 and self._goes_directly(source.size):
+
+            async def block(at: int) -> list[bytes]:
+                sending(at)
+                return await _read(_block, source, self._kind, at)
+
+            request = pb.PlaceBlocksRequest(job_id=self._job_id, kind=self._kind, size=source.size)
+            try:
+                return await write_blocks(self._connection, request, block, lambda: source.sha256)
+            except DetourError as error:
+                self._direct_from = time.monotonic() + max(DETOUR_SECONDS, self._stall_seconds)
+                if error.begun:  # the next attempt asks where to continue
+                    raise error.why or UnavailableError(Reason.UNAVAILABLE, "the upload of blocks broke off") from None
         return await self._watch(self._send(source, offset, sending))
+
+    def _goes_directly(self, size: int) -> bool:
+        return size > BLOCK_BYTES and time.monotonic() >= self._direct_from
 
     async def _send(self, source: Pieces, offset: int, sending: Callable[[int], None]) -> pb.ArtifactState:
         call = self._connection.artifacts.Upload()
@@ -123,7 +148,7 @@ class Transfer:
         for another length, ``DIGEST`` for other bytes. Raises the last error if no attempt succeeds in time.
         """
         connection, kind = self._connection, self._kind
-        digest = hashlib.sha256()
+        digest, hashed = hashlib.sha256(), not (kind in APART_KINDS and sha256 == NO_DIGEST)
         got = 0
 
         def wrong_size(actual: str) -> RefusedError:
@@ -131,7 +156,7 @@ class Transfer:
             return RefusedError(Reason.ARTIFACT, message, expected=f"{size} bytes", actual=actual)
 
         def check_digest() -> None:
-            if not hmac.compare_digest(digest.digest(), sha256):
+            if hashed and not hmac.compare_digest(digest.digest(), sha256):
                 raise RefusedError(
                     Reason.DIGEST,
                     f"the store sent a different {kind} than {signer} signed",
@@ -140,20 +165,35 @@ class Transfer:
                     details={"job": self._job_id, "kind": kind},
                 )
 
-        async def attempt() -> None:
+        async def take(data: bytes) -> None:
             nonlocal got
+            got += len(data)
+            if got > size:
+                raise wrong_size(f"more than {size} bytes")
+            if hashed and len(data) > _PIECE_BYTES:
+                await asyncio.to_thread(digest.update, data)
+            elif hashed:
+                digest.update(data)
+            if got == size:  # a reader never gets the end of other bytes
+                check_digest()
+            await write(data)
+            self._backoff.reset()
+
+        async def attempt() -> None:
+            if self._goes_directly(size - got):
+                try:
+                    async with aclosing(read_blocks(connection, self._job_id, kind, got, size)) as blocks:
+                        async for block in blocks:
+                            await take(cast(bytes, block))  # every reader takes a view as well
+                except DetourError:
+                    self._direct_from = time.monotonic() + DETOUR_SECONDS
+                else:
+                    return
             request = pb.DownloadRequest(job_id=self._job_id, kind=kind, offset=got)
             try:
                 async with aclosing(connection.stream(connection.artifacts.Download, request)) as chunks:
                     while data := await self._watch(_next(chunks)):
-                        got += len(data)
-                        if got > size:
-                            raise wrong_size(f"more than {size} bytes")
-                        digest.update(data)
-                        if got == size:  # a reader never gets the end of other bytes
-                            check_digest()
-                        await write(data)
-                        self._backoff.reset()
+                        await take(data)
             except grpc.aio.AioRpcError as error:
                 raise connection.fault(error) from None
 
@@ -192,16 +232,32 @@ class Transfer:
 
 async def _pieces(source: Pieces, kind: str, offset: int) -> AsyncIterator[bytes]:
     while offset < source.size:
-        try:
-            data = await asyncio.to_thread(source.piece, offset)
-        except KeyquorumError as error:
-            raise _SourceError from error
-        if not data:
-            raise _SourceError from UnavailableError(
-                Reason.STORAGE, f"the {kind} ended early", expected=f"{source.size} bytes", actual=offset
-            )
+        data = await _read(_piece, source, kind, offset)
         offset += len(data)
         yield data
+
+
+async def _read(read: Callable[[Pieces, str, int], Value], source: Pieces, kind: str, offset: int) -> Value:
+    try:
+        return await asyncio.to_thread(read, source, kind, offset)
+    except KeyquorumError as error:
+        raise _SourceError from error
+
+
+def _piece(source: Pieces, kind: str, offset: int) -> bytes:
+    if not (data := source.piece(offset)):
+        raise UnavailableError(
+            Reason.STORAGE, f"the {kind} ended early", expected=f"{source.size} bytes", actual=offset
+        )
+    return data
+
+
+def _block(source: Pieces, kind: str, offset: int) -> list[bytes]:
+    pieces, end = [], min(source.size, offset + BLOCK_BYTES)
+    while offset < end:
+        pieces.append(_piece(source, kind, offset)[: end - offset])
+        offset += len(pieces[-1])
+    return pieces
 
 
 async def _next(chunks: AsyncIterator[Claimed[pb.DownloadChunk]]) -> bytes:

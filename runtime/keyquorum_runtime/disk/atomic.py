@@ -132,7 +132,7 @@ class StagedFile:
         _remove(self.temporary)
 
 
-def write_staged(path: Path, data: bytes, *, mode: int = 0o600) -> None:
+def write_staged(path: Path, data: bytes | memoryview, *, mode: int = 0o600) -> None:
     """Write a new file directly under this name, and sync it. The umask applies to ``mode``.
 
     A crash can leave the file incomplete, so :func:`publish` it, or its folder, afterwards. Raises

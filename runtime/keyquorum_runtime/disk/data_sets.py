@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import operator
 import os
-from collections.abc import Callable
-from io import FileIO
+from collections.abc import Callable, Iterator
+from io import FileIO, RawIOBase
 from itertools import takewhile
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from keyquorum_core.datasets.body import BODY_BINDING, CommittedBody
 from keyquorum_core.datasets.listing import Entry, read_listing
@@ -16,9 +16,37 @@ from keyquorum_core.encoding.streams import Source, write_all
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, decrypt_stream
 
-__all__ = ["decrypt_body"]
+__all__ = ["PlainPieces", "decrypt_body", "write_folder"]
 
 _PAGE: Final = 4096
+
+
+class PlainPieces(RawIOBase):
+    """A stream of pieces of plaintext. ``progress`` gets the number of bytes so far."""
+
+    def __init__(self, pieces: Iterator[memoryview], progress: Callable[[int], None] = lambda done: None) -> None:
+        self._pieces, self._progress = pieces, progress
+        self._ready, self._done = memoryview(b""), 0
+
+    def read_segment(self) -> memoryview:
+        """The next plaintext, without a copy. It is valid until the next call, and empty at the end."""
+        piece, self._ready = self._ready, memoryview(b"")
+        if not piece and (following := next(self._pieces, None)) is not None:
+            piece = following
+            self._done += len(piece)
+            self._progress(self._done)
+        return piece
+
+    def readinto(self, buffer: Any) -> int:
+        piece = self.read_segment()
+        count = min(len(buffer), len(piece))
+        buffer[:count], self._ready = piece[:count], piece[count:]
+        return count
+
+
+def write_folder(plain: PlainPieces, target: Path) -> None:
+    """Create ``target`` from the plaintext of a folder. Raises ``BUNDLE`` and :class:`OSError`."""
+    _unpack(plain, target, _listing(plain, None))
 
 
 def decrypt_body(
@@ -57,7 +85,7 @@ def _create(path: Path, mode: int) -> FileIO:
     return FileIO(path, "x", opener=lambda name, flags: os.open(name, flags, mode))
 
 
-def _listing(reader: DecryptingReader, room: int | None) -> list[Entry]:
+def _listing(reader: Source, room: int | None) -> list[Entry]:
     """The entries. In a body, each takes a few bytes. In memory and in a file system, each takes up to a page, and so
     does each of its folders. So a small body could otherwise exhaust a worker."""
     entries: list[Entry] = []
@@ -79,7 +107,7 @@ def _listing(reader: DecryptingReader, room: int | None) -> list[Entry]:
     return entries
 
 
-def _unpack(reader: DecryptingReader, target: Path, entries: list[Entry]) -> None:
+def _unpack(reader: DecryptingReader | PlainPieces, target: Path, entries: list[Entry]) -> None:
     target.mkdir(mode=0o700)
     ready = memoryview(b"")
     for entry in entries:

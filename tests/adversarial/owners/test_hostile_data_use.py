@@ -87,6 +87,19 @@ def test_a_worker_checks_what_the_coordinator_supplies(scene):
     refused(Reason.GRANT, supply, (scene.header, scene.grant(outputs={"mean": 8})))
 
 
+def test_a_job_whose_outputs_are_limited_cannot_signal_by_the_blocks_that_it_reads(scene):
+    manifest = scene.job()
+    streamed = SimpleNamespace(job_id="j", manifest=replace(manifest, options=replace(manifest.options, stream=True)))
+
+    def supply(grant):
+        supplied = SimpleNamespace(data=[DataInput(scene.header.encoded, grant)])
+        data = JobData(SimpleNamespace(link=SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=supplied))))
+        return asyncio.run(data.parts(streamed))
+
+    assert supply(scene.grant())
+    refused(Reason.GRANT, supply, scene.grant(outputs={"mean": 8}))
+
+
 def test_data_that_does_not_fit_into_the_scratch_space_is_not_downloaded(scene):
     header = scene.sealed(body_size=1 << 40)
     supplied = SimpleNamespace(data=[DataInput(header.encoded, scene.grant(header))])
@@ -94,7 +107,7 @@ def test_data_that_does_not_fit_into_the_scratch_space_is_not_downloaded(scene):
     documents = SimpleNamespace(job_id="j", manifest=scene.job(header))
     asyncio.run(data.parts(documents))
     folder = SimpleNamespace(free_bytes=lambda: 1 << 39)
-    refused(Reason.STORAGE, asyncio.run, data.decrypt(documents, folder, None, None))
+    refused(Reason.STORAGE, asyncio.run, data.decrypt(documents, folder, None, None, None))
 
 
 @pytest.mark.parametrize(

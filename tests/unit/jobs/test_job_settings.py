@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from keyquorum.jobs.folders.attachments.packages import Target, wheels_for
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum_core.errors import KeyquorumError
 from tests.support.software import digest, docker_archive, image_config, oci_layout, tar, wheel, write
@@ -90,6 +91,13 @@ def test_requirements_are_resolved_once_until_an_included_file_changes(folder, i
         packages(write(folder, {"base.txt": "script"}))
     assert not ran.exists()
     assert packages(write(folder, {"job.toml": "packages = false"})) == []
+
+
+def test_progress_names_each_package_that_is_resolved_and_fetched(folder, index):
+    reports = []
+    wheels_for(write(folder, {"requirements.txt": "solver"}) / "requirements.txt", Target(), progress=reports.append)
+    assert (reports[0].stage, reports[0].part) == ("packages", "resolving")
+    assert [each.detail.split("-")[0] for each in reports if each.part == "downloading"] == ["solver", "grid"]
 
 
 def test_markers_are_those_of_the_workers_python(folder, index):

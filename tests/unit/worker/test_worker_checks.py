@@ -60,7 +60,9 @@ def test_the_owner_reads_the_cause_and_the_setting() -> None:
 def test_only_passed_checks_become_features(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     checks = [Check("data", True), Check("packages", False, "noexec", "scratch"), Check("sockets", True)]
     monkeypatch.setattr(provider, "check_jail", lambda scratch: ({}, checks))
-    assert provider.Provider(tmp_path, "worker", cdi=()).features - provider.ALWAYS == {"data"}
+    for mounts, expected in ((False, {"data"}), (True, {"data", "stream"})):
+        monkeypatch.setattr(provider.fuse, "works", lambda target, mounts=mounts: mounts)
+        assert provider.Provider(tmp_path, "worker", cdi=()).features - provider.ALWAYS == expected
 
 
 @pytest.fixture(scope="module")

@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 __all__ = ["bars"]
 
 _TITLES = {
+    "packages": "packages:",
+    "read": "reading the files",
     "open": "opening the key",
     "encrypt": "encrypting",
     "upload": "uploading",
@@ -28,7 +30,7 @@ _TITLES = {
     "prepare": "preparing rows",
     "rewrap": "copying",
 }
-_BYTES = ("encrypt", "upload", "download", "decrypt", "rewrap")
+_BYTES = ("read", "encrypt", "upload", "download", "decrypt", "rewrap")
 
 
 @contextmanager

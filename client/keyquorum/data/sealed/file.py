@@ -2,39 +2,32 @@
 
 from __future__ import annotations
 
-import hashlib
 import os
 import shutil
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from io import FileIO, RawIOBase
+from contextlib import ExitStack, closing, contextmanager
+from io import FileIO
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, cast
+from typing import BinaryIO, cast
 
 from keyquorum.cluster.files.locking import exclusive
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading, writing
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.data.sealed.decrypting import plain_blocks
 from keyquorum_core.datasets.body import (
-    BLOCK_BYTES,
-    BODY_BINDING,
     FOOTER_BYTES,
     MAGIC,
-    CommittedBody,
-    body_digest,
     footer,
     read_footer,
     trailer,
 )
-from keyquorum_core.datasets.header import DataSetHeader, Description
-from keyquorum_core.encoding.streams import Source, fill, write_all
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.encoding.streams import Source, write_all
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_core.job.artifact import decrypt_stream, plaintext_size
+from keyquorum_core.job.artifact import plaintext_size
 from keyquorum_runtime.disk.atomic import publish
-from keyquorum_runtime.disk.data_sets import decrypt_body
-
-if TYPE_CHECKING:
-    from _typeshed import WriteableBuffer
+from keyquorum_runtime.disk.data_sets import PlainPieces, write_folder
 
 __all__ = ["decrypt_sealed", "is_sealed", "read_sealed", "replace_header", "rewound"]
 
@@ -100,52 +93,23 @@ def rewound(source: Source, front: bytes) -> Iterator[tuple[BinaryIO, DataSetHea
         yield file, header
 
 
-class _Body(RawIOBase):
-    """The body at the position of a source. Reading its last bytes fails unless it has the digest in ``about``."""
-
-    def __init__(self, source: Source, about: Description) -> None:
-        self._source = source
-        self._about = about
-        self._at = 0
-        self._block = hashlib.sha256()
-        self._blocks: list[bytes] = []
-
-    def readinto(self, buffer: WriteableBuffer, /) -> int:
-        end = min(self._about.body_size, (len(self._blocks) + 1) * BLOCK_BYTES)
-        view = memoryview(buffer)[: end - self._at]
-        count = fill(self._source, view)
-        self._block.update(view[:count])
-        self._at += count
-        if count and self._at == end:
-            self._blocks.append(self._block.digest())
-            self._block = hashlib.sha256()
-        # Anyone who knows the key could put another body under the same header.
-        if count and self._at == self._about.body_size and body_digest(self._blocks) != self._about.body_sha256:
-            raise RefusedError(
-                Reason.ARTIFACT, "the body is not the one that its header names", next_step="Copy the file again."
-            )
-        return count
-
-
 def decrypt_sealed(
     key: bytes, source: DataSource, sink: DataSink, progress: ProgressCallback, *, digest: str | None = None
 ) -> None:
     """Decrypt a sealed file. A new file or folder appears only when it is complete.
 
     ``digest`` names the data set whose header the caller has checked."""
-    with reading(source) as opened:
+    with reading(source) as opened, ExitStack() as stack:
         about = read_sealed(opened).description
         # Someone who knows the key could exchange the file while the custodians answer.
         if digest is not None and about.digest != digest:
             raise RefusedError(Reason.DIGEST, "the file has changed since its header was checked", expected=digest)
-        body, total = _Body(opened, about), plaintext_size(about.body_size)
-
-        def report(done: int) -> None:
-            progress(Progress(Stage.DECRYPT, done, total))
-
+        blocks, total = stack.enter_context(closing(plain_blocks(key, opened, about))), plaintext_size(about.body_size)
+        plain = PlainPieces(blocks, lambda done: progress(Progress(Stage.DECRYPT, done, total)))
         if about.layout != "folder":
             with writing(sink) as out:
-                decrypt_stream(key, CommittedBody(key, body), out, BODY_BINDING, progress=report)
+                while piece := plain.read_segment():
+                    write_all(out, piece)
             return
         if not isinstance(sink, str | os.PathLike):
             raise MalformedError(Reason.MALFORMED, f"{about.name} is a folder", next_step="Give a path to write it to.")
@@ -154,7 +118,7 @@ def decrypt_sealed(
             raise StateError(Reason.EXISTS, f"{target} already exists", next_step="Move it away first.")
         try:
             with tempfile.TemporaryDirectory(dir=target.parent, prefix=f".{target.name}.", suffix=".partial") as folder:
-                decrypt_body(key, about.layout, body, Path(folder, "data"), report)
+                write_folder(plain, Path(folder, "data"))
                 publish(Path(folder, "data"), target, move="rename")
         except OSError as error:
             raise UnavailableError(Reason.STORAGE, f"{target} can't be written", actual=error.strerror) from None

@@ -8,7 +8,6 @@ salt is deleted at the end; from then on, only a quorum gives the key.
 
 from __future__ import annotations
 
-import hashlib
 import logging
 import os
 import secrets
@@ -29,7 +28,15 @@ from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.data.sealed.sources import Plaintext
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, body_digest, encrypt_blocks, plaintext_before, trailer
+from keyquorum_core.datasets.body import (
+    BLOCK_BYTES,
+    MAGIC,
+    block_digest,
+    body_digest,
+    encrypt_blocks,
+    plaintext_before,
+    trailer,
+)
 from keyquorum_core.datasets.header import DataSetHeader, Description, make_header
 from keyquorum_core.datasets.sealing_key import MAX_KEY_FILE, SealingKey
 from keyquorum_core.encoding.names import read_aloud
@@ -42,7 +49,7 @@ from keyquorum_runtime.disk.files import read_bytes
 __all__ = ["Sealer", "describe", "load_sealing_key", "read_sealing_key", "seal"]
 
 _LOG = logging.getLogger("keyquorum")
-_HASHERS: Final = 3  # SHA-256 is several times slower than AES-GCM
+_AHEAD: Final = 3  # blocks that other threads hash and write while the next one is encrypted
 _SAVE_BLOCKS: Final = 64  # an interruption loses at most 512 MiB of work
 
 
@@ -135,6 +142,7 @@ class Sealer:
         self._owner = owner
         self._progress = progress
         self._total = 0
+        self._large_hash = "blake3" if to.roster.cluster_id else None  # nodes of release 0.2 know only SHA-256
 
     def seal(self, source: DataSource, out: DataSink) -> DataSetHeader:
         """Raises the errors of :func:`seal`."""
@@ -173,7 +181,7 @@ class Sealer:
             saved = state.read_bytes() if state.exists() else b""
             blocks = [saved[at : at + 32] for at in range(64, len(saved), 32)]
             with FileIO(partial, "r+") as file:
-                if saved[32:64] != plain.fingerprint or not _ends_with(file, blocks):
+                if saved[32:64] != plain.fingerprint or not _ends_with(file, blocks, self._large_hash):
                     saved, blocks = secrets.token_bytes(32) + plain.fingerprint, []
                     file.seek(0)
                 file.truncate()
@@ -203,29 +211,32 @@ class Sealer:
         if not blocks:
             write_all(sink, memoryview(MAGIC))
         size = len(blocks) * BLOCK_BYTES
-        buffers = cycle(memoryview(bytearray(BLOCK_BYTES)) for _ in range(_HASHERS + 1))
-        hashing: deque[Future[bytes]] = deque()
-        with ThreadPoolExecutor(_HASHERS) as pool:
+        buffers = cycle(memoryview(bytearray(BLOCK_BYTES)) for _ in range(_AHEAD + 1))
+        running: deque[tuple[Future[bytes], Future[None]]] = deque()
+
+        def oldest() -> bytes:
+            hashed, written = running.popleft()
+            written.result()
+            return hashed.result()
+
+        with ThreadPoolExecutor(_AHEAD) as pool, ThreadPoolExecutor(1) as writer:
             for block in encrypt_blocks(key, source, buffers, len(blocks)):
-                hashing.append(pool.submit(_sha256, block))
-                write_all(sink, block)
                 size += len(block)
-                if len(hashing) > _HASHERS:  # the oldest block's buffer is used next
-                    blocks.append(hashing.popleft().result())
+                kind = self._large_hash if size >= BLOCK_BYTES else None
+                running.append((pool.submit(block_digest, block, kind), writer.submit(write_all, sink, block)))
+                if len(running) > _AHEAD:  # the oldest block's buffer is used next
+                    blocks.append(oldest())
                     if len(blocks) % _SAVE_BLOCKS == 0:
                         save()
                 self._progress(Progress(Stage.ENCRYPT, plaintext_size(size), self._total))
-        digest = body_digest([*blocks, *(each.result() for each in hashing)])
-        header = make_header(replace(self._about, body_size=size, body_sha256=digest), key, self._to, self._owner)
+            digest = body_digest([*blocks, *(oldest() for _ in range(len(running)))], kind)
+        about = replace(self._about, body_size=size, body_sha256=digest, block_hash=kind)
+        header = make_header(about, key, self._to, self._owner)
         write_all(sink, memoryview(trailer(header.encoded, size)))
         return header
 
 
-def _sha256(block: bytes | memoryview) -> bytes:
-    return hashlib.sha256(block).digest()
-
-
-def _ends_with(file: FileIO, blocks: list[bytes]) -> bool:
+def _ends_with(file: FileIO, blocks: list[bytes], block_hash: str | None) -> bool:
     """Whether the file has the last of these blocks. Its position is then after that block."""
     file.seek(len(MAGIC) + max(0, len(blocks) - 1) * BLOCK_BYTES)
-    return blocks[-1:] == [_sha256(file.read(BLOCK_BYTES))]
+    return blocks[-1:] == [block_digest(file.read(BLOCK_BYTES), block_hash)]

@@ -6,5 +6,7 @@
 - ``code``: describes a folder for the code digest of a grant
 - ``attachments``: secrets, packages, images and packs of small files
 - ``regions``: the spelling of a job's regions
+- ``digests``: hashes the files
+- ``stamps``: tells that a file is unchanged
 - ``bundling``: encrypts a folder while it is uploaded
 """

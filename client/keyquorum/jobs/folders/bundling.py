@@ -10,21 +10,25 @@ import hashlib
 import os
 import threading
 from collections import deque
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import BinaryIO, Final
 
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.jobs.folders.digests import LARGE_BYTES
 from keyquorum.jobs.folders.folder import FolderFile, JobFolder
+from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import EncryptingWriter, binding, ciphertext_size
+from keyquorum_core.job.attachments import APART_KINDS, NO_DIGEST
 from keyquorum_core.job.bundle import bundle_size, frames
 from keyquorum_core.job.manifest import Subject
 
 __all__ = ["EncryptedFolder"]
 
 KEPT_BYTES = 64 << 20  # more than the network and the coordinator usually hold uncommitted
-_LARGE_BYTES: Final = 8 << 20
+_BEHIND: Final = 16  # pieces that may wait for their digest
 _TICK_SECONDS: Final = 2  # of the coarsest file times
 
 
@@ -36,8 +40,18 @@ class EncryptedFolder:
     """
 
     def __init__(
-        self, folder: JobFolder, subjects: Iterable[Subject], job: str, key: bytes, progress: ProgressCallback
+        self,
+        folder: JobFolder,
+        subjects: Iterable[Subject],
+        job: str,
+        key: bytes,
+        progress: ProgressCallback,
+        *,
+        kind: str = "bundle",
+        stamps: Mapping[str, str] | None = None,
     ) -> None:
+        """``kind`` names the artifact. ``stamps`` has those that files had when their digests were computed."""
+        self._kind, self._stamps = kind, stamps or {}
         self._folder = folder
         if folder.settings.options.folder_of:  # the manifest's subjects are in another job's bundle
             subjects = JobFolder.subjects(folder)
@@ -46,6 +60,8 @@ class EncryptedFolder:
         self._total = bundle_size((file.name, file.size) for file in folder.files)
         self.size = ciphertext_size(self._total)
         self._lock = threading.Lock()  # the thread of a broken attempt may still be reading
+        self._hasher = ThreadPoolExecutor(1, "keyquorum-digest")  # SHA-256 takes longer than all the rest
+        self._hashing: deque[Future[None]] = deque()
         self._start()
 
     def _start(self) -> None:
@@ -56,7 +72,15 @@ class EncryptedFolder:
 
     @property
     def sha256(self) -> bytes:
-        return self._digest.digest() if self._made == self.size else b""
+        with self._lock:
+            self._hashed(0)
+            if self._made < self.size:
+                return b""
+            return NO_DIGEST if self._kind in APART_KINDS else self._digest.digest()
+
+    def _hashed(self, behind: int) -> None:
+        while len(self._hashing) > behind:
+            self._hashing.popleft().result()
 
     def resume(self, offset: int) -> int:
         with self._lock:
@@ -76,11 +100,14 @@ class EncryptedFolder:
         with self._lock:
             self._steps.close()
             self._kept.clear()
+            self._hasher.shutdown()
 
     def write(self, data: memoryview, /) -> int:
         """Takes the next ciphertext from the cipher."""
-        self._digest.update(data)
         self._kept.append((self._made, bytes(data)))
+        if self._kind not in APART_KINDS:
+            self._hashing.append(self._hasher.submit(self._digest.update, self._kept[-1][1]))
+            self._hashed(_BEHIND)
         self._made += len(data)
         while self._made - self._kept[0][0] > KEPT_BYTES:
             self._kept.popleft()
@@ -94,7 +121,7 @@ class EncryptedFolder:
         def report(done: int) -> None:
             self._progress(Progress(Stage.ENCRYPT, done, self._total))
 
-        with EncryptingWriter(self._key, self, binding(self._job, "bundle"), progress=report) as writer:
+        with EncryptingWriter(self._key, self, binding(self._job, self._kind), progress=report) as writer:
             for frame, name in frames((file.name, file.size, file.executable) for file in files.values()):
                 writer.write(frame)
                 yield True
@@ -106,14 +133,16 @@ class EncryptedFolder:
         """A large file is not hashed a second time if its times show no change. The worker checks every digest."""
         try:
             with file.open() as opened:
-                digest = None if file.size >= _LARGE_BYTES and self._untouched(opened) else hashlib.sha256()
+                digest = None if file.size >= LARGE_BYTES and self._untouched(file, opened) else hashlib.sha256()
                 left = file.size
                 while count := fill(opened, buffer[:left]):
                     left -= count
                     if digest is not None:
                         digest.update(buffer[:count])
                     yield buffer[:count]
-                same = self._untouched(opened) if digest is None else digest.hexdigest() == self._promised[file.name]
+                same = (
+                    self._untouched(file, opened) if digest is None else digest.hexdigest() == self._promised[file.name]
+                )
                 if left or opened.read(1) or not same:
                     raise RefusedError(
                         Reason.BUNDLE,
@@ -125,7 +154,9 @@ class EncryptedFolder:
                 Reason.STORAGE, f"{file.name} can't be read on this machine", actual=error.strerror
             ) from None
 
-    def _untouched(self, opened: BinaryIO) -> bool:
+    def _untouched(self, file: FolderFile, opened: BinaryIO) -> bool:
+        if stamp := self._stamps.get(file.name):
+            return stamp_of(file) == stamp
         try:
             found = os.fstat(opened.fileno())
         except OSError:  # it is not a file on disk

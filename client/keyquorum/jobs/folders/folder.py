@@ -6,23 +6,23 @@ link or a device is refused.
 
 from __future__ import annotations
 
-import hashlib
-import io
 import os
 import stat
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, cast
+from typing import BinaryIO
 
 from keyquorum.cluster.files.placing import open_unfollowed
+from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.image import read_image
 from keyquorum.jobs.folders.attachments.packages import Target, find_packages, wheels_for
 from keyquorum.jobs.folders.attachments.packs import pack, too_many
 from keyquorum.jobs.folders.attachments.secrets import secrets_file
+from keyquorum.jobs.folders.digests import digests_of
 from keyquorum.jobs.folders.settings import SETTINGS_FILE, JobSettings, find_settings, read_settings
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import FOLDER, MAX_FILES, MAX_SOFTWARE, SOFTWARE
@@ -43,19 +43,13 @@ class JobFolder:
     read_at: float = field(default_factory=time.time, kw_only=True)
     """A time before the digests of the files were computed."""
 
-    def subjects(self) -> tuple[Subject, ...]:
-        """The manifest's subjects: the name and SHA-256 of each file. Reads every file once."""
-        out = []
-        for file in self.files:
-            try:
-                with file.open() as opened:
-                    digest = hashlib.file_digest(cast(io.RawIOBase, opened), "sha256").hexdigest()
-            except OSError as error:
-                raise UnavailableError(
-                    Reason.STORAGE, f"{error.filename or file.name} can't be read", actual=error.strerror
-                ) from None
-            out.append(Subject(file.name, digest))
-        return tuple(out)
+    def subjects(
+        self, known: Mapping[str, str] | None = None, progress: ProgressCallback = silent
+    ) -> tuple[Subject, ...]:
+        """The manifest's subjects: the name and SHA-256 of each file. Reads each file whose digest is not ``known``."""
+        known = known or {}
+        digests = {**known, **digests_of([file for file in self.files if file.name not in known], progress)}
+        return tuple(Subject(file.name, digests[file.name]) for file in self.files)
 
 
 Wheels = Callable[[Path, Target], list[FolderFile]]
@@ -156,7 +150,7 @@ def walk(folder: str, prefix: str, apart: set[str]) -> Iterator[FolderFile]:
         if stat.S_ISDIR(found.st_mode):
             yield from walk(path, f"{name}/", apart)
         elif stat.S_ISREG(found.st_mode):
-            yield FolderFile(name, found.st_size, partial(_open, path), bool(found.st_mode & 0o100))
+            yield FolderFile(name, found.st_size, partial(_open, path), bool(found.st_mode & 0o100), (path, 0))
         else:
             raise RefusedError(
                 Reason.BUNDLE,

@@ -31,6 +31,7 @@ _AS_FOR_JOBS: Final = (
     "packages",
     "python",
     "architecture",
+    "stream",
 )
 _OWN: Final = ("shared", "logs", "lease_seconds", "stop_seconds")
 

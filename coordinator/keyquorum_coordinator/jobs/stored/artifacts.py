@@ -6,6 +6,7 @@ recorded part exists. Objects without a record are deleted when the next upload 
 new generation. A transfer needs memory for three parts.
 
 The artifact ``folder`` has no parts. It refers to the bundle of another job, whose id is its ``generation``.
+An artifact ``inputs`` or ``software`` without bytes refers in the same way to that of another job.
 
 "The store has no such object" and "the store did not answer the question" are different: a record is only changed if
 the store itself says that a part is missing.
@@ -40,7 +41,7 @@ from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow,
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import RETRY_AFTER, MalformedError, Reason, StateError, UnavailableError
-from keyquorum_core.job.attachments import SHARED_KIND
+from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.times import duration
 
@@ -48,7 +49,7 @@ __all__ = ["CHECKPOINTS", "CHUNK", "KINDS", "PART", "ArtifactState", "ArtifactSt
 
 PART: Final = 8 << 20
 CHECKPOINTS: Final = ("ckpt-a", "ckpt-b")
-KINDS: Final = ("bundle", "result", "log", SHARED_KIND, *CHECKPOINTS)
+KINDS: Final = ("bundle", "result", "log", SHARED_KIND, *APART_KINDS, *CHECKPOINTS)
 _MAX_UPLOADS: Final = 32
 _PARALLEL_READS: Final = 4
 _MAX_KNOWN: Final = 256
@@ -75,9 +76,9 @@ class ArtifactStore:
         self.part_size = part_size
         self.problem = ""
         """Why the object store failed last. Empty if it has worked since."""
-        self._objects = objects
+        self.objects = objects
         self._clock = clock
-        self._on_bytes = on_bytes
+        self.on_bytes = on_bytes
         self._uploads: dict[tuple[str, str], Upload] = {}
         self._known: Cache[tuple[str, str], Known] = Cache(_MAX_KNOWN)
         self._troubles: Cache[str, str] = Cache(_MAX_TROUBLES)
@@ -100,7 +101,7 @@ class ArtifactStore:
         """
         _check_kind(kind)
         with self.noting(job_id):
-            if kind == "bundle" and (offset or self.waits_for(job_id)):
+            if kind in ("bundle", *APART_KINDS) and (offset or self.waits_for(job_id)):
                 await self.database.write(lambda session: touch(session, job_id, self.now()))
             if len(self._uploads) >= _MAX_UPLOADS and (job_id, kind) not in self._uploads:
                 raise UnavailableError(
@@ -141,12 +142,52 @@ class ArtifactStore:
 
         await self.database.write(work)
 
-    async def download(self, job_id: str, kind: str, offset: int) -> AsyncGenerator[bytes]:
-        """The complete artifact from ``offset`` on, in pieces of at most 1 MiB. Raises :class:`StateError`."""
+    async def reuse(self, job_id: str, owner: str, kind: str, source: str) -> None:
+        """Let a job use the artifact ``kind`` of the committed job ``source`` of the same owner, or check that it has
+        its own. Raises :class:`StateError` (``NOT_FOUND``)."""
+        own = select(JobRow.job_id).where(JobRow.job_id == source, JobRow.owner == owner, JobRow.opening.is_not(None))
+        present = set(await self.in_time(self.paths(source, kind))) if source else set()
+
+        def work(session: Session) -> bool:
+            stored = session.get(ArtifactRow, (source or job_id, kind))
+            if stored is None or not stored.complete or not stored.committed:
+                return False
+            if not source:
+                return True
+            if session.scalar(own) is None:
+                return False
+            generation, parts = parts_of(session, source, kind)
+            if not present.issuperset(object_path(source, kind, generation, part.number) for part in parts):
+                stored.complete = False  # so the owner's next job uploads it again
+                return False
+            row = ArtifactRow(job_id=job_id, kind=kind, generation=source, committed=0, complete=True)
+            row.updated_at = self.now()
+            session.merge(row)
+            return True
+
+        if not await self.database.write(work):
+            raise StateError(
+                Reason.NOT_FOUND,
+                f"the store does not have the {kind} of job {source or job_id}",
+                next_step="Submit the job again, which uploads these files",
+            )
+
+    async def source_of(self, job_id: str, kind: str) -> tuple[str, str]:
+        """The job and the kind under which the bytes of an artifact are stored."""
         if kind == SHARED_KIND:
             source, _ = await self.database.read(lambda session: parts_of(session, job_id, kind))
             if source:
-                job_id, kind = source, "bundle"
+                return source, "bundle"
+        if kind in APART_KINDS:
+            query = select(ArtifactRow.generation).where(
+                ArtifactRow.job_id == job_id, ArtifactRow.kind == kind, ArtifactRow.complete, ArtifactRow.committed == 0
+            )
+            return await self.database.read(lambda session: session.scalar(query)) or job_id, kind
+        return job_id, kind
+
+    async def download(self, job_id: str, kind: str, offset: int) -> AsyncGenerator[bytes]:
+        """The complete artifact from ``offset`` on, in pieces of at most 1 MiB. Raises :class:`StateError`."""
+        job_id, kind = await self.source_of(job_id, kind)
         state = await self.state(job_id, kind)
         if not state.complete:
             raise StateError(
@@ -179,7 +220,7 @@ class ArtifactStore:
             while running:
                 data = await running.popleft()
                 running.extend(islice(reads, 1))
-                self._on_bytes("download", len(data))
+                self.on_bytes("download", len(data))
                 yield data
         finally:
             for task in running:
@@ -208,27 +249,27 @@ class ArtifactStore:
 
         def read() -> bytes | None:
             try:
-                return self._objects.get(path, offset, size)
+                return self.objects.get(path, offset, size)
             except FileNotFoundError:
                 return None
 
         return await self.in_time(self._ask(read))
 
     async def put(self, path: str, data: bytes) -> None:
-        await self._ask(lambda: self._objects.put(path, data))
-        self._on_bytes("upload", len(data))
+        await self._ask(lambda: self.objects.put(path, data))
+        self.on_bytes("upload", len(data))
 
     async def delete(self, path: str) -> None:
-        await self._ask(lambda: self._objects.delete([path]))
+        await self._ask(lambda: self.objects.delete([path]))
 
     async def paths(self, job_id: str, kind: str) -> list[str]:
-        return await self._ask(lambda: self._objects.paths(f"jobs/{job_id}/{kind}"))
+        return await self._ask(lambda: self.objects.paths(f"jobs/{job_id}/{kind}"))
 
     async def sweep(self, job_id: str, kind: str, keep: frozenset[str]) -> None:
         """Delete objects without a record. They are left by an older generation, or by a kill before the record."""
         stale = [path for path in await self.paths(job_id, kind) if path not in keep]
         if stale:
-            await self._ask(lambda: self._objects.delete(stale))
+            await self._ask(lambda: self.objects.delete(stale))
 
     async def in_time(self, work: Coroutine[Any, Any, T]) -> T:
         """Wait for ``work``, which continues if it takes too long, or if the caller stops waiting."""

@@ -19,8 +19,20 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, Database
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.attachments import APART_KINDS, NO_DIGEST
 
-__all__ = ["CHUNK", "ArtifactState", "Known", "Part", "Upload", "WriteRight", "object_path", "parts_of", "state_of"]
+__all__ = [
+    "CHUNK",
+    "ArtifactState",
+    "Known",
+    "Part",
+    "Upload",
+    "WriteRight",
+    "begin_generation",
+    "object_path",
+    "parts_of",
+    "state_of",
+]
 
 T = TypeVar("T")
 
@@ -53,7 +65,8 @@ class WriteRight:
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A recorded part. ``prefix_sha256`` is the digest of the artifact up to its end."""
+    """A recorded part. ``prefix_sha256`` is the digest of the artifact up to its end; empty if the part went directly
+    to the store."""
 
     number: int
     offset: int
@@ -181,7 +194,8 @@ class Upload:
                 actual=self.known.size,
                 next_step="Continue from the committed offset, or upload it again from the start",
             )
-        if not hmac.compare_digest(self.known.hash.digest(), sha256):
+        unhashed = self.kind in APART_KINDS and sha256 == NO_DIGEST
+        if not (unhashed or hmac.compare_digest(self.known.hash.digest(), sha256)):
             await self._drop()
             raise RefusedError(
                 Reason.DIGEST,
@@ -281,10 +295,10 @@ class Upload:
         following = self.known.hash.copy()
         for start in range(0, part.size, CHUNK):
             data = await self._store.get(path, start, min(CHUNK, part.size - start))
-            if data is None:
+            if data is None or len(data) != min(CHUNK, part.size - start):
                 return False
             await asyncio.to_thread(following.update, data)
-        if not hmac.compare_digest(following.digest(), part.prefix_sha256):
+        if part.prefix_sha256 and not hmac.compare_digest(following.digest(), part.prefix_sha256):
             return False
         self.known = self.known.plus(part.size, following)
         return True
@@ -299,16 +313,7 @@ class Upload:
 
     def _start(self, session: Session) -> None:
         self._right.check(session)
-        session.execute(delete(ArtifactPartRow).where(_recorded(self.job_id, self.kind)))
-        row = session.get(ArtifactRow, (self.job_id, self.kind))
-        if row is None:
-            row = ArtifactRow(job_id=self.job_id, kind=self.kind)
-            session.add(row)
-        row.generation = self.known.generation
-        row.committed = 0
-        row.complete = False
-        row.sha256 = None
-        row.updated_at = self._store.now()
+        begin_generation(session, self.job_id, self.kind, self.known.generation, self._store.now())
 
     def _cut(self, session: Session, first_lost: Part) -> None:
         self._right.check(session)
@@ -347,6 +352,20 @@ class Upload:
         row.complete = False
         row.sha256 = None
         row.updated_at = self._store.now()
+
+
+def begin_generation(session: Session, job_id: str, kind: str, generation: str, now: int) -> None:
+    """Forget the artifact's parts, so that an upload begins at its start."""
+    session.execute(delete(ArtifactPartRow).where(_recorded(job_id, kind)))
+    row = session.get(ArtifactRow, (job_id, kind))
+    if row is None:
+        row = ArtifactRow(job_id=job_id, kind=kind)
+        session.add(row)
+    row.generation = generation
+    row.committed = 0
+    row.complete = False
+    row.sha256 = None
+    row.updated_at = now
 
 
 def _recorded(job_id: str, kind: str) -> ColumnElement[bool]:

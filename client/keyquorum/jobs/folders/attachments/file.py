@@ -18,6 +18,8 @@ class FolderFile:
     size: int
     open: Callable[[], BinaryIO] = field(repr=False)
     executable: bool = False
+    origin: tuple[str, int] | None = field(default=None, compare=False, repr=False)
+    """The file on disk that the bytes come from, and their position in its content."""
 
     @staticmethod
     def of(name: str, data: bytes) -> FolderFile:

@@ -184,6 +184,7 @@ def _image(store: _Store, config_name: str, layers: tuple[str, ...]) -> Image:
             raise _bad("a layer of the image is too large", f"at most {MAX_SOFTWARE >> 30} GiB", f"{size} bytes")
         for part, start in enumerate(range(0, size, _PART_BYTES)):
             opener = partial(store.open, layer, start, _PART_BYTES)
+            origin = str(store.places[layer][0]), store.places[layer][1] + start
             name = f"{SOFTWARE}layer-{number:03}.{part:03}{suffix}"
-            files.append(FolderFile(name, min(_PART_BYTES, size - start), opener))
+            files.append(FolderFile(name, min(_PART_BYTES, size - start), opener, origin=origin))
     return Image("sha256:" + hashlib.sha256(data).hexdigest(), config, tuple(files))

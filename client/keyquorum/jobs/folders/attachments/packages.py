@@ -15,12 +15,13 @@ import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
 
+from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
@@ -35,6 +36,10 @@ _GLIBC_MINOR = 34  # Debian 12, Ubuntu 22.04 and RHEL 9 have at least glibc 2.34
 _NAME_BYTES = 100
 _WHEEL = re.compile(r"([^-]+-[^-]+)-((?:[^-]+-){2,3}[^-]+)\.whl")
 _BUILD = 'If a package has no wheel, run `pip wheel -r requirements.txt -w wheels` and set packages = "wheels".'
+_RESOLVING = re.compile(r"Collecting ([\w.-]+)")
+_DOWNLOADING = re.compile(
+    r"\s*(?:Downloading|Using cached|Processing) (?:\S*/)?([\w.+!%-]+\.whl(?: \([\w. ]+\))?)(?:\s|$)"
+)
 _MAIN_GROUPS = frozenset({"main", "default"})
 _NO_WHEELS = frozenset({"directory", "vcs", "archive", "git", "path", "url"})
 
@@ -61,15 +66,20 @@ def find_packages(folder: Path, setting: str | bool) -> Path | None:
     return found
 
 
-def wheels_for(source: Path, target: Target, *, resolve: bool = True) -> list[FolderFile]:
+def wheels_for(
+    source: Path, target: Target, *, resolve: bool = True, progress: ProgressCallback = silent
+) -> list[FolderFile]:
     """The wheels as files of the bundle. Raises :class:`RefusedError` (``BUNDLE``) and :class:`UnavailableError`.
 
     Without ``resolve``, pip takes only the listed packages, and follows none of their dependencies.
     """
     try:
-        folder = source if source.is_dir() else _download(source.absolute(), target, resolve)
+        folder = source if source.is_dir() else _download(source.absolute(), target, resolve, progress)
         paths = sorted(path for path in folder.iterdir() if path.name.endswith((".whl", ".tar.gz", ".zip")))
-        return [FolderFile(_name(path.name), path.stat().st_size, partial(io.FileIO, path)) for path in paths]
+        return [
+            FolderFile(_name(path.name), path.stat().st_size, partial(io.FileIO, path), origin=(str(path), 0))
+            for path in paths
+        ]
     except OSError as error:
         raise UnavailableError(Reason.STORAGE, "the job's wheels cannot be read or stored", actual=str(error)) from None
 
@@ -89,7 +99,7 @@ def _name(file_name: str) -> str:
     return f"{SOFTWARE}{match[1]}/{tags}.whl"
 
 
-def _download(source: Path, target: Target, resolve: bool) -> Path:
+def _download(source: Path, target: Target, resolve: bool, progress: ProgressCallback) -> Path:
     """The cache's folder with the wheels. The same requirements give the same wheels until it is deleted."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "keyquorum" / "wheels"
     place = cache / hashlib.sha256(repr((target, _inputs(source, {source}))).encode()).hexdigest()[:32]
@@ -100,6 +110,7 @@ def _download(source: Path, target: Target, resolve: bool) -> Path:
     with tempfile.TemporaryDirectory(dir=cache) as temporary:
         wheels = Path(temporary, "wheels")
         wheels.mkdir()
+        progress(Progress(Stage.PACKAGES, 0, 0, source.name, "resolving"))
         pinned = _pin(source, target, Path(temporary, "pinned.txt"))
         glibcs = [*(f"_2_{minor}" for minor in range(_GLIBC_MINOR, 4, -1)), "2014"]
         systems = [*(f"manylinux{each}" for each in glibcs), "linux"]
@@ -110,6 +121,7 @@ def _download(source: Path, target: Target, resolve: bool) -> Path:
             *(f"--platform={system}_{target.architecture}" for system in systems),
             *(() if resolve and pinned is None else ("--no-deps",)),
             *("-r", str(pinned or source)),
+            said=_following(progress),
         )
         _check_complete(report, wheels)
         try:
@@ -118,6 +130,20 @@ def _download(source: Path, target: Target, resolve: bool) -> Path:
             if not place.is_dir():  # otherwise another process was faster
                 raise
     return place
+
+
+def _following(progress: ProgressCallback) -> Callable[[str], None]:
+    """Turns pip's lines into reports. They name only packages and files: a URL can contain a password."""
+    counts = {"resolving": 0, "downloading": 0}
+
+    def said(line: str) -> None:
+        found = _RESOLVING.match(line) or _DOWNLOADING.match(line)
+        if found:
+            step = "resolving" if found.re is _RESOLVING else "downloading"
+            counts[step] += 1
+            progress(Progress(Stage.PACKAGES, counts[step], 0, found[1], step))
+
+    return said
 
 
 def _check_complete(report: str, wheels: Path) -> None:
@@ -186,26 +212,34 @@ def _uv(why: str) -> str:
     return found
 
 
-def _run(source: Path, *command: str) -> str:
-    done = subprocess.run(
-        command,
-        cwd=source.parent,
-        env=child_environment(),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        encoding="utf-8",
-        errors="replace",
-        check=False,
-    )
-    if done.returncode:
-        lines = [line.strip() for line in done.stderr.splitlines() if not line.startswith("WARNING")]
+def _run(source: Path, *command: str, said: Callable[[str], None] = lambda line: None) -> str:
+    """The command's output. ``said`` gets each line of it at once."""
+    output = []
+    with tempfile.TemporaryFile() as errors:
+        with subprocess.Popen(
+            command,
+            cwd=source.parent,
+            env=child_environment(),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=errors,
+            encoding="utf-8",
+            errors="replace",
+        ) as process:
+            for line in process.stdout or ():
+                output.append(line)
+                said(line)
+        errors.seek(0)
+        complaints = errors.read().decode(errors="replace")
+    if process.returncode:
+        lines = [line.strip() for line in complaints.splitlines() if not line.startswith("WARNING")]
         raise RefusedError(
             Reason.BUNDLE,
             f"the packages of {source.name} cannot be found",
             actual=re.sub(r" \(from versions: .*?\)|(?<=://)[^/\s]*@", "", " ".join(lines))[-600:],
             next_step=f"{_BUILD} To use only the worker's packages, set packages = false in job.toml.",
         )
-    return done.stdout
+    return "".join(output)
 
 
 def locked_requirements(data: bytes, what: str) -> list[str]:

@@ -1,0 +1,204 @@
+"""Stores a job's large inputs and its software apart from its bundle, so that the next job can use them again.
+
+Each part has a random key, which travels in the bundle of every job that uses it (docs/spec/bundle.md). This machine
+keeps a note of each part that it has uploaded, encrypted under the owner's identity. The manifest names the digest of
+every file, and the worker checks it: neither a note nor the coordinator can make a job run with other bytes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import hmac
+import json
+import os
+import secrets
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from pathlib import Path
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.keys import KeyRecord
+from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.jobs.folders.bundling import EncryptedFolder
+from keyquorum.jobs.folders.digests import LARGE_BYTES
+from keyquorum.jobs.folders.folder import FolderFile, JobFolder, JobSettings
+from keyquorum.jobs.folders.stamps import stamp_of
+from keyquorum.jobs.transfer import upload
+from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.encoding.names import JOB_ID
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.artifact import KEY_BYTES, ciphertext_size
+from keyquorum_core.job.attachments import APART, FOLDER, SOFTWARE, StoredPart, write_parts
+from keyquorum_core.job.bundle import bundle_size
+from keyquorum_core.job.manifest import Manifest, Subject
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.disk.atomic import replace_file
+from keyquorum_runtime.rpc.claimed import hint
+
+__all__ = ["Apart", "forget_parts"]
+
+APART_BYTES = 32 << 20  # fewer bytes are sent faster than they are looked up
+_NOTES: Final = "uploads"
+_MOST_NOTES: Final = 64
+
+
+@dataclass(slots=True)
+class _Note:
+    """A part that ``job`` has uploaded: its key in hex, and the digest and stamp of each file."""
+
+    job: str = ""
+    key: str = field(default_factory=lambda: secrets.token_hex(KEY_BYTES), repr=False)
+    digests: dict[str, str] = field(default_factory=dict)
+    stamps: dict[str, str] = field(default_factory=dict)
+
+
+class Apart:
+    """The parts of one job. Call :meth:`plan`, then :meth:`send`, and :meth:`remember` after the commit.
+
+    Without ``allowed``, there are none: nodes of release 0.2 do not know them."""
+
+    def __init__(self, state_dir: Path, folder: JobFolder, *, allowed: bool) -> None:
+        self._notes_folder = state_dir / _NOTES
+        self._folder = folder
+        self._files = _divide(folder) if allowed else {}
+        self._secret = b""
+        self._names: dict[str, str] = {}
+        self._notes: dict[str, _Note] = {}
+
+    async def plan(
+        self,
+        connection: Connection,
+        owner: LoadedKeys,
+        record: KeyRecord,
+        settings: JobSettings,
+        progress: ProgressCallback,
+    ) -> tuple[tuple[Subject, ...], JobSettings]:
+        """The manifest's subjects, and the settings with the option ``apart``."""
+        # A worker that one job allows gets the part's key. So all jobs that share it must allow the same workers.
+        scope = [owner.owner_identity.fingerprint, record.key_id, record.epoch, settings.classification]
+        scope += [settings.export_control, settings.options.worker_images]
+        scope += map(sorted, (settings.regions, settings.evidence_types, settings.purposes))
+        subjects = await asyncio.to_thread(self._read, owner, json.dumps(scope), progress)
+        for kind, note in self._notes.items():
+            if note.job and not await self._is_stored(connection, note.job, kind):
+                self._notes[kind] = _Note(digests=note.digests, stamps=note.stamps)
+        if not self._notes:
+            return subjects, settings
+        sources = {kind: note.job for kind, note in self._notes.items()}
+        return subjects, replace(settings, options=replace(settings.options, apart=sources))
+
+    async def send(
+        self, connection: Connection, job: str, manifest: Manifest, progress: ProgressCallback
+    ) -> tuple[JobFolder, tuple[Subject, ...]]:
+        """Upload the parts that no earlier job has. Returns the files of the job's own bundle, and their digests."""
+        if not self._notes:
+            return self._folder, manifest.subjects
+        for kind, note in self._notes.items():
+            size = self._size(kind)
+            if note.job:
+                progress(Progress(Stage.UPLOAD, size, size, f"{kind}: unchanged since job {note.job}", kind))
+                continue
+
+            def report(each: Progress, kind: str = kind) -> None:
+                progress(replace(each, part=kind))
+
+            files, key = replace(self._folder, files=self._files[kind]), bytes.fromhex(note.key)
+            part = EncryptedFolder(files, manifest.subjects, job, key, report, kind=kind, stamps=note.stamps)
+            with contextlib.closing(part):
+                await upload(connection, job, kind, part, report, until=manifest.not_after)
+        listed = write_parts(
+            {kind: StoredPart(bytes.fromhex(note.key), self._size(kind)) for kind, note in self._notes.items()}
+        )
+        stored = {name for note in self._notes.values() for name in note.digests}
+        rest = (*(file for file in self._folder.files if file.name not in stored), FolderFile.of(APART, listed))
+        subjects = (*manifest.subjects, Subject(APART, hashlib.sha256(listed).hexdigest()))
+        return replace(self._folder, files=rest), subjects
+
+    async def remember(self, job: str) -> None:
+        """Keep the notes. If that fails, the next job uploads its files again."""
+        if self._notes:
+            await asyncio.to_thread(self._write, job)
+
+    def _size(self, kind: str) -> int:
+        return ciphertext_size(bundle_size((file.name, file.size) for file in self._files[kind]))
+
+    async def _is_stored(self, connection: Connection, job: str, kind: str) -> bool:
+        try:
+            request = pb.StatArtifactRequest(job_id=job, kind=kind)
+            state = hint(await connection.unary(connection.artifacts.Stat, request))
+        except KeyquorumError:  # the job was deleted
+            return False
+        return state.complete and state.size == self._size(kind)
+
+    def _read(self, owner: LoadedKeys, scope: str, progress: ProgressCallback) -> tuple[Subject, ...]:
+        """Hash the files whose digests no note has, and keep the notes whose files are the same."""
+        known: dict[str, str] = {}
+        stamps = {file.name: stamp_of(file) for files in self._files.values() for file in files}
+        for kind, files in self._files.items():
+            self._secret = self._secret or owner.identity.resume_key(hashlib.sha512(b"keyquorum/v1/uploads").digest())
+            shape = json.dumps([scope, kind, [(file.name, file.size, file.executable) for file in files]])
+            self._names[kind] = hmac.digest(self._key("name"), shape.encode(), "sha256").hex()
+            self._notes[kind] = note = self._load(self._names[kind])
+            known |= {name: note.digests[name] for name, stamp in note.stamps.items() if stamp == stamps[name] != ""}
+        subjects = self._folder.subjects(known, progress)
+        digests = {each.name: each.sha256 for each in subjects}
+        for kind, files in self._files.items():
+            present = {file.name: digests[file.name] for file in files}
+            if present != self._notes[kind].digests:
+                self._notes[kind] = _Note(digests=present)
+            # The digest of a file that changed while it was read belongs to no stamp.
+            steady = (file.name for file in files if file.name in known or stamp_of(file) == stamps[file.name])
+            self._notes[kind].stamps = {name: stamps[name] for name in steady}
+        return subjects
+
+    def _key(self, use: str) -> bytes:
+        return hmac.digest(self._secret, use.encode(), "sha256")
+
+    def _load(self, name: str) -> _Note:
+        for path in self._notes_folder.glob(f"{name}.*"):
+            with contextlib.suppress(OSError, InvalidTag, ValueError):
+                data = path.read_bytes()
+                return _Note(**json.loads(AESGCM(self._key("note")).decrypt(data[:12], data[12:], path.name.encode())))
+        return _Note()
+
+    def _write(self, job: str) -> None:
+        with contextlib.suppress(OSError, KeyquorumError):
+            self._notes_folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            for kind, note in self._notes.items():
+                note.job = note.job or job
+                name, nonce = f"{self._names[kind]}.{note.job}", secrets.token_bytes(12)
+                _remove(list(self._notes_folder.glob(f"{self._names[kind]}.*")))
+                sealed = AESGCM(self._key("note")).encrypt(nonce, json.dumps(asdict(note)).encode(), name.encode())
+                replace_file(self._notes_folder / name, nonce + sealed, mode=0o600, durable=False)
+            _remove(sorted(self._notes_folder.iterdir(), key=os.path.getmtime)[:-_MOST_NOTES])
+
+
+def forget_parts(state_dir: Path, job: str) -> None:
+    """Delete the notes, and so the keys, of the parts that a deleted job has uploaded."""
+    if JOB_ID.fullmatch(job):
+        with contextlib.suppress(OSError):  # the ciphertext is gone
+            _remove(list((state_dir / _NOTES).glob(f"*.{job}")))
+
+
+def _remove(paths: Sequence[Path]) -> None:
+    for path in paths:
+        path.unlink(missing_ok=True)
+
+
+def _divide(folder: JobFolder) -> Mapping[str, tuple[FolderFile, ...]]:
+    """The files of each part that is worth it. Secrets and packs always stay in the job's own bundle."""
+    options = folder.settings.options
+    has_software = bool(options.packages or options.image)
+    groups = {
+        "inputs": tuple(each for each in folder.files if each.size >= LARGE_BYTES and not each.name.startswith(FOLDER)),
+        "software": tuple(each for each in folder.files if has_software and each.name.startswith(SOFTWARE)),
+    }
+    large = {kind: files for kind, files in groups.items() if sum(each.size for each in files) >= APART_BYTES}
+    # A folder without attachments may use the reserved name for files of its own.
+    return {} if options.folder_of or (large and (folder.root / FOLDER).exists()) else large

@@ -1,0 +1,61 @@
+"""Computes the SHA-256 of a job's files, the large ones on several cores."""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from itertools import cycle
+from typing import Final
+
+from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
+from keyquorum.jobs.folders.attachments.file import FolderFile
+from keyquorum_core.encoding.streams import fill
+from keyquorum_core.errors import Reason, UnavailableError
+
+__all__ = ["LARGE_BYTES", "digests_of"]
+
+LARGE_BYTES: Final = 8 << 20
+_PIECE: Final = 4 << 20
+_FILES: Final = 4
+
+
+def digests_of(files: Sequence[FolderFile], progress: ProgressCallback) -> dict[str, str]:
+    """The digests in hex, by name. Raises :class:`UnavailableError` (``STORAGE``)."""
+    total, done, lock = sum(file.size for file in files), 0, threading.Lock()
+
+    def count(size: int) -> None:
+        nonlocal done
+        with lock:
+            done += size
+            if total >= LARGE_BYTES:
+                progress(Progress(Stage.READ, done, total))
+
+    with ThreadPoolExecutor(_FILES) as pool:
+        large = {file.name: pool.submit(_digest, file, count) for file in files if file.size >= LARGE_BYTES}
+        small = {file.name: _digest(file, count) for file in files if file.name not in large}
+        return small | {name: each.result() for name, each in large.items()}
+
+
+def _digest(file: FolderFile, count: Callable[[int], None]) -> str:
+    digest = hashlib.sha256()
+    try:
+        with file.open() as opened:
+            if file.size < LARGE_BYTES:
+                while data := opened.read(1 << 18):
+                    digest.update(data)
+                count(file.size)
+                return digest.hexdigest()
+            buffers = cycle([memoryview(bytearray(_PIECE)) for _ in range(2)])
+            with ThreadPoolExecutor(1) as reader:  # it reads the next piece while this thread hashes
+                reading = reader.submit(fill, opened, buffer := next(buffers))
+                while size := reading.result():
+                    piece, reading = buffer[:size], reader.submit(fill, opened, buffer := next(buffers))
+                    digest.update(piece)
+                    count(size)
+    except OSError as error:
+        raise UnavailableError(
+            Reason.STORAGE, f"{error.filename or file.name} can't be read", actual=error.strerror
+        ) from None
+    return digest.hexdigest()

@@ -1,0 +1,118 @@
+"""Mounts a data set whose blocks are fetched, verified and decrypted when a program reads them."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from keyquorum_core.datasets.body import BodyCipher
+from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_gpu_worker.config import WorkerConfig
+from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_gpu_worker.coordinator.data_download import cache_of
+from keyquorum_gpu_worker.coordinator.transfer import patient
+from keyquorum_gpu_worker.jail import fuse
+from keyquorum_gpu_worker.streaming.server import Server
+from keyquorum_gpu_worker.streaming.tree import read_tree
+from keyquorum_gpu_worker.streaming.window import AbandonedError, Window
+from keyquorum_runtime.blocks.buffers import Buffers
+from keyquorum_runtime.blocks.layout import split_digests
+from keyquorum_runtime.blocks.transfer import Transfer
+from keyquorum_runtime.caller.transfer import Waits
+
+__all__ = ["mount_data_set"]
+
+_SERVING: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
+
+
+async def mount_data_set(
+    link: Link,
+    config: WorkerConfig,
+    job_id: str,
+    header: DataSetHeader,
+    key: bytes,
+    target: Path,
+    *,
+    user: int | None,
+    until: float,
+    waits: Waits,
+    failed: Callable[[KeyquorumError], None],
+) -> None:
+    """Create ``target``, which only ``user`` can read, and serve it until it is unmounted. Removing its folder does so.
+
+    ``failed`` gets the error if a block is changed or lost later, or the store is away until the unix time ``until``.
+    It must end the programs that read ``target``. Raises such errors of the first block, ``BUNDLE`` and ``SANDBOX``.
+    """
+    loop, kept = asyncio.get_running_loop(), cache_of(config)
+    cipher = BodyCipher(key, header.description.body_size)
+    transfer = Transfer(link, header, partial(patient, until), waits, job_id=job_id)
+    layout, ended, errors = transfer.layout, asyncio.Event(), list[KeyquorumError]()
+    fetched, digests, plain = bytearray(layout.count), list[bytes](), Buffers()
+
+    def cached(index: int) -> bytes:
+        data = kept.get(digests[index], layout.size(index))
+        return data if data and layout.digest(index, data) == digests[index] else b""
+
+    def decrypt(index: int, block: bytes | memoryview) -> memoryview:
+        return cipher.decrypt(index, block, plain.take())
+
+    async def load(index: int) -> memoryview:
+        block: bytes | memoryview
+        try:
+            if not (block := await transfer.in_thread(cached, index)):
+                block = await transfer.read(index, digests[index])
+                if fetched[index]:  # one pass over the data would gain nothing from the disk
+                    await transfer.in_thread(kept.put, digests[index], block, ())
+                fetched[index] = True
+            return await transfer.in_thread(decrypt, index, block)
+        except KeyquorumError as error:
+            errors.append(error)
+            failed(error)
+            raise
+
+    async def serve() -> None:
+        async with transfer:
+            await ended.wait()
+        plain.wipe()  # not before the unmount: a reader would get zeros
+
+    def end() -> None:
+        window.close()
+        with suppress(RuntimeError):  # the event loop has ended
+            loop.call_soon_threadsafe(ended.set)
+
+    window = Window(
+        lambda index: asyncio.run_coroutine_threadsafe(load(index), loop), cipher.count, cipher.plaintext_size
+    )
+    _SERVING.add(serving := asyncio.create_task(serve()))
+    serving.add_done_callback(_SERVING.discard)
+    try:
+        digests += split_digests(await transfer.read(layout.count, transfer.root))
+        read = partial(window.read, abandoned=lambda: bool(errors))
+        try:
+            # An owner could give one digest two plaintexts. Only the first block rules that out.
+            await (asyncio.to_thread(read, 0, 1) if window.size else load(0))
+            nodes = await asyncio.to_thread(read_tree, header.description.layout, window.size, read)
+        except AbandonedError:
+            raise errors[0] from None
+        owner = (os.geteuid(), os.getegid()) if user is None else (user, user)
+        Server(_mount(target, folder=nodes[0].children is not None), nodes, window, owner, end)
+    except BaseException:
+        end()
+        raise
+
+
+def _mount(target: Path, *, folder: bool) -> int:
+    try:
+        return fuse.mount(target, folder=folder)
+    except OSError as error:
+        raise RefusedError(
+            Reason.SANDBOX,
+            "this machine cannot stream a data set",
+            actual=error.strerror,
+            next_step="Give the worker /dev/fuse and the right to mount, or remove `stream` from the settings.",
+        ) from None

@@ -1,0 +1,87 @@
+"""Reads a data set's plaintext at any position. Only the blocks that were used last stay in memory."""
+
+from __future__ import annotations
+
+import bisect
+import threading
+from collections import OrderedDict
+from collections.abc import Callable
+from concurrent.futures import CancelledError, Future, wait
+from typing import Final
+
+from keyquorum_core.datasets.body import plaintext_before
+
+__all__ = ["AHEAD", "AbandonedError", "Window"]
+
+AHEAD: Final = 6
+"""How many blocks are fetched before a reader that goes forward needs them."""
+_KEPT: Final = 16
+_LOOK_SECONDS: Final = 0.2
+
+
+class AbandonedError(Exception):
+    """No one waits for these bytes any more."""
+
+
+class Window:
+    """``load(index)`` starts to fetch, verify and decrypt a block. Any thread may read.
+
+    A block that cannot be loaded is never reported to a reader: a program might skip the file, and so let the store
+    choose the data that it sees. The read waits until the program is killed, which is up to whoever wrote ``load``.
+    """
+
+    def __init__(self, load: Callable[[int], Future[memoryview]], count: int, size: int) -> None:
+        self._load, self._count, self.size = load, count, size
+        self._blocks: OrderedDict[int, Future[memoryview]] = OrderedDict()
+        self._loading: set[Future[memoryview]] = set()
+        self._lock = threading.Lock()
+        self._closed = threading.Event()
+
+    def read(self, offset: int, size: int, abandoned: Callable[[], bool]) -> list[memoryview]:
+        """The bytes, in pieces. Raises :class:`AbandonedError` once ``abandoned`` says so, or after :meth:`close`."""
+        pieces, end = [], min(offset + size, self.size)
+        while offset < end:
+            index = bisect.bisect_right(range(self._count), offset, key=plaintext_before) - 1
+            start = plaintext_before(index)
+            pieces.append(self._wait(self._block(index), abandoned)[offset - start : end - start])
+            offset += len(pieces[-1])
+        return pieces
+
+    def close(self) -> None:
+        """Stop loading, and forget all blocks."""
+        with self._lock:
+            self._closed.set()
+            for block in self._loading.copy():
+                block.cancel()
+            self._blocks.clear()
+
+    def _block(self, index: int) -> Future[memoryview]:
+        with self._lock:
+            if self._closed.is_set():
+                raise AbandonedError
+            block = self._begin(index)
+            self._blocks.move_to_end(index)
+            if index - 1 in self._blocks:
+                for following in range(index + 1, min(index + 1 + AHEAD, self._count)):
+                    if len(self._loading) <= AHEAD:
+                        self._begin(following)
+            while len(self._blocks) > _KEPT:
+                self._blocks.popitem(last=False)
+            return block
+
+    def _begin(self, index: int) -> Future[memoryview]:
+        if index not in self._blocks:
+            self._blocks[index] = block = self._load(index)
+            self._loading.add(block)
+            block.add_done_callback(self._loading.discard)
+        return self._blocks[index]
+
+    def _wait(self, block: Future[memoryview], abandoned: Callable[[], bool]) -> memoryview:
+        while True:
+            try:
+                if (block.done() or wait([block], _LOOK_SECONDS).done) and block.exception() is None:
+                    return block.result()
+            except CancelledError:
+                pass
+            if abandoned() or self._closed.wait(_LOOK_SECONDS if block.done() else 0):
+                raise AbandonedError

@@ -1,0 +1,27 @@
+"""The check value of a block that is written to the coordinator's own listener (docs/spec/data-store.md).
+
+That listener speaks plain HTTP. The key of the check is the fragment of the URL, which only the call over TLS carries.
+So someone on the network can neither change a block nor use the URL for another one.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Iterable
+from typing import Final
+
+from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
+__all__ = ["CHECK_HEADER", "check_of"]
+
+CHECK_HEADER: Final = "x-keyquorum-check"
+
+
+def check_of(key: bytes, pieces: Iterable[bytes | memoryview], nonce: bytes | None = None) -> str:
+    """A nonce of 12 bytes and the GMAC of the pieces, in hex. Raises :class:`ValueError` for a bad key or nonce."""
+    nonce = secrets.token_bytes(12) if nonce is None else nonce
+    gmac = Cipher(algorithms.AES256(key), modes.GCM(nonce)).encryptor()
+    for piece in pieces:
+        gmac.authenticate_additional_data(piece)
+    gmac.finalize()
+    return (nonce + gmac.tag).hex()

@@ -1,0 +1,60 @@
+"""The direct way of all bulk bytes: blocks go to and from signed URLs, on several connections at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, ParamSpec, Self, TypeVar
+
+from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_runtime.blocks.buffers import Buffers
+from keyquorum_runtime.blocks.signed_urls import StoreConnection
+
+__all__ = ["BLOCK_SECONDS", "DETOUR_SECONDS", "Direct"]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+BLOCK_SECONDS: Final = 900.0
+DETOUR_SECONDS: Final = 60.0
+"""How long after a failure the bytes go through the coordinator's calls."""
+
+
+class Direct:
+    """Threads and connections to an object store. The end of its ``async with`` block waits for the threads."""
+
+    def __init__(self, threads: int) -> None:
+        self._threads = ThreadPoolExecutor(threads, thread_name_prefix="blocks")
+        self._idle: list[StoreConnection] = []
+        self._buffers = Buffers()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        for connection in self._idle:
+            connection.close()
+        await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
+
+    async def in_thread(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+        return await asyncio.wrap_future(self._threads.submit(work, *args, **kwargs))
+
+    async def exchange(
+        self, url: str, path: str, size: int, data: bytes | Sequence[bytes] | None = None
+    ) -> bytes | memoryview:
+        """Write ``data`` to the object ``path``, or read at most ``size`` bytes of it, NOT VERIFIED.
+
+        Raises :class:`UnavailableError` (``STORAGE``)."""
+        connection = self._idle.pop() if self._idle else StoreConnection(self._buffers)
+        running = self._threads.submit(connection.exchange, url, path, size, data)
+        try:
+            answer = await asyncio.wait_for(asyncio.wrap_future(running), BLOCK_SECONDS)
+        except BaseException as error:
+            connection.interrupt()
+            running.add_done_callback(lambda _: connection.close())
+            if isinstance(error, TimeoutError):
+                raise UnavailableError(Reason.STORAGE, "the object store is too slow to be used directly") from None
+            raise
+        self._idle.append(connection)
+        return answer

@@ -1,0 +1,83 @@
+"""Jobs and services read data sets straight from the store."""
+
+import hashlib
+import os
+from pathlib import Path
+
+import pytest
+
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_gpu_worker.jail import fuse
+from keyquorum_local.layout import REGION
+from tests.support.agents import Agent, describe
+from tests.support.cluster import eventually
+from tests.support.processes.data_store import sealed_file
+
+WEIGHTS = os.urandom(1 << 20) * 65 + b"end"  # large enough to be read past the kernel's cache
+READER = """
+import hashlib, mmap, os, sys
+top = sys.argv[1] if sys.argv[1:] else os.environ["KEYQUORUM_DATA"] + "/model"
+with open(top + "/parts/weights", "rb") as file:
+    print(hashlib.file_digest(file, "sha256").hexdigest(), mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)[-3:])
+print(sorted(os.listdir(top)), open(top + "/same").read(), os.access(top + "/config", os.W_OK))
+"""
+SAID = f"{hashlib.sha256(WEIGHTS).hexdigest()} b'end'\n['config', 'parts', 'same'] small False\n"
+
+
+@pytest.fixture(scope="module")
+def client(running, tmp_path_factory):
+    top = tmp_path_factory.mktemp("streaming")
+    works = fuse.works(top / "probe")
+    fuse.unmount_below(top)
+    if not works:
+        pytest.skip("this process may not mount FUSE")
+    (top / "model" / "parts").mkdir(parents=True)
+    (top / "model" / "config").write_text("small")
+    (top / "model" / "same").symlink_to("config")
+    (top / "model" / "parts" / "weights").write_bytes(WEIGHTS)
+    with running.connect() as connected:
+        for name, source in (("model", top / "model"), ("single", 17 << 20)):
+            sealed_file(running.layout, connected, running.key, top / f"{name}.kqs", source)
+            connected.data_push(top / f"{name}.kqs")
+        yield connected
+
+
+def submit(running, client, folder, name, code):
+    (folder / "main.py").write_text(code)
+    (folder / "job.toml").write_text(
+        f'entrypoint = "python main.py /data/it"\nclassification = "research"\nregions = ["{REGION}"]\nstream = true\n'
+        f'[data]\n{name} = "/data/it"\n'
+    )
+    return client.submit(folder, key=running.key)
+
+
+def mounted(running):
+    return f"keyquorum-job-{running.cluster.worker.pid}-" in Path("/proc/self/mounts").read_text()
+
+
+def test_a_job_reads_a_folder_from_the_store(running, client, tmp_path):
+    with client.result(submit(running, client, tmp_path, "model", READER), timeout=60) as result:
+        assert result.log.decode() == SAID
+    assert not mounted(running)
+
+
+def test_a_job_starts_without_later_blocks_and_cannot_go_on_after_a_changed_one(running, client, tmp_path):
+    (block,) = (running.layout.coordinator / "artifacts" / "data" / client.data_set("single").digest).glob("2/*")
+    block.write_bytes(bytes(block.stat().st_size))
+    with client.result(
+        submit(running, client, tmp_path, "single", "print(len(open('/data/it', 'rb').read(9)))")
+    ) as done:
+        assert done.log == b"9\n"
+    lenient = "try:\n    open('/data/it', 'rb').read()\nexcept OSError:\n    pass\n"
+    with pytest.raises(KeyquorumError, match="the store has changed block 2"):
+        client.result(submit(running, client, tmp_path, "single", lenient), timeout=60)
+    eventually(lambda: not mounted(running), "the data set is unmounted")
+
+
+def test_a_service_reads_a_folder_from_the_store(running, client, tmp_path):
+    settings = 'entrypoint = "python main.py"\nlogs = true\nstream = true\ndata = ["model"]'
+    folder = describe(tmp_path / "served", "served", settings, files={"main.py": READER})
+    client.service_create(folder, key=running.key, until="1h")
+    with Agent(running.layout, "exec", "alice/served") as agent:
+        agent.ends(0)
+        assert SAID in agent.output

@@ -1,0 +1,135 @@
+"""Large inputs and results travel as blocks, and an unchanged input is neither read nor sent again."""
+
+import hashlib
+import os
+import shutil
+
+import pytest
+
+from keyquorum.jobs import apart
+from keyquorum.jobs.folders.folder import read_folder
+from keyquorum.jobs.folders.stamps import stamp_of
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_local.layout import REGION
+from keyquorum_runtime.blocks.signed_urls import StoreConnection
+
+SIZE = (17 << 20) + 5
+
+
+@pytest.fixture(scope="module")
+def client(running):
+    with running.connect() as connected:
+        yield connected
+
+
+@pytest.fixture
+def folder(tmp_path, monkeypatch):
+    monkeypatch.setattr(apart, "APART_BYTES", 8 << 20)
+    (tmp_path / "job.toml").write_text(
+        f'entrypoint = ["sh", "run.sh"]\nclassification = "research"\nregions = ["{REGION}"]\n'
+    )
+    (tmp_path / "run.sh").write_text('sha256sum input; cp input "$KEYQUORUM_OUTPUT"\n')
+    (tmp_path / "input").write_bytes(os.urandom(SIZE))
+    return tmp_path
+
+
+@pytest.fixture
+def moved(monkeypatch):
+    """The objects that this process has read or written directly."""
+    paths, exchange = [], StoreConnection.exchange
+
+    def noting(self, url, path, size, data):
+        answer = exchange(self, url, path, size, data)
+        paths.append(path.split("/")[2])
+        return answer
+
+    monkeypatch.setattr(StoreConnection, "exchange", noting)
+    return paths
+
+
+def runs_with_its_input(client, job, folder):
+    with client.result(job, timeout=60) as result:
+        data = (folder / "input").read_bytes()
+        assert hashlib.sha256(data).hexdigest().encode() in result.log
+        assert result.files["input"] == data
+        return result.manifest.options.apart
+
+
+def source(client, job):
+    """The job whose input this one uses."""
+    client.cancel(job)
+    client.wait(job, timeout=60)
+    return job.job.manifest.options.apart["inputs"]
+
+
+def test_an_input_is_sent_once_until_it_changes(running, client, folder, moved):
+    first = client.submit(folder, key=running.key)
+    assert runs_with_its_input(client, first, folder) == {"inputs": ""}
+    assert moved == ["inputs"] * 3 + ["result"] * 3
+
+    moved.clear()
+    with (folder / "run.sh").open("a") as script:
+        script.write("echo other code\n")
+    reports = []
+    second = client.submit(folder, key=running.key, progress=reports.append)
+    assert moved == []
+    stamped = stamp_of(next(file for file in read_folder(folder).files if file.name == "input"))
+    assert any(each.stage == "read" for each in reports) is not bool(stamped)
+    assert runs_with_its_input(client, second, folder) == {"inputs": first.id}
+
+    before = (folder / "input").stat()
+    with (folder / "input").open("r+b") as file:
+        file.write(b"changed")
+    os.utime(folder / "input", ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert runs_with_its_input(client, client.submit(folder, key=running.key), folder) == {"inputs": ""}
+
+
+def test_an_input_is_sent_again_for_other_workers_or_epochs_and_when_it_is_gone(running, client, folder):
+    client.key_create("parts")
+
+    def submit(**options):
+        return client.submit(folder, key="parts", evidence="tdx", **options)  # no worker here takes these jobs
+
+    first = submit()
+    assert source(client, first) == ""
+    assert source(client, submit(purposes="training")) == ""
+    waiting = submit()
+    with pytest.raises(KeyquorumError, match="holds files of a job"):
+        client.delete(first)
+    assert source(client, waiting) == first.id
+
+    client.delete(first)
+    assert not list(client.profile.state_dir.glob(f"uploads/*.{first.id}"))
+    again = submit()
+    assert source(client, again) == ""
+
+    shutil.rmtree(running.layout.coordinator / "artifacts" / "jobs" / again.id / "inputs")
+    with pytest.raises(KeyquorumError, match="does not have the inputs"):
+        submit()
+    assert source(client, submit()) == ""
+
+    client.key_rotate("parts")
+    assert source(client, submit()) == ""
+
+
+def test_the_jobs_of_an_array_share_the_input(running, client, folder, moved):
+    jobs = client.submit_array(folder, range(2), key=running.key)
+    assert moved == ["inputs"] * 3
+    assert runs_with_its_input(client, jobs[1], folder) == {"inputs": jobs[0].id}
+
+
+def test_streams_continue_where_the_direct_way_fails(running, client, folder, monkeypatch):
+    (folder / "input").write_bytes(os.urandom(1 << 20) * 73)  # some blocks are recorded before the last one fails
+    exchange, reports = StoreConnection.exchange, []
+
+    def failing(self, url, path, size, data):
+        if path.endswith("/00000009"):
+            raise UnavailableError(Reason.STORAGE, "no route")
+        return exchange(self, url, path, size, data)
+
+    monkeypatch.setattr(StoreConnection, "exchange", failing)
+    job = client.submit(folder, key=running.key, progress=reports.append)
+    sent = [each for each in reports if (each.stage, each.part) == ("upload", "inputs")]
+    broke = next(number for number, each in enumerate(sent) if "no route" in each.detail)
+    assert sent[broke + 1].done == 32 << 20
+    runs_with_its_input(client, job, folder)

@@ -1,0 +1,75 @@
+"""The listener that gives a store on local disk signed URLs, against someone who sees its requests."""
+
+import http.client
+from urllib.parse import urlsplit
+
+import pytest
+
+from keyquorum_coordinator.storage.block_listener import BlockListener
+from keyquorum_coordinator.storage.objects import URL_SECONDS, open_objects
+from keyquorum_core.errors import UnavailableError
+from keyquorum_runtime.blocks.checks import CHECK_HEADER, check_of
+from keyquorum_runtime.blocks.signed_urls import StoreConnection
+
+PATH = "jobs/a/bundle/b/00000000"
+
+
+@pytest.fixture
+def now():
+    return [1000.0]
+
+
+@pytest.fixture
+def objects(tmp_path, now):
+    store = open_objects(str(tmp_path))
+    listener = BlockListener(store, tmp_path, "127.0.0.1:0", clock=lambda: now[0])
+    yield store
+    listener.stop()
+
+
+def status(method, url, body=None, headers=None):
+    parts = urlsplit(url)
+    connection = http.client.HTTPConnection(parts.netloc, timeout=30)
+    try:
+        connection.request(method, f"{parts.path}?{parts.query}", [body] if body else None, headers or {})
+        return connection.getresponse().status
+    except ConnectionError:  # it has refused before it read the body
+        return 403
+    finally:
+        connection.close()
+
+
+def test_a_block_is_written_once_and_read_back(objects):
+    connection, url = StoreConnection(), objects.signed_url(PATH, write=True)
+    connection.exchange(url, PATH, 5, [b"bl", b"ock"])
+    assert connection.exchange(objects.signed_url(PATH, write=False), PATH, 5, None) == b"block"
+    with pytest.raises(UnavailableError, match="409"):
+        connection.exchange(url, PATH, 5, b"other")
+    connection.close()
+    assert objects.read(PATH, 5) == b"block"
+
+
+def test_someone_on_the_network_cannot_change_a_block(objects):
+    url = objects.signed_url(PATH, write=True)
+    seen = {CHECK_HEADER: check_of(bytes.fromhex(urlsplit(url).fragment), [b"block"]), "Content-Length": "5"}
+    assert status("PUT", url, b"other", seen) == 403
+    assert status("PUT", url, b"other", seen | {CHECK_HEADER: check_of(bytes(32), [b"other"])}) == 403
+    assert not objects.exists(PATH)
+    assert status("PUT", url, b"block", seen) == 200
+
+
+def test_a_url_is_for_one_object_one_method_and_a_short_time(objects, now):
+    objects.put(PATH, b"block")
+    url = objects.signed_url(PATH, write=False)
+    assert status("GET", url) == 200
+    assert status("GET", url.replace("00000000", "00000001")) == 403
+    assert status("GET", url.replace("until=1", "until=2")) == 403
+    assert status("GET", objects.signed_url(PATH, write=True)) == 403
+    assert status("GET", objects.signed_url("jobs/../../etc/passwd", write=False)) == 400
+    now[0] += URL_SECONDS + 1
+    assert status("GET", url) == 403
+
+
+def test_the_check_is_the_gmac_of_the_block():
+    # NIST's test case 13 of GCM: a zero key and nonce, and no data.
+    assert check_of(bytes(32), [], bytes(12)) == "00" * 12 + "530f8afbc74536b9a963b4f1c4cb738b"

@@ -1,0 +1,72 @@
+"""The window over a data set's blocks, and the tree of its files."""
+
+from concurrent.futures import Future
+
+import pytest
+
+from keyquorum_core.datasets.body import plaintext_before
+from keyquorum_core.datasets.listing import Entry, encode_listing
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
+from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.service import ANYWHERE, Service
+from keyquorum_gpu_worker.streaming.tree import read_tree
+from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, Window
+
+
+def tree(entries, content):
+    plain = memoryview(encode_listing(entries) + content)
+    return read_tree("folder", len(plain), lambda at, size: [plain[at : at + size]]), plain
+
+
+def test_a_window_reads_ahead_and_forgets_old_blocks():
+    loaded, zeros = [], memoryview(bytearray(plaintext_before(2) - plaintext_before(1)))
+
+    def load(index):
+        loaded.append(index)
+        done = Future()
+        done.set_result(zeros[: plaintext_before(index + 1) - plaintext_before(index)])
+        return done
+
+    window = Window(load, 100, plaintext_before(100))
+    assert [len(each) for each in window.read(plaintext_before(1) - 3, 10, bool)] == [3, 7]
+    assert loaded == list(range(2 + AHEAD))
+    for index in range(100):
+        window.read(plaintext_before(index), 1, bool)
+    window.read(0, 1, bool)
+    assert loaded == [*range(100), 0]
+
+
+def test_a_reader_learns_of_a_bad_block_only_when_it_is_killed():
+    failed, looks = Future(), iter([False, True])
+    failed.set_exception(MalformedError(Reason.DIGEST, "changed"))
+    with pytest.raises(AbandonedError):
+        Window(lambda index: failed, 1, 5).read(0, 5, lambda: next(looks))
+    assert not list(looks)
+
+
+def test_a_link_has_the_bytes_of_its_file():
+    nodes, plain = tree([Entry("a", 1), Entry("b/c", 2), Entry("d", 0, same_as="b/c")], b"xyz")
+    link = nodes[nodes[0].children[b"d"] - 1]
+    assert plain[link.offset : link.offset + link.size] == b"yz"
+
+
+@pytest.mark.parametrize(
+    ("entries", "content"),
+    [
+        ([Entry("a", 2)], b"x"),
+        ([Entry("a", 1)], b"xy"),
+        ([Entry("a", 1), Entry("a/b", 1)], b"xy"),
+        ([Entry("b", 0, same_as="a")], b""),
+        ([Entry("a/b", 1), Entry("c", 0, same_as="a")], b"x"),
+    ],
+)
+def test_a_bad_listing_is_refused(entries, content):
+    with pytest.raises(KeyquorumError) as caught:
+        tree(entries, content)
+    assert caught.value.reason is Reason.BUNDLE
+
+
+def test_a_shared_service_cannot_stream():
+    service = Service(name="a", machines=({"sev-snp.measurement": "ab" * 48},), shared=True)
+    with pytest.raises(MalformedError, match="cannot stream"):
+        JobOptions(stream=True, service=service, egress=(ANYWHERE,))
