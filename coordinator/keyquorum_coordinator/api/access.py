@@ -362,7 +362,9 @@ class JobRequests:
 
     async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
         job = await self.may_stat(peer, job_id)
-        allowed = ("bundle", SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
+        allowed = (
+            ("bundle", SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
+        )
         self._check_kind(kind, allowed, peer, "read", job)
 
     @staticmethod

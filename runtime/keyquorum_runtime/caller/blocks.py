@@ -22,7 +22,7 @@ from keyquorum_runtime.rpc.claimed import Claimed, hint
 __all__ = ["DetourError", "read_blocks", "write_blocks"]
 
 _LANES: Final = 4
-_FOLDER: Final = re.compile(r"jobs/[a-z2-7]{26}/[a-z-]{1,8}/[0-9a-f]{32}")
+_FOLDER: Final = re.compile(r"jobs/[a-z2-7]{26}/[a-z0-9-]{1,8}/[0-9a-f]{32}")
 
 
 class DetourError(Exception):

@@ -234,6 +234,6 @@ _OPTIONS: _Readers = {
     "env": _variables,
     "egress": _egress,
     "nodes": _whole,
-    "stream": Fields.raw,
+    "stream": Fields.boolean,
     "worker_images": lambda fields, name: tuple(sorted(set(_words(fields, name)))),
 }
