@@ -53,8 +53,6 @@ class RankExecution(Execution):
 
     async def _prepared(self, environment: Environment) -> None:
         meeting = self._meeting
-        if not self._data.granted:
-            await self._install(environment)
         # The others can now start, read granted data and fail, before the coordinator lets this rank hear of it.
         self._begun = True
         meeting.tell(step=READY)
