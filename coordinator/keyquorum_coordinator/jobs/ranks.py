@@ -73,7 +73,7 @@ class Ranks:
     async def finish(self, job: StoredJob, statement: bytes) -> None:
         """Note that a rank has stored its part. Raises as :func:`check_statement`, so that its release is on record."""
         record = (await self._releases.of_ranks(job.job_id)).get(job.rank)
-        await asyncio.to_thread(check_statement, job, statement, record and record.evidence, None)
+        await asyncio.to_thread(check_statement, job, statement, None if record is None else record.evidence, None)
 
         def work(session: Session) -> None:
             _held(session, job.job_id, job.worker, job.seat).done = True

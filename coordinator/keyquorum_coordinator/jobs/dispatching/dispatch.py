@@ -154,6 +154,8 @@ class Dispatcher:
                 if job.needs.nodes > 1:
                     gathered[job.job_id] = job
                     self._offer(job, free, offers, now)
+                    if not free:
+                        break
                     continue
                 worker = self._choose(job, free.values(), now)
                 if worker is None:
@@ -187,11 +189,14 @@ class Dispatcher:
             return
         able = [each for each in self.workers.live() if not each.why_not(job.job_id, job.needs, now)]
         waiting = [each for each in able if each.name in free and job.job_id not in each.jobs]
-        fitting = [each for each in waiting if each.room is None or each.room.fits(job.needs)]
-        for each in fitting:
-            offers.setdefault(each.name, []).append(job.job_id)
-        if len(able) >= job.needs.nodes:
-            for each in [*fitting, *(each for each in waiting if each not in fitting)][: job.needs.nodes]:
+
+        def cost(record: WorkerRecord) -> tuple[bool, int, str]:
+            return record.room is not None and not record.room.fits(job.needs), record.machine.gpus or 0, record.name
+
+        for each in sorted(waiting, key=cost)[: job.needs.nodes]:
+            if not cost(each)[0]:
+                offers.setdefault(each.name, []).append(job.job_id)
+            if len(able) >= job.needs.nodes:
                 del free[each.name]
 
     def _choose(self, job: Queued, free: Iterable[WorkerRecord], now: float) -> WorkerRecord | None:

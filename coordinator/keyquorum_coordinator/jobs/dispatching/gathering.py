@@ -65,7 +65,7 @@ class Gathering:
 
     async def leave(self, worker: str, instance: str = "") -> None:
         """Withdraw the offer of a worker that no longer waits."""
-        if instance or self._offered.pop(worker, None):
+        if instance or self._offered.pop(worker, ""):
             own = delete(OfferRow).where(OfferRow.worker == worker, OfferRow.instance == instance)
             await self._database.write(lambda session: session.execute(own))
 

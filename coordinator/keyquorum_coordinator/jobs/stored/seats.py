@@ -33,7 +33,7 @@ class Said:
     done: bool
 
 
-def at_work() -> Select[tuple[SeatRow]]:
+def at_work() -> Select[SeatRow]:
     """The seats whose workers have not finished their part of a job that is held."""
     held = select(JobRow.job_id).where(JobRow.state.in_(HELD))
     return select(SeatRow).where(SeatRow.job_id.in_(held), ~SeatRow.done)

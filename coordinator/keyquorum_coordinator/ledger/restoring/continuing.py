@@ -219,12 +219,12 @@ def _releases(log: Log, jobs: Database) -> None:
         some = names[start : start + _BATCH]
 
         def move(session: Session, some: list[str] = some) -> None:
-            own = session.scalars(select(ReleaseRow).where(ReleaseRow.job_id.in_(some))).all()
-            ranks = session.scalars(select(SeatRow).where(SeatRow.job_id.in_(some), SeatRow.signer != "")).all()
-            for rows in (own, ranks):
-                entries = _add(log, [(release_id(bytes(row.leaf)), bytes(row.leaf)) for row in rows]) if rows else []
-                for row, entry in zip(rows, entries, strict=True):
-                    row.leaf_index = entry.index
+            own = select(ReleaseRow).where(ReleaseRow.job_id.in_(some))
+            ranks = select(SeatRow).where(SeatRow.job_id.in_(some), SeatRow.signer != "", SeatRow.rank > 0)
+            rows: list[ReleaseRow | SeatRow] = [*session.scalars(own), *session.scalars(ranks)]
+            entries = _add(log, [(release_id(bytes(row.leaf)), bytes(row.leaf)) for row in rows])
+            for row, entry in zip(rows, entries, strict=True):
+                row.leaf_index = entry.index
 
         jobs.run_write(move)
 
