@@ -13,7 +13,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from functools import partial
 
 import grpc.aio
 from google.protobuf.message import Message
@@ -22,6 +23,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import (
     GRACE,
+    Call,
     CeremonyProgress,
     Driver,
     StepAnswers,
@@ -131,39 +133,47 @@ class Making(Driver):
         share = pb.ShareRequest(
             ceremony_id=plan.ceremony_id, keys=[proposed[name].statement for name in sorted(proposed)]
         )
-        shared = parse(
-            Step.SHARE,
-            pb.ShareResponse,
-            await self.ask_all(
-                Step.SHARE, proposed, lambda link: link.ceremonies.Share(share, timeout=self._attempt(Step.SHARE))
-            ),
-        )
+        call = self._calling(Step.SHARE, lambda link: partial(link.ceremonies.Share, share), "header", PARTS_TYPE)
+        shared = parse(Step.SHARE, pb.ShareResponse, await self.ask_all(Step.SHARE, proposed, call))
         deliveries = await asyncio.to_thread(self._deliveries, shared, keys)
-        await self.enter(Step.DELIVER)
-        delivered = parse(
+        call = self._calling(
             Step.DELIVER,
-            pb.DeliverResponse,
-            await self.ask_all(
-                Step.DELIVER,
-                proposed,
-                lambda link: link.ceremonies.Deliver(deliveries[link.id], timeout=self._attempt(Step.DELIVER)),
-            ),
+            lambda link: partial(link.ceremonies.Deliver, deliveries[link.id]),
+            "commitments",
+            COMMITMENTS_TYPE,
         )
+        delivered = parse(Step.DELIVER, pb.DeliverResponse, await self._enter_and_ask(Step.DELIVER, proposed, call))
         expected = await asyncio.to_thread(self._expected_certificate, delivered)
-        await self.enter(Step.CONFIRM)
         confirm = pb.ConfirmRequest(
             ceremony_id=plan.ceremony_id, commitments=[delivered[name].commitments for name in sorted(delivered)]
         )
-        confirmed = parse(
-            Step.CONFIRM,
-            pb.ConfirmResponse,
-            await self.ask_all(
-                Step.CONFIRM,
-                proposed,
-                lambda link: link.ceremonies.Confirm(confirm, timeout=self._attempt(Step.CONFIRM)),
-            ),
+        call = self._calling(
+            Step.CONFIRM, lambda link: partial(link.ceremonies.Confirm, confirm), "certificate", CERTIFICATE_TYPE
         )
+        confirmed = parse(Step.CONFIRM, pb.ConfirmResponse, await self._enter_and_ask(Step.CONFIRM, proposed, call))
         return await asyncio.to_thread(self._whole_certificate, expected, confirmed), expected
+
+    def _calling(
+        self, step: Step, method: Callable[[Link], Callable[..., Awaitable[Message]]], member: str, payload_type: str
+    ) -> Call:
+        """The call of a step, whose answer has a signed statement in ``member``."""
+
+        async def call(link: Link) -> Message:
+            answer = await method(link)(timeout=self._attempt(step))
+            self.verify_early(getattr(answer, member), payload_type, link.id)
+            return answer
+
+        return call
+
+    async def _enter_and_ask(self, step: Step, names: Iterable[str], call: Call) -> Mapping[str, bytes]:
+        """Store the move while the custodians compute. If it is lost, they repeat their answers to the step before."""
+        asking = asyncio.create_task(self.ask_all(step, names, call))
+        try:
+            await self.enter(step)
+            return await asking
+        finally:
+            asking.cancel()
+            await asyncio.gather(asking, return_exceptions=True)
 
     async def _propose(self) -> dict[str, pb.ProposeResponse]:
         """The proposals of the participants.
@@ -176,7 +186,9 @@ class Making(Driver):
         asked = await self.ask(
             Step.PROPOSE,
             settled or self.plan.quorum.ids,
-            lambda link: link.ceremonies.Propose(propose, timeout=self._attempt(Step.PROPOSE)),
+            self._calling(
+                Step.PROPOSE, lambda link: partial(link.ceremonies.Propose, propose), "statement", CEREMONY_KEY_TYPE
+            ),
             enough=lambda answers: not settled and self._may_go_on(answers),
         )
         answers = parse(Step.PROPOSE, pb.ProposeResponse, asked.answers)

@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_core.cache import Cache
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH
 from keyquorum_core.changes.rules import name_of
@@ -41,6 +42,7 @@ _DAILY: Final = 256 << 20
 _LEAST: Final = 4096
 """What the smallest offer counts as. A signature is larger."""
 _ANSWER_SECONDS: Final = 5.0
+_RECENT_BYTES: Final = 1 << 20
 
 _log = logger()
 
@@ -52,6 +54,8 @@ class Contents:
         self._database = database
         self._fanout = fanout
         self._clock = clock
+        self._recent: Cache[str, bytes] = Cache(2)
+        """The last contents that were stored. The next messages to the custodians need them."""
         self._offered: dict[str, tuple[int, int]] = {}
         """For each custodian: a day, and the bytes that it has offered on that day."""
 
@@ -68,6 +72,8 @@ class Contents:
             session.merge(row)
 
         await self._database.write(store)
+        if row.size <= _RECENT_BYTES:
+            self._recent[row.content_sha256] = content
 
     async def keep_offered(self, content: bytes, custodian: str) -> None:
         """Store a change that a custodian offers. Raises as :meth:`keep`, and as :func:`open_successor`."""
@@ -136,11 +142,14 @@ class Contents:
         for leaf in leaves:
             if _CHANGE not in leaf:
                 continue
-            row = await (self.find if fetch else self.stored)(Change.parse(leaf).content_sha256)
-            if row is None or size > _AT_ONCE or len(found) >= _MOST:
+            digest = Change.parse(leaf).content_sha256
+            content = self._recent.get(digest)
+            if content is None and (row := await (self.find if fetch else self.stored)(digest)) is not None:
+                content = row.content
+            if content is None or size > _AT_ONCE or len(found) >= _MOST:
                 break
-            found.append(row.content)
-            size += row.size
+            found.append(content)
+            size += len(content)
         return found
 
 

@@ -7,11 +7,12 @@ combined by these, whatever the current roster says.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Final
 
 from keyquorum_core.ceremony.checks import check_signed
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
-from keyquorum_core.crypto.signing import Unverified, peek_payload
+from keyquorum_core.crypto.signing import Unverified
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
 
@@ -24,6 +25,7 @@ __all__ = [
 ]
 
 _WHAT: Final = "epoch certificate"
+_KEPT_BYTES: Final = 1 << 18
 
 
 def open_certificate(envelope: bytes, rosters: Sequence[Roster]) -> EpochCertificate:
@@ -56,8 +58,16 @@ def open_certificate_of(envelope: bytes, roster_of: Callable[[str], Roster]) -> 
 def read_certificate(envelope: bytes) -> tuple[Unverified, EpochCertificate]:
     """Reads an envelope without verifying it. :func:`verify_certificate` needs both results. Raises
     :class:`MalformedError`."""
+    return (_read_once if len(envelope) <= _KEPT_BYTES else _read)(bytes(envelope))
+
+
+def _read(envelope: bytes) -> tuple[Unverified, EpochCertificate]:
     unverified = Unverified(envelope, CERTIFICATE_TYPE, _WHAT, MAX_CERTIFICATE)
     return unverified, EpochCertificate.parse(unverified.payload)
+
+
+# A rotation reads its own certificate and the one before many times.
+_read_once = lru_cache(maxsize=4)(_read)
 
 
 def verify_certificate(unverified: Unverified, certificate: EpochCertificate, roster: Roster) -> None:
@@ -79,4 +89,4 @@ def verify_certificate(unverified: Unverified, certificate: EpochCertificate, ro
 def peek_certificate(envelope: bytes) -> EpochCertificate:
     """Reads a certificate, NOT VERIFIED: only for one that was verified before it was stored. Raises
     :class:`MalformedError`."""
-    return EpochCertificate.parse(peek_payload(envelope, CERTIFICATE_TYPE, _WHAT, MAX_CERTIFICATE))
+    return read_certificate(envelope)[1]

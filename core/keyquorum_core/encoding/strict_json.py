@@ -24,6 +24,7 @@ _STRING = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"?', re.DOTALL)
 _HEX = re.compile(r"[0-9a-f]*")
 _CONTROL = re.compile(r"[\x00-\x09\x0b-\x1f]")
 _BRACKET = re.compile(rb"[\[\]{}]")
+_SPLIT_BYTES = 1 << 18
 _MAX_INTEGER = 2**53 - 1  # the range of exact integers in I-JSON, which RFC 8785 §3.2.2.3 requires
 
 
@@ -80,7 +81,9 @@ def _deeper_than(data: bytes, limit: int) -> bool:
     if data.count(b"[") + data.count(b"{") <= limit:
         return False
     depth = 0
-    for bracket in _BRACKET.findall(_STRING.sub(b"", data)):
+    # Without escapes, every second piece between quotes is a string. A split is much faster, but needs more memory.
+    plain = len(data) <= _SPLIT_BYTES and b"\\" not in data
+    for bracket in _BRACKET.findall(b"".join(data.split(b'"')[::2]) if plain else _STRING.sub(b"", data)):
         depth += 1 if bracket in b"[{" else -1
         if depth > limit:
             return True

@@ -57,8 +57,8 @@ class OwnPolicy:
         for each in self._newcomers(plan):
             self._policy.check_enrolment(custodian_entity(each.id, each.jurisdiction), plan.cluster, operators)
         if plan.kind in MAKING and not plan.is_first:
-            before = [row.epoch for row in self._seat.keystore.epochs(plan.key_id) if row.epoch < plan.epoch]
-            self._check_end("rotate", plan, max(before, default=plan.epoch - 1), operators)
+            before = self._seat.keystore.epoch_before(plan.key_id, plan.epoch)
+            self._check_end("rotate", plan, plan.epoch - 1 if before is None else before.epoch, operators)
         elif plan.kind is Kind.DESTROY:
             self._check_end("destroy", plan, plan.epoch, operators)
 
@@ -87,10 +87,10 @@ class OwnPolicy:
             return [seat.roster.custodian(plan.target)]
         if plan.kind not in MAKING:
             return []
-        before = [row for row in seat.keystore.epochs(plan.key_id) if row.epoch < plan.epoch]
-        if not before:
+        before = seat.keystore.epoch_before(plan.key_id, plan.epoch)
+        if before is None:
             return []
-        certificate = seat.certificates.open_now(before[-1].certificate)
+        certificate = seat.certificates.open_now(before.certificate)
         joining = []
         for name in plan.quorum.ids:
             now, then = seat.roster.custodian(name), seat.certificates.certified(certificate, name)

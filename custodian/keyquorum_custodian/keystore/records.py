@@ -421,6 +421,12 @@ class SeedRecords(Vault):
         """The key's epoch with the highest number, even if it is destroyed."""
         return next(iter(self._epochs("WHERE key_id = ? ORDER BY epoch DESC LIMIT 1", key_id)), None)
 
+    def epoch_before(self, key_id: str, epoch: int) -> EpochRow | None:
+        """The key's epoch with the highest number below this one, even if it is destroyed."""
+        return next(
+            iter(self._epochs("WHERE key_id = ? AND epoch < ? ORDER BY epoch DESC LIMIT 1", key_id, epoch)), None
+        )
+
     def epoch(self, key_id: str, epoch: int) -> EpochRow | None:
         return next(iter(self._epochs("WHERE key_id = ? AND epoch = ?", key_id, epoch)), None)
 

@@ -8,6 +8,7 @@ honest custodians have the same state after the same number of leaves.
 from __future__ import annotations
 
 import hashlib
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol, TypeVar
 
@@ -27,6 +28,8 @@ __all__ = ["Reader"]
 
 _RUN: Final = f'"type":"{Run.TYPE}"'.encode()
 _CHANGE: Final = f'"type":"{Change.TYPE}"'.encode()
+_RECENT: Final = 64
+_RECENT_BYTES: Final = 1 << 17
 _Leaf = TypeVar("_Leaf", bound=LedgerLeaf)
 
 
@@ -60,6 +63,8 @@ class Reader:
         self._since = number(since)
         self._began_at: tuple[Roster | None, int] = None, 0
         self.runs = Runs(keystore, self._log, self)
+        self._recent: deque[tuple[CompactRange, Sequence[bytes]]] = deque(maxlen=_RECENT)
+        """The last leaves that were read, each group with the tree before it."""
         self._told = False
         self.transitions: Transitions | None = None
         """If the ledger decides, nothing is decided without them."""
@@ -128,6 +133,23 @@ class Reader:
             raise RefusedError(Reason.LEDGER_PROOF, f"the tree of {size} leaves does not end with these leaves")
         self._read(leaves, tail.contents, tree)
 
+    def root_of(self, size: int, tail: Tail | None) -> bytes | None:
+        """The root of the first ``size`` leaves of the accepted tree, which ``tail`` continues if it has fewer. None if
+        this custodian lacks the leaves for that."""
+        if size <= self.read:
+            begun, leaves = next(
+                ((tree, read) for tree, read in reversed(self._recent) if tree.end <= size), (None, ())
+            )
+        elif tail is not None and tail.first <= self.read == self._witness.size:
+            begun, leaves = self._tree, tail.leaves[self.read - tail.first :]
+        else:
+            return None
+        if begun is None:
+            return None
+        tree = begun.copy()
+        tree.extend(leaves[: size - begun.end])
+        return tree.root() if tree.end == size else None
+
     def take(self, segment: Segment, tree: CompactRange, contents: Sequence[bytes] = ()) -> None:
         """Read a segment. ``tree`` is what :meth:`Segment.verify` returned for an accepted checkpoint."""
         # A gap could hide a change or a run.
@@ -165,6 +187,8 @@ class Reader:
         except BaseException:
             self.changes.load()
             raise
+        if sum(map(len, leaves)) <= _RECENT_BYTES:
+            self._recent.append((self._tree, leaves[:count]))
         self._tree = tree
         if self.changes.history != history:
             self._tell()

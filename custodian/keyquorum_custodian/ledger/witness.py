@@ -13,8 +13,8 @@ Only proof of misbehaviour stops releases, because otherwise any sender of bad d
 
 The custodian stores an alarm with both signed notes, and releases nothing until an operator clears it.
 
-Other errors raise no alarm. An invalid proof is only refused, because anyone on the way could have changed it. For a
-checkpoint that is older than the newest one, the error tells the sender the newest size.
+Other errors raise no alarm. An invalid proof is only refused, because anyone on the way could have changed it. If
+neither the proof nor the leaves connect a checkpoint with the newest one, the error tells the sender the newest size.
 """
 
 from __future__ import annotations
@@ -69,6 +69,8 @@ class Follower(Protocol):
     """The reader of the log's leaves (:mod:`keyquorum_custodian.ledger.reader`)."""
 
     def follow(self, tail: Tail, size: int, root: bytes) -> None: ...
+
+    def root_of(self, size: int, tail: Tail | None) -> bytes | None: ...
 
     def settle(self) -> None: ...
 
@@ -279,7 +281,7 @@ class Witness:
             cosigned = self._open(update.cosigned)
         if self._just_started:
             self._notice_older_copy(update.vouched)
-        reached = self._advance(update.old_size, update.proof, update.checkpoint)
+        reached = self._advance(update)
         self._just_started = False
         if self.follower is not None and update.tail is not None:
             self.follower.follow(update.tail, reached.size, reached.root)
@@ -501,14 +503,22 @@ class Witness:
             details={"alarm": kind, "evidence": evidence.hex()},
         )
 
-    def _advance(self, old_size: int, proof: tuple[bytes, ...], note: bytes) -> StoredCheckpoint:
-        """Accept the checkpoint in ``note``, unless it is already accepted."""
+    def _advance(self, update: CheckpointUpdate) -> StoredCheckpoint:
+        """Accept the update's checkpoint, unless it is already accepted."""
+        note = update.checkpoint
         self.require_quiet()
         if note == self._last.note and note:
             return self._last
         signed = self._open(note)
         known = self._seen.get(signed.checkpoint.size)
-        return known if known is not None else self._accept(old_size, proof, signed, note)
+        if known is not None:
+            return known
+        size, root = signed.checkpoint.size, signed.checkpoint.root
+        # Another coordinator has moved this custodian on, so the proof begins too early. The leaves prove the same.
+        overtaken = update.old_size < self._last.size
+        if overtaken and self.follower is not None and self.follower.root_of(size, update.tail) == root:
+            return self._keep(StoredCheckpoint(size, root, note))
+        return self._accept(update.old_size, update.proof, signed, note)
 
     def _accept(
         self, old_size: int, proof: tuple[bytes, ...], signed: SignedCheckpoint, note: bytes
@@ -519,11 +529,18 @@ class Witness:
         require_extension(self._last.size, self._last.root, old_size, proof, signed.checkpoint)
         if size == self._last.size and self._last.note:
             return self._last
-        seen, now = StoredCheckpoint(size, root, note), int(self._clock())
-        self._store.accept(self._name, seen, now)
-        if self._vouchers is not None:
-            self._vouchers.grew(self._last.size, now)
-        self._last = self._seen[size] = seen
+        return self._keep(StoredCheckpoint(size, root, note))
+
+    def _keep(self, seen: StoredCheckpoint) -> StoredCheckpoint:
+        """Remember a checkpoint of this custodian's history. Unless it is an earlier one, it becomes the newest."""
+        if seen.size >= self._last.size:
+            now = int(self._clock())
+            self._store.accept(self._name, seen, now)
+            if self._vouchers is not None:
+                self._vouchers.grew(self._last.size, now)
+            self._last = seen
+        self._seen[seen.size] = seen
+        self._seen.move_to_end(self._last.size)
         if len(self._seen) > _REMEMBERED:
             self._seen.popitem(last=False)
         return seen
