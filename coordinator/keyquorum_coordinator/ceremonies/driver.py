@@ -134,7 +134,7 @@ class Driver(ABC):
         """The custodians that take part, once they are fixed."""
         self.acted_on: Callable[[], Awaitable[bool]] | None = None
         """For :meth:`Changes.settle`."""
-        self._opened: dict[tuple[bytes, str, str], bytes] = {}
+        self._verified_early: dict[tuple[bytes, str, str], bytes] = {}
         self._stored: dict[Step, dict[str, bytes]] = {}
         self._unsaved: dict[tuple[Step, str], bytes] = {}
 
@@ -309,7 +309,7 @@ class Driver(ABC):
 
     def signed(self, envelope: bytes, payload_type: str, custodian: str, what: str) -> bytes:
         """Verify an envelope that a custodian signed, and return its payload."""
-        known = self._opened.pop((envelope, payload_type, custodian), None)
+        known = self._verified_early.pop((envelope, payload_type, custodian), None)
         if known is not None:
             return known
         return open_envelope(envelope, payload_type, self.identities[custodian], what, max_bytes=MAX_CERTIFICATE)
@@ -318,7 +318,9 @@ class Driver(ABC):
         """Do the work of :meth:`signed` while other custodians are still answering. That method reports any error."""
         if len(envelope) <= _EARLY_BYTES:
             with contextlib.suppress(KeyquorumError):
-                self._opened[envelope, payload_type, custodian] = self.signed(envelope, payload_type, custodian, "it")
+                self._verified_early[envelope, payload_type, custodian] = self.signed(
+                    envelope, payload_type, custodian, "it"
+                )
 
     def outdated(self, answers: Mapping[str, pb.ProposeResponse]) -> dict[str, KeyquorumError]:
         """Errors for custodians whose answer to *propose* has no ceremony key. Their release is too old, or the stored

@@ -21,7 +21,7 @@ def update(log, old, size):
 def scene(tmp_path):
     """A witness that has read 6 of the log's 12 leaves."""
     committee = build_committee(tmp_path)
-    witness, log = committee.open("ch-1").witness, committee.log
+    witness, log = committee.open("ch-1").witness, committee.ledger
     log.fill(12 - log.size)
     witness.update(update(log, 0, 2))
     witness.update(update(log, 2, 6))

@@ -101,6 +101,7 @@ def test_a_certificate_over_a_mebibyte_is_made_whole() -> None:
     identities = {name: Identity.generate() for name in quorum.ids}
     generate = object.__new__(Making)
     generate.plan = plan
+    generate._verified_early = {}
     generate.identities = {name: identity.public for name, identity in identities.items()}
     confirmed = {
         name: custodian_pb.ConfirmResponse(certificate=sign(identity, CERTIFICATE_TYPE, certificate.to_payload()))
