@@ -88,7 +88,9 @@ def test_core_reads_no_clock_and_opens_no_file() -> None:
 
 
 def _rows_of_the_threat_model() -> list[str]:
-    text = "\n".join((ROOT / "docs" / page).read_text() for page in ("threat-model.md", "reference/attacks.md"))
+    text = "\n".join(
+        (ROOT / "docs" / page).read_text() for page in ("reference/attacks.md", "reference/attacks-by-feature.md")
+    )
     tables = re.findall(r"(?:^\|.*\|\n)+", text, re.MULTILINE)
     return [row for table in tables for row in table.splitlines()[2:]]
 
