@@ -38,7 +38,7 @@ from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, create
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import part
+from keyquorum_runtime.rpc.claimed import ignored, part
 from tests.support.processes.two_coordinators import Door, two_coordinators
 
 WORKERS = 10_000
@@ -88,7 +88,7 @@ async def _held_jobs(cluster: Cluster, client: AsyncClient, link: Link, folder: 
         renewals.append(partial(obtain_key, link, documents, roster, JobKeys.generate(Suite.MLKEM768_X25519), sources))
         for state in ("attesting", "running"):
             report = partial(link.unary, link.workers.Report, pb.ReportRequest(job_id=job.id, state=state))
-            await report()
+            ignored(await report())
         reports.append(report)
     return renewals, reports
 
