@@ -108,8 +108,9 @@ async def test_workers_for_one_job_can_share_a_name_and_a_spare_replaces_a_lost_
     running.ahead[0] += 10  # that worker is gone, and its offer ends
     first, lost = sorted(await asyncio.gather(ask(worker, job=job), ask(worker, job=job)), key=lambda each: each.rank)
     spare = asyncio.ensure_future(ask(worker, job=job))
-    running.ahead[0] += 31
+    running.ahead[0] += 16
     assert await proceeds(worker, first)
+    running.ahead[0] += 16
     await running.server.jobs.sweep()
     assert not await proceeds(worker, first)
     again = await asyncio.gather(spare, ask(worker, job=job))
