@@ -8,6 +8,7 @@ for pair in "$@" bwrap:bubblewrap swtpm:swtpm swtpm_setup:swtpm-tools tpm2_quote
     ip:iproute2 wireguard-go:wireguard-go mpirun.openmpi:openmpi-bin; do
     command -v "${pair%%:*}" >/dev/null 2>&1 || missing+=("${pair##*:}")
 done
+/usr/bin/python3 -c "import mpi4py, numpy" >/dev/null 2>&1 || missing+=(python3-mpi4py python3-numpy)
 command -v chromium >/dev/null 2>&1 || missing+=(chromium)
 # PostgreSQL is for tests with several coordinators that share one log. Its server programs are not on the path.
 ls /usr/lib/postgresql/*/bin/initdb >/dev/null 2>&1 || command -v initdb >/dev/null 2>&1 || missing+=(postgresql)

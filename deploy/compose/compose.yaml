@@ -40,6 +40,8 @@ services:
     volumes: ["worker:/var/lib/keyquorum"]
     tmpfs: [/tmp, "/dev/shm:exec,mode=1777,size=${WORKER_SCRATCH:-4g}"]
     devices: ["${EVIDENCE_DEVICE:-/dev/sev-guest}"] # user 65532 must own it
+    # For jobs on several machines, add the device /dev/net/tun and the ports 51820-51883/udp, and set
+    # KEYQUORUM_NODE_ADDRESS to the host's address.
     # With GPUs, add `gpus: all`.
 
 volumes:

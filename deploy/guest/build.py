@@ -35,7 +35,7 @@ _FOR_THE_ROOT = ("loop", "squashfs", "virtio_blk", "virtio_scsi", "sd_mod", "hv_
 _FOR_THE_WORKER = (
     *("overlay", "vmw_vsock_virtio_transport", "sev-guest", "tdx-guest"),
     *("aesni-intel", "sha256-ssse3", "xts", "cts", "dm-crypt", "dm-integrity"),
-    "virtio_net",
+    *("virtio_net", "wireguard"),
     *("hv_netvsc", "mana", "mlx4_en", "mlx5_core"),  # Azure
     *("gve", "idpf"),  # Google Cloud
     *("ena", "ixgbevf"),  # AWS

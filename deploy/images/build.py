@@ -17,7 +17,7 @@ from deploy.images.roles import PREFIX, ROLES, STATE, USER
 __all__ = ["Builder"]
 
 _EPOCH = "1000000000"  # the time of every file; with it set, Python validates bytecode by hash
-_PACKAGES = "python3,ca-certificates,libstdc++6,netbase,tzdata"
+_PACKAGES = "python3,ca-certificates,libstdc++6,netbase,tzdata,wireguard-go"
 _DEBIAN = "http://deb.debian.org/debian"
 _LEFT_OUT = ("doc", "info", "locale", "man")
 _CLEAN_BASE = (

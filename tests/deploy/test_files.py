@@ -14,6 +14,7 @@ import keyquorum
 from deploy.images.roles import ROLES, STATE, USER
 from keyquorum.cli import build
 from keyquorum.gateway.config import parse_config
+from keyquorum_gpu_worker.network.settings import ADDRESS_VARIABLE, NetworkSettings
 from tests.support.outside.deployment import DEPLOY, tool
 
 SERVICES = "coordinator", "custodian", "worker"
@@ -123,6 +124,20 @@ def test_commands_ports_and_selectors_fit_together(role):
 def test_the_chart_renders_the_manifests(role):
     assert helm(role) == manifests(role), "run scripts/gen_manifests.sh"
     assert yaml.safe_load((CHART / "Chart.yaml").read_text())["appVersion"] == keyquorum.__version__
+
+
+def test_workers_for_several_machines_get_their_address_a_tunnel_and_udp():
+    assert "needs the role worker and worker.namespaces" in helm("worker", "--set=worker.nodes=true", fails=True)
+    objects = helm("worker", "--set=worker.nodes=true,worker.namespaces=true")
+    for each in objects:
+        kubernetes_validate.validate(each, "1.30", strict=True)
+    (pods,), (policy,) = specs(objects, "StatefulSet"), specs(objects, "NetworkPolicy")
+    (main,), ports = pods["template"]["spec"]["containers"], NetworkSettings().ports
+    assert {"name": ADDRESS_VARIABLE, "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}} in main["env"]
+    assert {"name": "tun", "mountPath": "/dev/net/tun"} in main["volumeMounts"]
+    for rule, side in ((policy["ingress"][-1], "from"), (policy["egress"][0], "to")):
+        assert rule["ports"] == [{"port": ports[0], "endPort": ports[-1], "protocol": "UDP"}]
+        assert rule[side][0]["podSelector"]["matchLabels"].items() <= pods["template"]["metadata"]["labels"].items()
 
 
 def test_optional_values_reach_valid_objects(tmp_path):

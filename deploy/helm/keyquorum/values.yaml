@@ -38,6 +38,7 @@ worker:
   device: auto # the guest's attestation device, or "" for none; auto chooses by the name of Kata's runtime class
   runAsUser: auto # 0 with a device, which only root can open; otherwise 65532
   namespaces: false # true for jobs with images: the worker then has no seccomp or AppArmor profile
+  nodes: false # true for jobs on several machines: /dev/net/tun, and UDP between these pods. It needs namespaces
   scratch: 4Gi # memory for the job's files
   drainSeconds: 25
 webhook: # the members of admission.toml

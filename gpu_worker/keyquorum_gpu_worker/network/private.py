@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.times import duration
 from keyquorum_gpu_worker.jail.specification import JobNetwork, Setup
 from keyquorum_gpu_worker.network import variables
 from keyquorum_gpu_worker.network.in_kernel import KernelDevice
@@ -115,7 +116,7 @@ class Network:
             raise UnavailableError(
                 Reason.UNAVAILABLE,
                 f"rank {self._rank} cannot reach {_ranks(missing)} through the job's network",
-                expected=f"an answer at {self.endpoint} within {seconds:g} s",
+                expected=f"an answer at {self.endpoint} within {duration(seconds)}",
                 next_step="Allow UDP between the workers, and check `address` and `ports` in [nodes] of worker.toml.",
             )
 
@@ -125,7 +126,7 @@ class Network:
             return f"WireGuard has ended on rank {self._rank}"
         seconds = self._settings.silence_seconds
         if silent := self._pulse.silent(seconds):
-            return f"rank {self._rank} has heard nothing from {_ranks(silent)} for {seconds:g} s"
+            return f"rank {self._rank} has heard nothing from {_ranks(silent)} for {duration(seconds)}"
         return ""
 
     def complete(self, setup: Setup) -> Setup:

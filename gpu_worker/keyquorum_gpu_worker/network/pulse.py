@@ -7,6 +7,7 @@ can silence a rank, but cannot make a cut link look alive.
 from __future__ import annotations
 
 import contextlib
+import select
 import socket
 import threading
 import time
@@ -24,6 +25,7 @@ class Pulse:
 
     def __init__(self, channel: socket.socket, rank: int, nodes: int) -> None:
         self._channel = channel
+        channel.setblocking(False)
         self._rank = rank
         self._others = {(address_of(other), PULSE_PORT): other for other in range(nodes) if other != rank}
         self._heard: dict[int, float] = {}
@@ -55,12 +57,13 @@ class Pulse:
         self._thread.join()
 
     def _run(self) -> None:
-        due = 0.0
+        due, poll = 0.0, select.poll()
+        poll.register(self._channel, select.POLLIN)
         while not self._closed:
             if time.monotonic() >= due:
                 self._send_all()
                 due = time.monotonic() + _SECONDS
-            self._channel.settimeout(max(due - time.monotonic(), 0.001))
+            poll.poll(1000 * max(due - time.monotonic(), 0))
             try:
                 sender = self._channel.recvfrom(1)[1]
             except OSError:

@@ -53,6 +53,8 @@ def for_frameworks(rank: int, nodes: int) -> dict[str, str]:
         "HYDRA_LAUNCHER": "rsh",
         "HYDRA_LAUNCHER_EXEC": _SHELL,
         "HYDRA_ENV": "none",  # each machine keeps its own variables, such as its GPUs
+        "MPIR_CVAR_CH4_NETMOD": "ofi",  # UCX looks for interfaces in /sys, which shows those of the machine
+        "FI_PROVIDER": "tcp",
         "FI_TCP_IFACE": INTERFACE,
     }
 

@@ -117,7 +117,7 @@ class Machine(Namespace):
 
     @contextlib.contextmanager
     def recording(self) -> Iterator[list[bytes]]:
-        """The Ethernet frames that the machine's host sees at its port. The list is complete after the block."""
+        """The Ethernet frames that the machine's host sees at its port. The list grows during the block."""
 
         def listen() -> socket.socket:
             tap = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
@@ -126,11 +126,25 @@ class Machine(Namespace):
             return tap
 
         frames: list[bytes] = []
-        with self._switch.call(listen) as tap:
-            yield frames
-            with contextlib.suppress(BlockingIOError):
-                while True:
-                    frames.append(tap.recv(1 << 17, socket.MSG_DONTWAIT))
+        over = threading.Event()
+
+        def record() -> None:
+            while True:
+                last = over.is_set()
+                try:
+                    frames.append(tap.recv(1 << 17))
+                except TimeoutError:
+                    if last:
+                        return
+
+        with self._switch.call(listen) as tap, ThreadPoolExecutor(1) as thread:
+            tap.settimeout(0.05)
+            recorded = thread.submit(record)
+            try:
+                yield frames
+            finally:
+                over.set()
+                recorded.result()
 
 
 def _relay(caller: socket.socket, port: int) -> None:

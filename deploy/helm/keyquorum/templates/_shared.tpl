@@ -137,6 +137,9 @@ securityContext: {{ include "keyquorum.podSecurity" . }}
 image: {{ .Values.image }}
 env:
   - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+  {{- if .Values.worker.nodes }}
+  - {name: KEYQUORUM_NODE_ADDRESS, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+  {{- end }}
   {{- range .Values.env }}
   - {{ toJson . }}
   {{- end }}
@@ -152,6 +155,9 @@ volumeMounts:
   - {name: tmp, mountPath: /tmp}
   {{- with include "keyquorum.device" . }}
   - {name: device, mountPath: {{ . }}}
+  {{- end }}
+  {{- if .Values.worker.nodes }}
+  - {name: tun, mountPath: /dev/net/tun}
   {{- end }}
   {{- range .Values.extraVolumeMounts }}
   - {{ toJson . }}

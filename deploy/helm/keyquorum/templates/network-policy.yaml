@@ -25,7 +25,15 @@ spec:
       ports:
         - port: 9464
   {{- end }}
+  {{- if .Values.worker.nodes }}
+    - from: [{podSelector: {matchLabels: {app.kubernetes.io/name: keyquorum-worker}}}]
+      ports: [{port: 51820, endPort: 51883, protocol: UDP}]
+  {{- end }}
   egress:
+    {{- if .Values.worker.nodes }}
+    - to: [{podSelector: {matchLabels: {app.kubernetes.io/name: keyquorum-worker}}}]
+      ports: [{port: 51820, endPort: 51883, protocol: UDP}]
+    {{- end }}
     - to: {{ toJson $network.peers }}
       ports:
         {{- range eq .Values.role "coordinator" | ternary $network.custodianPorts $network.coordinatorPorts }}

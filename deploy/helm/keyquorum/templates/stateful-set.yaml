@@ -75,6 +75,9 @@ spec:
         {{- with include "keyquorum.device" . }}
         - {name: device, hostPath: {path: {{ . }}}} # Kata takes a path below /dev from the guest
         {{- end }}
+        {{- if .Values.worker.nodes }}
+        - {name: tun, hostPath: {path: /dev/net/tun}}
+        {{- end }}
         {{- if $pool }}
         - {name: pool, secret: {secretName: {{ quote $pool }}, defaultMode: 0440}}
         {{- end }}

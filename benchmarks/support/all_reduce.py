@@ -1,0 +1,49 @@
+"""An all-reduce between two machines over TCP: each sums one half, and sends the sum back. It prints its median time.
+
+Arguments: the first machine's address, the MiB of the vector, and the rank unless it is in the job's variables.
+"""
+
+import os
+import socket
+import statistics
+import sys
+import threading
+import time
+
+import numpy as np
+
+_PORT, _REPEATS = 7000, 5
+
+
+def _swap(link: socket.socket, out: np.ndarray, into: np.ndarray) -> None:
+    sending = threading.Thread(target=link.sendall, args=[out.data])
+    sending.start()
+    if link.recv_into(into.data, into.nbytes, socket.MSG_WAITALL) != into.nbytes:
+        raise ConnectionError("the other machine has gone")
+    sending.join()
+
+
+def main(first: str, mib: str, given: str = "") -> None:
+    rank = int(given or os.environ["KEYQUORUM_RANK"])
+    if rank == 0:
+        link = socket.create_server((first, _PORT)).accept()[0]
+    else:
+        while (link := socket.socket()).connect_ex((first, _PORT)):
+            time.sleep(0.02)
+    link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    times = []
+    for _ in range(_REPEATS + 1):
+        halves = np.full((2, int(mib) << 17), rank + 1, np.float32)
+        received = np.zeros_like(halves[0])
+        began = time.perf_counter()
+        _swap(link, halves[1 - rank], received)
+        halves[rank] += received
+        _swap(link, halves[rank], halves[1 - rank])
+        times.append(time.perf_counter() - began)
+        assert (halves == 3).all()
+    if rank == 0:
+        print("seconds", statistics.median(times[1:]))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
