@@ -31,7 +31,7 @@ for asyncio."""
 
 def pages() -> dict[str, str]:
     exported = {name: getattr(keyquorum, name) for name in keyquorum.__all__ if name not in ("aio", "__version__")}
-    functions = {name: each for name, each in exported.items() if inspect.isfunction(each)}
+    functions: dict[str, Any] = {name: each for name, each in exported.items() if inspect.isfunction(each)}
     functions["aio.connect"] = keyquorum.aio.connect
     errors = {name: each for name, each in exported.items() if inspect.isclass(each) and issubclass(each, Exception)}
     types = {name: each for name, each in exported.items() if name not in {*functions, *errors, *_CLIENTS}}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 import yaml
@@ -69,7 +69,7 @@ def made_in(folder: str) -> Iterator[Metric]:
                 yield Metric(name + _SUFFIXES[kind], kind.lower(), ast.literal_eval(labels[0]) if labels else [], text)
 
 
-def _text(node: ast.expr, variables: dict[str, object]) -> str:
+def _text(node: ast.expr, variables: Mapping[str, object]) -> str:
     """The value of a text that consists of literals and of the function's constant variables."""
     if isinstance(node, ast.JoinedStr):
         return "".join(_text(each, variables) for each in node.values)
