@@ -34,7 +34,7 @@ def main(cluster: Path, first: Path, second: Path) -> None:
         outcome = Outcome(**{field.name: value for field, value in own.ListFields()} | fields)
         parts = (outcome.SerializeToString(), *files)
         payload = MAGIC + b"".join(len(part).to_bytes(8, "big") + part for part in parts)
-        found = {"name": name, "job_id": own.job.job_id, "payload": b64(payload), "expect": expect}
+        found: Vector = {"name": name, "job_id": own.job.job_id, "payload": b64(payload), "expect": expect}
         if expect == "ok":
             valid = [each.custodian for each in outcome.receipts if each in receipts]
             found["custodians"] = sorted(valid)

@@ -75,6 +75,7 @@ export function parseIntent(bytes) {
   };
   const optional = {
     egress: is.anything, data: is.sorted(digest, 1, Infinity), delegate_sha256: digest, slots: is.positive,
+    ranks: Array.isArray,
   };
   const leaf = is.members("a release's leaf", canonicalJson(bytes, 8192, "LEAF"), required, optional);
   need(leaf.type === "release.intent", "LEAF", "the leaf is not that of a release");
@@ -82,5 +83,11 @@ export function parseIntent(bytes) {
   need(leaf.recipient === recipient, "LEAF", "the leaf's recipient does not fit its evidence");
   const egress = is.either(is.oneOf(undefined), is.egress, is.list(is.oneOf("*"), 1, 1));
   need(egress(leaf.egress), "LEAF", "the leaf's egress is not well formed");
+  if (leaf.ranks) {
+    need(is.list(digest, 2, 64)(leaf.ranks), "LEAF", "the leaf's ranks are not 2 to 64 digests");
+    // One machine must not count as several.
+    need(new Set(leaf.ranks).size === leaf.ranks.length, "LEAF", "the leaf has a rank's key twice");
+    need(leaf.ranks.includes(leaf.recipient_sha256), "LEAF", "the leaf's recipient is none of its ranks");
+  }
   return leaf;
 }

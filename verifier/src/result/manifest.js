@@ -49,6 +49,7 @@ const OPTIONS = {
   delegate: (value) => is.name(value?.name) && is.identity(value.identity),
   folder_of: is.jobId,
   packed: is.oneOf(true),
+  nodes: is.integer(2, 64),
   executables: is.digest,
   sealed_key: is.base64(1, 256 * KiB),
   // No proof of a result depends on what these contain.

@@ -14,7 +14,7 @@ const Outcome = protobuf.parse(`
   }
   message Outcome {
     Job job = 1; bytes leaf = 2; bytes evidence = 3; repeated Receipt receipts = 4; bytes statement = 5;
-    bytes proof = 6;
+    bytes proof = 6; repeated Outcome ranks = 8;
   }
 `).root.lookupType("Outcome");
 

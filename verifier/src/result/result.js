@@ -16,10 +16,16 @@ export function verifyResult({ outcome, artifacts }, jobId, roster, times) {
   need(manifest.jobId === jobId, "WRONG_JOB", `the file is of the job ${manifest.jobId}`);
   const opening = openOpening(outcome.job.opening, manifest.signer, jobId);
 
-  const release = verifyRelease(outcome, manifest, roster, times);
+  // The coordinator could hide a machine that saw the data.
+  const nodes = manifest.predicate.nodes ?? 1;
+  need(1 + outcome.ranks.length === nodes, "LEAF", "the file has not one release for each machine of the job");
+  const releases = [outcome, ...outcome.ranks].map((each) => verifyRelease(each, manifest, roster, times));
+  // It could show a machine of another attempt, or pass off one rank's part as the whole result.
+  const keys = nodes > 1 ? releases.map(({ leaf }) => leaf.recipient_sha256).join() : undefined;
+  need(releases.every(({ leaf }) => leaf.ranks?.join() === keys), "LEAF", "the releases are not those of one attempt");
 
   // Only the key in the accepted evidence may speak for the job.
-  const statement = openStatement(outcome.statement, release.worker, jobId);
+  const statement = openStatement(outcome.statement, releases[0].worker, jobId);
   need(statement.artifacts.log, "ARTIFACT", "the worker's statement names no log");
   need(statement.artifacts.result || statement.outcome !== "completed", "ARTIFACT", "a completed job has no result");
   for (const name of ["log", "result"]) {
@@ -36,8 +42,8 @@ export function verifyResult({ outcome, artifacts }, jobId, roster, times) {
     outcome: statement.outcome,
     exitCode: statement.exit_code,
     artifacts: statement.artifacts,
-    development: release.summary.development,
-    releases: [release.summary],
+    development: releases.some(({ leaf }) => leaf.development),
+    releases: releases.map(({ summary }) => summary),
   };
 }
 
@@ -90,5 +96,5 @@ function verifyRelease({ leaf: leafBytes, evidence: evidenceBytes, receipts, pro
     development: leaf.development,
     checkpoint,
   };
-  return { summary, worker: parseIdentity(evidence.signingKey) };
+  return { leaf, summary, worker: parseIdentity(evidence.signingKey) };
 }
