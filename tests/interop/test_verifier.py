@@ -8,9 +8,13 @@ from pathlib import Path
 import pytest
 
 from keyquorum_local.cluster import Cluster
+from keyquorum_protos.v1.coordinator_pb2 import Outcome
+from scripts.vectors.owners.make_result_vectors import MAGIC, sections
 from tests.support import forked
 from tests.support.cluster import KEY, Running, lay_out
+from tests.support.machines import lan
 from tests.support.outside.programs import CACHE, PATIENCE, environment, program, until
+from tests.support.processes.scheduling import other_worker
 
 ROOT = Path(__file__).parents[2]
 TRUST = "--roster", "local/roster.json", "--operators", "local/operators.json"
@@ -57,6 +61,12 @@ def exported(verifier, tmp_path_factory):
         command("keyquorum data push code.kqs")
         job = command(f"keyquorum job submit job --key {KEY} --classification research --region eu")
         command(f"keyquorum job fetch {job} --out result.kqr")
+        if not lan.lacking():
+            (folder / "job" / "job.toml").write_text('entrypoint = ["python", "main.py"]\nnodes = 2\n')
+            with other_worker(Running(layout, cluster), tmp_path_factory.mktemp("second")):
+                ranks = command(f"keyquorum job submit job --key {KEY} --classification research --region eu")
+                command(f"keyquorum job fetch {ranks} --out ranks.kqr")
+            (folder / "ranks.id").write_text(ranks)
         command(f"keyquorum key rotate {KEY}")
         command(f"keyquorum revoke job {job} --reason done")
         command(f"keyquorum ledger prove {job} --out proofs")
@@ -144,3 +154,21 @@ def test_it_trusts_only_the_given_operators(audit, tmp_path):
     stranger = json.loads((ROOT / "docs/spec/vectors/signatures.json").read_text())["identities"]["mallory"]["public"]
     (tmp_path / "local" / "operators.json").write_text(json.dumps({"threshold": 1, "operators": {"ops": stranger}}))
     assert "SIGNATURE_MISSING" in audit("ledger", "copy", status=1)
+
+
+def test_it_verifies_the_release_to_every_rank(audit, tmp_path):
+    lan.require()
+    job, file = (tmp_path / "ranks.id").read_text(), tmp_path / "ranks.kqr"
+    assert len({each["evidenceSha256"] for each in audit("result", job, file)["releases"]}) == 2
+    proofs, *artifacts = sections(file.read_bytes())
+
+    def refusal_with(change):
+        outcome = Outcome.FromString(proofs)
+        change(outcome)
+        parts = (outcome.SerializeToString(), *artifacts)
+        file.write_bytes(MAGIC + b"".join(len(part).to_bytes(8, "big") + part for part in parts))
+        return audit("result", job, file, status=1)
+
+    assert "one release for each machine" in refusal_with(lambda outcome: outcome.ranks.pop())
+    assert "one attempt" in refusal_with(lambda outcome: outcome.ranks[0].ParseFromString(proofs))
+    assert "NO_QUORUM" in refusal_with(lambda outcome: outcome.ranks[0].ClearField("receipts"))

@@ -58,6 +58,7 @@ webhook: # the members of admission.toml
     memory: 4Gi
     runAsUser: 0
     namespaces: false
+    nodes: false # true for jobs on several machines; needs namespaces
     limits: {cpu: "8", memory: 16Gi}
 gateway:
   replicas: 2

@@ -53,7 +53,8 @@ class ListenConfig:
 class WorkerSettings:
     """The worker's container. ``memory`` is the size of its folder in memory, as a canonical Kubernetes quantity.
 
-    ``devices`` has the path of the guest's attestation device, by runtime class.
+    ``devices`` has the path of the guest's attestation device, by runtime class. With ``nodes``, workers get the
+    device for the private network of a job on several machines.
     """
 
     image: str
@@ -66,6 +67,7 @@ class WorkerSettings:
     requests: dict[str, str]
     devices: dict[str, str]
     namespaces: bool
+    nodes: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,8 +163,11 @@ def _worker(fields: Fields, classes: tuple[str, ...]) -> WorkerSettings:
         requests=_map(fields.object("requests"), "worker.requests", _QUANTITY) if "requests" in fields else {},
         devices=_devices(fields, classes, user),
         namespaces=fields.boolean("namespaces") if "namespaces" in fields else False,
+        nodes=fields.boolean("nodes") if "nodes" in fields else False,
     )
     fields.done()
+    if worker.nodes and not worker.namespaces:
+        raise MalformedError(Reason.MALFORMED, "worker.nodes needs namespaces", expected="worker.namespaces = true")
     return worker
 
 

@@ -23,6 +23,7 @@ data:
     tls_secret = "keyquorum-worker-tls"
     memory = "4Gi"
     namespaces = false # true for jobs with images: the worker then has no seccomp or AppArmor profile
+    nodes = false # true for jobs on several machines: the worker then gets /dev/net/tun; needs namespaces
     run_as_user = 0 # in Kata's guest, only root can open the attestation device; the worker has no capabilities
 
     [worker.devices]

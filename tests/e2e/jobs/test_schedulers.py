@@ -3,17 +3,18 @@
 import json
 import math
 import os
-import shutil
-import socket
 import subprocess
 import sys
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from tests.support.cluster import eventually
-from tests.support.processes.scheduling import idle, other_worker, submit_script
+from tests.support.machines import lan
+from tests.support.outside.programs import program
+from tests.support.outside.slurm import slurm_cluster
+from tests.support.processes.scheduling import SUM_OF_RANKS, idle, other_worker, submit_script
 
 pytestmark = [
     pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="needs large packages: make soak"),
@@ -35,51 +36,46 @@ def answer(client, job):
         return json.loads(result.files["result.json"])
 
 
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as server:
-        return server.getsockname()[1]
-
-
 @pytest.fixture
 def slurm(tmp_path, monkeypatch):
-    """One node on loopback, with a key of its own."""
-    (tmp_path / "key").write_bytes(os.urandom(128))
-    (tmp_path / "key").chmod(0o600)
-    (tmp_path / "slurm.conf").write_text(f"""
-ClusterName=test
-SlurmctldHost={socket.gethostname().split(".")[0]}(127.0.0.1)
-SlurmctldPort={free_port()}
-SlurmdPort={free_port()}
-CommunicationParameters=NoInAddrAny,NoCtldInAddrAny
-AuthInfo=socket={tmp_path}/munge
-StateSaveLocation={tmp_path}/state
-SlurmdSpoolDir={tmp_path}/spool
-SlurmctldPidFile={tmp_path}/slurmctld.pid
-SlurmdPidFile={tmp_path}/slurmd.pid
-ProctrackType=proctrack/linuxproc
-MpiDefault=none
-SlurmdParameters=config_overrides
-NodeName=node NodeAddr=127.0.0.1 NodeHostname=localhost
-PartitionName=all Nodes=node Default=YES
-""")
-    (tmp_path / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")  # unused; v2 would call systemd
-    monkeypatch.setenv("SLURM_CONF", str(tmp_path / "slurm.conf"))
-    files = [f"--{name}-file={tmp_path / name}" for name in ("key", "pid", "seed")]
-    munged = ["munged", "--foreground", "--force", "--origin=127.0.0.1", f"--socket={tmp_path}/munge", *files]
-    with ExitStack() as stack:
-        for command in (munged, ["slurmctld", "-D"], ["slurmd", "-D", "-N", "node"]):
-            stack.callback(stack.enter_context(subprocess.Popen(command, cwd=tmp_path)).terminate)
-            eventually((tmp_path / "munge").exists, "munged listens")
+    with slurm_cluster(tmp_path, nodes=3) as configuration:
+        monkeypatch.setenv("SLURM_CONF", str(configuration))
         yield
 
 
-@pytest.mark.skipif(not shutil.which("slurmd"), reason="needs slurm-wlm")
-@pytest.mark.skipif(os.geteuid() != 0, reason="slurmd needs root")
 def test_slurm_reports_the_exit_code(running, client, slurm, job, tmp_path):
     with idle(running):
         submitted = submit_script(client, job, "sys.exit(42)")
         command = ["sbatch", "--wait", SCHEDULERS / "slurm.sh", submitted.id, running.layout.worker]
         assert subprocess.call(command, cwd=tmp_path, timeout=60) == 42
+
+
+def test_slurm_places_three_ranks_and_places_them_again_after_a_requeue(running, client, slurm, job, tmp_path):
+    lan.require()
+    with idle(running):
+        submitted = submit_script(client, job, SUM_OF_RANKS, nodes=3)
+        command = ["sbatch", "--parsable", "-N3", SCHEDULERS / "slurm_nodes.sh", submitted.id, running.layout.worker]
+        number = subprocess.check_output(command, cwd=tmp_path, text=True).strip()
+        with closing(client.watch(submitted)) as events:
+            assert any("checkpoint 1 saved" in event.detail for event in events)
+        subprocess.check_call([program("scontrol"), "requeue", number])
+        with client.result(submitted, timeout=180) as result:
+            assert dict(result.files) == {"sum": b"3", "rank-1/sum": b"3", "rank-2/sum": b"3"}
+
+        def shown():
+            return set(subprocess.check_output([program("scontrol"), "show", "job", number], text=True).split())
+
+        eventually(lambda: "JobState=COMPLETED" in shown(), "Slurm sees the end of all workers", 90)
+        assert {"Restarts=1", "NodeList=node[1-3]", "ExitCode=0:0"} < shown()
+
+
+def test_slurm_reports_the_failure_of_one_rank(running, client, slurm, job, tmp_path):
+    lan.require()
+    script = "sys.exit(242) if os.environ['KEYQUORUM_RANK'] == '1' else time.sleep(600)"
+    with idle(running):
+        submitted = submit_script(client, job, script, nodes=2)
+        command = ["sbatch", "--wait", "-N2", SCHEDULERS / "slurm_nodes.sh", submitted.id, running.layout.worker]
+        assert subprocess.call(command, cwd=tmp_path, timeout=120) == 242
 
 
 def test_the_sweep_agrees_with_the_exact_solution(running, client):

@@ -10,6 +10,29 @@ from keyquorum_local.layout import REGION, WORKER
 from tests.support.cluster import KEY
 
 _HEAD = "import os, sys, time\nfrom pathlib import Path\nOUT = Path(os.environ['KEYQUORUM_OUTPUT'])\n"
+SUM_OF_RANKS = """
+import socket
+rank, hosts = int(os.environ["KEYQUORUM_RANK"]), int(os.environ["KEYQUORUM_NODES"])
+state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "state")
+continued = state.exists()
+if rank == 0:
+    server = socket.create_server(("", 7000))
+    links = [server.accept()[0] for _ in range(1, hosts)]
+    said = [link.recv(2, socket.MSG_WAITALL) for link in links]
+    total, continued = bytes([sum(each[0] for each in said)]), continued or any(each[1] for each in said)
+    for link in links:
+        link.send(total + bytes([continued]))
+else:
+    while (link := socket.socket()).connect_ex((os.environ["MASTER_ADDR"], 7000)):
+        time.sleep(0.05)
+    link.send(bytes([rank, continued]))
+    *total, continued = link.recv(2, socket.MSG_WAITALL)
+if not continued:
+    state.write_text("met")
+    time.sleep(600)
+(OUT / "sum").write_text(str(total[0]))
+"""
+"""A job that adds up its ranks over the private network. It ends only when it has continued from a checkpoint."""
 
 
 def submit_script(client, folder, script, **options):

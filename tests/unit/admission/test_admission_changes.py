@@ -203,3 +203,24 @@ def test_an_own_container_cannot_make_a_node_for_the_device(among, dropped, resu
     assert context == {"runAsUser": 0, "capabilities": {"drop": result}}
     context["capabilities"]["drop"] = ["NET_RAW", "CAP_MKNOD"]  # containerd adds the prefix itself
     assert rules(ask(Seat.VALIDATE, review(made), settings(ROOT))) == {"PRIVILEGE"}
+
+
+def test_only_the_worker_gets_the_tunnel_device_and_only_if_the_settings_say_so():
+    allowing = settings(CONFIG.replace("[worker]", "[worker]\nnamespaces = true\nnodes = true"))
+    made = admitted(pod(), allowing)
+    assert made["spec"]["volumes"][-1] == {"name": "keyquorum-tunnel", "hostPath": {"path": "/dev/net/tun"}}
+    assert "/dev/net/tun" not in str(admitted(service(), allowing))
+    without = settings(CONFIG.replace("[worker]", "[worker]\nnamespaces = true"))
+    assert rules(ask(Seat.VALIDATE, review(made), without)) == {"WORKER"}
+    made["spec"]["volumes"][-1]["hostPath"]["path"] = "/"
+    assert rules(ask(Seat.VALIDATE, review(made), allowing)) == {"WORKER"}
+    with pytest.raises(MalformedError, match="needs namespaces"):
+        settings(CONFIG.replace("[worker]", "[worker]\nnodes = true"))
+
+
+@pytest.mark.parametrize(("name", "found"), [("JOB_COMPLETION_INDEX", set()), ("LD_PRELOAD", {"WORKER"})])
+def test_an_indexed_job_may_add_its_index_and_no_other_variable(name, found):
+    made = admitted(pod(), settings(CONFIG))
+    field = {"apiVersion": "v1", "fieldPath": "metadata.labels['batch.kubernetes.io/job-completion-index']"}
+    made["spec"]["containers"][0]["env"].append({"name": name, "valueFrom": {"fieldRef": field}})
+    assert rules(ask(Seat.VALIDATE, review(made), settings(CONFIG))) == found

@@ -175,8 +175,9 @@ def test_a_badly_described_basket_ends_with_a_reason(changes: dict[str, Any]) ->
         basket_option.run(load("basket_option", "params.json") | changes)
 
 
-def test_the_kubernetes_job_gets_a_worker_for_its_job_and_fits_the_schema():
-    text = (EXAMPLES / "schedulers" / "kubernetes.yaml").read_text().replace("JOB_ID", "a" * 26)
+@pytest.mark.parametrize("file", ["kubernetes.yaml", "kubernetes_nodes.yaml"])
+def test_the_kubernetes_job_gets_a_worker_for_its_job_and_fits_the_schema(file):
+    text = (EXAMPLES / "schedulers" / file).read_text().replace("JOB_ID", "a" * 26).replace("NODES", "4")
     job = completed(yaml.safe_load(text))
     assert job["spec"]["template"]["spec"]["containers"][0]["args"][-1] == "a" * 26
     assert not rules(ask(Seat.VALIDATE, review(job)))

@@ -34,7 +34,9 @@ _JOB: Final = re.compile(r"[a-z2-7]{26}", re.ASCII)
 _CONFIG: Final = "keyquorum-config"
 _MEMORY: Final = "keyquorum-memory"
 _DEVICE: Final = "keyquorum-device"
-WORKER_VOLUMES: Final = frozenset({_CONFIG, _MEMORY, _DEVICE})
+_TUNNEL: Final = "keyquorum-tunnel"
+WORKER_VOLUMES: Final = frozenset({_CONFIG, _MEMORY, _DEVICE, _TUNNEL})
+_TUNNEL_PATH: Final = "/dev/net/tun"
 _CONFIG_PATH: Final = "/etc/keyquorum"
 _MEMORY_PATH: Final = "/run/keyquorum"
 _TOKEN_PATH: Final = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a path
@@ -54,6 +56,19 @@ _DEFAULTS: Final[dict[str, tuple[object, ...]]] = {
     "type": ("",),
 }
 """Defaults that the API server adds, and values with the same meaning."""
+_INDEX: Final = tuple(
+    {
+        "name": "JOB_COMPLETION_INDEX",
+        "valueFrom": {
+            "fieldRef": {
+                "apiVersion": "v1",
+                "fieldPath": f"metadata.{place}['batch.kubernetes.io/job-completion-index']",
+            }
+        },
+    }
+    for place in ("labels", "annotations")
+)
+"""The variable that the controller of an indexed Job adds to every container. The worker does not read it."""
 _FREE: Final = frozenset({"resources", "resizePolicy"})
 """Members that other controllers may set freely. They can slow a worker down, but not reveal its data."""
 
@@ -62,6 +77,11 @@ def device_of(settings: Settings, pod: Node) -> str:
     """The path of the attestation device in the pod's guest. It is empty if none is configured."""
     runtime_class = pod.at("spec", "runtimeClassName").text() or settings.runtime_classes[0]
     return settings.worker.devices.get(runtime_class, "")
+
+
+def _has_tunnel(settings: Settings, pod: Node) -> bool:
+    """Whether the pod's worker can take a rank of a job on several machines. An agent runs no jobs."""
+    return settings.worker.nodes and service_of(pod) is None
 
 
 def worker_container(settings: Settings, pod: Node) -> dict[str, Any]:
@@ -83,6 +103,8 @@ def worker_container(settings: Settings, pod: Node) -> dict[str, Any]:
     ]
     if device := device_of(settings, pod):
         mounts.append({"name": _DEVICE, "mountPath": device})
+    if _has_tunnel(settings, pod):
+        mounts.append({"name": _TUNNEL, "mountPath": _TUNNEL_PATH})
     return {
         "name": WORKER,
         "image": worker.image,
@@ -120,6 +142,8 @@ def worker_volumes(settings: Settings, pod: Node) -> list[dict[str, Any]]:
     if device := device_of(settings, pod):
         # Kata takes a path below /dev from the guest. It has no type, because the kubelet would look on the host.
         volumes.append({"name": _DEVICE, "hostPath": {"path": device}})
+    if _has_tunnel(settings, pod):
+        volumes.append({"name": _TUNNEL, "hostPath": {"path": _TUNNEL_PATH}})
     return volumes
 
 
@@ -187,6 +211,8 @@ def _judge_container(settings: Settings, container: Node, expected: dict[str, An
     wanted_mounts = expected.pop("volumeMounts")
     del expected["image"], expected["resources"]
     members = {name: value for name, value in container.members().items() if name not in ("image", "volumeMounts")}
+    if "env" in members:
+        members["env"] = [each.value for each in container.child("env").items() if each.value not in _INDEX] or None
     findings += _differences(expected, Node(members, container.path))
     mounts = {each.child("name").text(): each for each in container.child("volumeMounts").items() if not _token(each)}
     count = sum(not _token(each) for each in container.child("volumeMounts").items())
