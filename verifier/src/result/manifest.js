@@ -50,6 +50,8 @@ const OPTIONS = {
   folder_of: is.jobId,
   packed: is.oneOf(true),
   nodes: is.integer(2, 64),
+  apart: is.object({}, { inputs: is.orEmpty(is.jobId), software: is.orEmpty(is.jobId) }),
+  stream: is.oneOf(true),
   executables: is.digest,
   sealed_key: is.base64(1, 256 * KiB),
   // No proof of a result depends on what these contain.
