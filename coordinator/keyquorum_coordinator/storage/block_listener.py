@@ -119,7 +119,9 @@ class BlockListener:
         finally:
             del self._open[connection]
 
-    def _answer(self, connection: socket.socket, incoming: BufferedReader, buffer: bytearray) -> HTTPStatus | None:
+    def _answer(
+        self, connection: socket.socket, incoming: BufferedReader[socket.SocketIO], buffer: bytearray
+    ) -> HTTPStatus | None:
         """Serve one request, or return the status that ends the connection."""
         try:
             method, path, until, signature, length, check = read_head(_head(connection, incoming))
@@ -168,7 +170,7 @@ class BlockListener:
         return None
 
 
-def _head(connection: socket.socket, incoming: BufferedReader) -> bytes:
+def _head(connection: socket.socket, incoming: BufferedReader[socket.SocketIO]) -> bytes:
     """The head of the next request. A stranger cannot keep a connection by sending it slowly."""
     head, end = b"", time.monotonic() + _IDLE_SECONDS
     while not head.endswith(b"\r\n\r\n") and len(head) < _HEAD_BYTES:
