@@ -21,6 +21,7 @@ from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.environment.checks import Check, check_gpu, check_installers, check_jail, check_network
 from keyquorum_gpu_worker.environment.provider import ALWAYS, Provider
 from keyquorum_gpu_worker.evidence import Collection
+from keyquorum_gpu_worker.jail import spare
 from keyquorum_gpu_worker.jail.scratch import choose_base, protection_of, sweep
 from keyquorum_gpu_worker.job import JobLostError, Surroundings, run_one
 from keyquorum_gpu_worker.job_end import LAPSED, JobEnd
@@ -139,6 +140,7 @@ class Worker:
             self._log.warning("removed job folders of killed workers", folders=swept)
 
     async def close(self) -> None:
+        spare.discard()
         self._provider.shelf.close()
         await self._disconnect()
 
@@ -180,6 +182,7 @@ class Worker:
         pause = 0.2
         while not self._draining:
             try:
+                spare.prepare()
                 ended(await self.one())
                 pause = 0.2
             except JobLostError as error:

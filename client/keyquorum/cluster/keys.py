@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.files.marks import Mark
 from keyquorum.cluster.profile import Profile
-from keyquorum_core.ceremony.certified import open_certificate_of
+from keyquorum_core.ceremony.certified import read_certificate, verify_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
@@ -176,7 +177,12 @@ def open_certificate(envelope: bytes, profile: Profile) -> EpochCertificate:
     The custodians' identities come from the roster that the certificate's plan names: the pinned roster or an earlier
     one. If that roster is not available, the pinned roster's custodians with the same ids are used.
     """
-    certificate = open_certificate_of(envelope, profile.roster_of)
+    unverified, certificate = read_certificate(envelope)
+    roster = profile.roster_of(certificate.plan.roster_digest)
+    mark = Mark(profile.state_dir, b"certificate", roster.digest.encode(), hashlib.sha256(envelope).digest())
+    if not mark.is_set():
+        verify_certificate(unverified, certificate, roster)
+        mark.set()
     cluster = certificate.plan.cluster
     if cluster != profile.cluster:
         raise RefusedError(

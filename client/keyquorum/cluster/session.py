@@ -132,7 +132,9 @@ class Session:
         """One epoch of a key in its present state, by default the newest."""
         if epoch is None:
             return await self.newest(self.connection(), key_id)
-        return await keyring.get_key(self.connection(), self.profile, key_id, epoch)
+        record = await keyring.get_key(self.connection(), self.profile, key_id, epoch)
+        self.certificates[record.certificate_sha256] = record
+        return record
 
     async def newest(self, connection: Connection, key_id: str) -> KeyRecord:
         """The newest epoch of a key. Raises :class:`RefusedError` (``EPOCH``) if this session has seen a later one."""

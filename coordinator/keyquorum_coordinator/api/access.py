@@ -44,7 +44,7 @@ from keyquorum_coordinator.jobs.stored.held import note_held
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, pieces_after
 from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent
 from keyquorum_coordinator.jobs.stored.states import FINAL, JobState
-from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, JobStore
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
@@ -288,10 +288,11 @@ class JobRequests:
             for event in events:
                 yield event
                 after = event.sequence
-            if over and not events:
+            if len(events) == MAX_EVENTS_PER_READ:
+                continue
+            if over:
                 return
-            if not events:
-                await self._wait(changed, _POLL)
+            await self._wait(changed, _POLL)
 
     async def outcome(self, peer: Peer, job_id: str) -> _Outcome:
         """The ended job, the release to its worker, the ledger's proof of it, and the same for its other ranks.

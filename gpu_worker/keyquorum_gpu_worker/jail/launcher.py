@@ -404,7 +404,13 @@ def _processes_of(user: int) -> int:
 
 def main() -> NoReturn:
     report = int(sys.argv[1])
-    spec = JailSpec.from_json(sys.stdin.buffer.read(_MAX_SPEC))
+    # It may wait for days. Another process of the worker's user could attach meanwhile, and later read the job.
+    kernel.clear_dumpable()
+    given = sys.stdin.buffer.read(_MAX_SPEC)
+    if not given:  # the worker has ended
+        sys.exit(REFUSED_STATUS)
+    kernel.prctl(kernel.PR_SET_DUMPABLE, 1)  # to write its own files in /proc, until "protect memory"
+    spec = JailSpec.from_json(given)
     gc.disable()
     _Launcher(spec, report).run()
 

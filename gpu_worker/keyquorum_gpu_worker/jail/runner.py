@@ -9,7 +9,6 @@ import selectors
 import signal
 import socket
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterable
@@ -19,11 +18,11 @@ from typing import IO, cast
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import kernel
+from keyquorum_gpu_worker.jail import kernel, spare
 from keyquorum_gpu_worker.jail.limits import LOOK_SECONDS, Watch
 from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
-from keyquorum_gpu_worker.jail.specification import PATH, Setup, choose_user, specify
+from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
 
 __all__ = ["CHECK_SECONDS", "LOG_BYTES", "JobRun", "probe", "run_job"]
 
@@ -97,21 +96,10 @@ def run_job(
     """
     setup = setup or Setup()
     spec = specify(entrypoint, folder, resources, user, setup)
-    spared = children_of(os.getpid())
-    kernel.set_subreaper(True)
-    report_end, report_start = socket.socketpair()
+    launcher, report_end = spare.take(setup.network.descriptors if setup.network else ())
+    spared = set(children_of(os.getpid())) - {launcher.pid}
     try:
-        launcher = subprocess.Popen(
-            [sys.executable, "-I", "-m", "keyquorum_gpu_worker.jail.launcher", str(report_start.fileno())],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            env={"PATH": PATH, "LANG": "C.UTF-8"},
-            cwd="/",
-            pass_fds=(report_start.fileno(), *(setup.network.descriptors if setup.network else ())),
-            start_new_session=True,
-        )
-        report_start.close()
+        kernel.set_subreaper(True)  # the launcher forks only when it has its job
         output = _Output(log_bytes, printed)
         watch = Watch(folder, resources, setup.most_files, cancelled, using)
         events = _Events(confined, setup.egress.values())
@@ -134,7 +122,6 @@ def run_job(
     finally:
         kernel.set_subreaper(False)
         report_end.close()
-        report_start.close()
     return _conclude(output, events, watch, seconds, survivors)
 
 

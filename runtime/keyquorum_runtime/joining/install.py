@@ -13,7 +13,6 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import open_roster, operators_file, parse_operators, peek_roster
 from keyquorum_runtime.disk.atomic import make_folder, replace_file, write_new
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.joining.differences import names_keys_of
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.moving import coordinator_address
 from keyquorum_runtime.tls.certificates import TlsIdentity, check_pair, new_request
@@ -36,6 +35,8 @@ def content_of(path: Path) -> bytes:
 
 def lacking(register: Register, own: JoinRequest) -> str:
     """Why ``own`` is not a member yet. Empty if it is."""
+    from keyquorum_runtime.joining.differences import names_keys_of
+
     if register.roster is None:
         return "no roster has the signatures of your operator and of enough others"
     if register.members().get(str(own), own.digest) != own.digest:

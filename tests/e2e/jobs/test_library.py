@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
 import tempfile
 import time
+from dataclasses import replace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 import keyquorum
 from keyquorum.cli import run
+from keyquorum.cluster import keys
 
 FORKING = """
 import multiprocessing, keyquorum
@@ -102,3 +106,29 @@ def test_commands_and_the_library_work_with_an_unlocked_identity(running, job, t
             assert run(["lock"]) == 0
             with pytest.raises(keyquorum.RefusedError, match="locked again"):
                 client.decrypt("sealed", "again")
+
+
+def test_a_certificate_is_verified_once_but_custodians_are_asked_each_time(running, tmp_path, monkeypatch):
+    verify, ask = Mock(wraps=keys.verify_certificate), AsyncMock(wraps=keys._ask)
+    monkeypatch.setattr(keys, "verify_certificate", verify)
+    monkeypatch.setattr(keys, "_ask", ask)
+    opened = Mock(wraps=keys.open_certificate)
+    monkeypatch.setattr(keys, "open_certificate", opened)
+
+    def fresh(**changes):
+        return replace(keyquorum.load_profile(running.layout.profile), state_dir=tmp_path, **changes)
+
+    for _ in range(2):
+        with keyquorum.connect(fresh()) as client:
+            client.key(running.key)
+    assert (verify.call_count, ask.call_count) == (1, 2)
+    envelope, profile = opened.call_args.args[0], fresh()
+    forged = json.loads(envelope)
+    forged["signatures"] = forged["signatures"][2:]
+    for _ in range(2):
+        with pytest.raises(keyquorum.RefusedError, match="SIGNATURE"):
+            keys.open_certificate(json.dumps(forged).encode(), profile)
+    verify.reset_mock()
+    other = Mock(wraps=profile.roster, digest="0" * 64, custodians=profile.roster.custodians)
+    keys.open_certificate(envelope, fresh(roster=other, earlier={}))
+    assert verify.call_count == 1

@@ -64,6 +64,12 @@ def test_the_modules_of_quick_commands_load_nothing_heavy(modules, unused):
     assert among(json.loads(subprocess.check_output([sys.executable, "-c", script])), (*HEAVY, *unused)) == []
 
 
+def test_a_member_follows_the_board_without_loading_the_inbox():
+    script = "import sys, json, keyquorum.admin.inbox.joining; print(json.dumps(list(sys.modules)))"
+    unused = ("keyquorum.admin.inbox.decisions", "keyquorum.jobs", "keyquorum_core.policy", "yaml")
+    assert among(json.loads(subprocess.check_output([sys.executable, "-c", script])), unused) == []
+
+
 def test_a_plain_command_line_loads_neither_pydantic_nor_rich(tmp_path, monkeypatch):
     monkeypatch.setenv("KEYQUORUM_PASSPHRASE", "a passphrase for a test")
     assert among(loaded_by("identity", "create", "ada", "--out", tmp_path), ("pydantic", "rich")) == []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 import subprocess
 import sys
 import textwrap
@@ -16,7 +17,7 @@ import pytest
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.environment.software_cache import Shelf
-from keyquorum_gpu_worker.jail import scratch
+from keyquorum_gpu_worker.jail import scratch, spare
 from keyquorum_gpu_worker.jail.processes import children_of
 from keyquorum_gpu_worker.jail.runner import JobRun, probe, run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base, measure, remove_tree, sweep
@@ -307,3 +308,30 @@ def test_nothing_is_left_running(folder: ScratchFolder) -> None:
     )
     assert ended.outcome == "completed"
     assert children_of(os.getpid()) == before
+
+
+@pytest.mark.parametrize("killed", [False, True])
+def test_a_launcher_that_waits_runs_one_job_or_is_replaced(folder: ScratchFolder, killed: bool) -> None:
+    before = set(children_of(os.getpid()))
+    spare.prepare()
+    spare.prepare()
+    (waiting,) = set(children_of(os.getpid())) - before
+    if killed:
+        os.kill(waiting, signal.SIGKILL)
+        os.waitid(os.P_PID, waiting, os.WEXITED | os.WNOWAIT)
+    seen: list[int] = []
+    (folder.work / "job.py").write_text("import time; print('ready', flush=True); time.sleep(300)")
+    cancelled = threading.Event()
+
+    def printed(data: bytes) -> None:
+        if not cancelled.is_set():
+            seen.extend(set(children_of(os.getpid())) - before)
+            cancelled.set()
+
+    resources = Resources(cpus=1, memory_mib=256, gpus=0, wall_seconds=200, output_mib=1)
+    user = choose_user(BASE)
+    ended = run_job(("python", "job.py"), folder, resources, user=user, cancelled=cancelled, printed=printed)
+    assert (ended.outcome, seen == [waiting]) == ("cancelled", not killed)
+    spare.prepare()
+    spare.discard()
+    assert set(children_of(os.getpid())) == before

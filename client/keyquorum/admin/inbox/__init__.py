@@ -15,7 +15,19 @@ See docs/guides/operator/inbox.md.
 - ``completion``: what must follow the signatures, such as the renewal of keys
 """
 
-from keyquorum.admin.inbox.decisions import Inbox
-from keyquorum.admin.inbox.items import Item
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from keyquorum.admin.inbox.decisions import Inbox
+    from keyquorum.admin.inbox.items import Item
 
 __all__ = ["Inbox", "Item"]
+
+_HOMES = {"Inbox": "decisions", "Item": "items"}  # loaded when asked for: each command of a member needs ``joining``
+
+
+def __getattr__(name: str) -> object:
+    if name not in _HOMES:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(import_module(f"{__name__}.{_HOMES[name]}"), name)

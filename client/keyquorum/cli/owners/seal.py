@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 
 __all__ = ["IdentityOption", "OperatorsOption", "OutOption", "ToOption", "export", "offline", "seal", "words"]
 
+_KNOWN_SECONDS = 600
+
 ToOption = Annotated[Path, typer.Option(help="The sealing key: a file from 'key export'.")]
 OutOption = Annotated[Path, typer.Option(help="The file to write. It must not exist yet.")]
 IdentityOption = Annotated[
@@ -95,14 +97,23 @@ def offline(
 
 
 def _check_classification(profile: Path, key: SealingKey, classification: str) -> None:
-    import asyncio
-
+    from keyquorum.cluster.files.marks import Mark
     from keyquorum.cluster.profile import load_profile
-    from keyquorum.data.classifications import check_with_profile
 
     loaded = load_profile(profile)
-    if loaded.cluster != key.roster.cluster or not asyncio.run(check_with_profile(loaded, classification)):
-        output.note(f"The cluster could not confirm the classification {classification}. `data push` checks it again.")
+    # This only finds mistakes and protects no key, so a recent answer is enough.
+    known = Mark(loaded.state_dir, b"classification", loaded.roster.digest.encode(), ascii(classification).encode())
+    if loaded.cluster == key.roster.cluster:
+        if known.is_set(_KNOWN_SECONDS):
+            return
+        import asyncio
+
+        from keyquorum.data.classifications import check_with_profile
+
+        if asyncio.run(check_with_profile(loaded, classification)):
+            known.set()
+            return
+    output.note(f"The cluster could not confirm the classification {classification}. `data push` checks it again.")
 
 
 def words(values: list[str] | None) -> list[str]:
@@ -129,6 +140,7 @@ def seal(
     """Seal data to a quorum of custodians, without a network.
 
     With a profile, it first asks the cluster whether it knows the classification, if the cluster can be reached.
+    A yes counts for ten minutes.
 
     If sealing a file or folder was interrupted, the same command continues.
     """

@@ -8,5 +8,6 @@
 - ``streams``: reads and writes a path or an open file
 - ``keyfiles``: key files of owners and operators
 - ``keeper``: holds an unlocked key file for a limited time
+- ``marks``: remembers what was verified before
 - ``known_keys``: remembers the owner's confirmed keys and unconfirmed data files
 """

@@ -205,7 +205,7 @@ def start(path: Path, key_file: bytes, passphrase: str, seconds: int) -> Unlocke
             with theirs:
                 subprocess.run(
                     [sys.executable, "-P", "-m", "keyquorum.cluster.files.keeper.process"],
-                    stdin=theirs,
+                    stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,
                     cwd="/",

@@ -80,7 +80,7 @@ class _Keeper:
             self._listener.close()
             connection.settimeout(_IDLE_SECONDS)
             keys = keys_from(self._secret[:])
-            while select.select([connection, self._gone], [], [], _IDLE_SECONDS)[0] == [connection]:
+            while select.select([connection.fileno(), self._gone], [], [], _IDLE_SECONDS)[0] == [connection.fileno()]:
                 request = wire.receive(connection)
                 # A caller could send its request slowly, or while the machine wakes, to be served after the end.
                 if self._end.seconds_left() <= 0 or select.select([self._gone], [], [], 0)[0]:
