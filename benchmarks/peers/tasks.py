@@ -44,9 +44,8 @@ class Shell:
 
     def task(self, name: str, *arguments: object, **variables: str) -> Callable[[], bytes]:
         command = [program(name), *map(str, arguments)]
-        return partial(
-            subprocess.check_output, command, cwd=self.folder, env=self._variables | variables, stderr=subprocess.PIPE
-        )
+        variables = self._variables | variables
+        return lambda: subprocess.check_output(command, cwd=self.folder, env=variables, stderr=subprocess.PIPE)
 
 
 def _seconds(task: Task) -> float:

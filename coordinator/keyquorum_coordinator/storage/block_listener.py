@@ -88,7 +88,8 @@ class BlockListener:
 
     def _sign(self, path: str, write: bool) -> str:
         until = str(int(self._clock()) + URL_SECONDS)
-        url = f"{self.url}/{path}?until={until}&signature={self._mac('PUT' if write else 'GET', path, until).hex()}"
+        signature = self._mac("PUT" if write else "GET", path, until).hex()
+        url = f"{self.url}/{path}?until={until}&signature={signature}"  # for programs
         return f"{url}#{self._mac('check', path, until).hex()}" if write else url
 
     def _accept(self) -> None:
