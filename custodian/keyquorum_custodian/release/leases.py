@@ -179,7 +179,9 @@ class Leases:
             return False
         # Workers renew after three quarters of this interval, or later.
         interval = min(policy.reattest_seconds, policy.lease_seconds * 2 / 3)
-        return now - (held[0].until - policy.lease_seconds) >= interval / 2
+        # A host could save up evidence, and renew with one piece after the other. Such a lease begins in the past.
+        begins = min(now, appraisal.attested_at + WINDOW_LIFETIME)
+        return begins - (held[0].until - policy.lease_seconds) >= interval / 2
 
     def grant(self, lease: Lease, appraisal: Appraisal) -> None:
         """Start or renew a lease with this appraisal. Call this inside a keystore group."""

@@ -77,3 +77,38 @@ def test_no_operator_cosigns_an_entry_that_is_dated_in_the_future(scene, member)
     entry = Revocation("owner", "b" * 64, "a reason", now)
     _, following = successor(made, "demo", entry, lift=False, now=now, expires_at=now + DAY, signers=[per])
     assert getattr(Revocations.read(cosign(following, [key_of(scene, "quinn")])[0]), member)["owner", THIEF].at == now
+
+
+def following(previous, subject, now, *, lift=False, signers=(), cluster_id=""):
+    entry, lineage = Revocation("owner", subject, "a reason", now), Lineage(cluster_id, previous)
+    ends = int(time.time()) + DAY
+    return successor(previous, "demo", entry, lift=lift, now=now, expires_at=ends, signers=signers, lineage=lineage)
+
+
+@pytest.mark.parametrize(
+    ("lift_at", "clock"), [(99 * DAY, -DAY), (-2 * DAY, -3 * DAY)], ids=["a future lift", "a clock that is behind"]
+)
+def test_a_corrected_date_does_not_let_an_earlier_lift_end_a_revocation(scene, lift_at, clock):
+    now, cluster_id = int(time.time()), scene.board.register.roster.cluster_id
+    signed = {"signers": [key_of(scene, "olga"), key_of(scene, "per")], "cluster_id": cluster_id}
+    body = {"revoked": [], "lifted": [Revocation("owner", THIEF, "a reason", now + lift_at).as_json()]}
+    lifted = Bulletin("demo", "revocations", 1, now - 2 * DAY, now + DAY, body, cluster_id=cluster_id)
+    scene.enter(sign_bulletin(lifted, signed["signers"]))
+    with scene.custodian("ch-1") as node:  # the coordinator refuses this list
+        node.bulletins.accept(following(lifted, THIEF, now + clock, **signed)[1])
+    last = lifted
+    for subject in ("b" * 64, "c" * 64):
+        last, envelope = following(last, subject, now, **signed)
+        scene.enter(envelope)
+    with scene.custodian("ch-1") as node:
+        assert {subject for _, subject in node.withdrawn.current().revoked} == {THIEF, "b" * 64, "c" * 64}
+
+
+def test_a_revocation_that_is_dated_in_the_future_can_be_repeated_and_then_lifted():
+    now = int(time.time())
+    body = {"revoked": [Revocation("owner", THIEF, "a reason", now + 99 * DAY).as_json()], "lifted": []}
+    ahead = Bulletin("demo", "revocations", 1, now, now + DAY, body)
+    assert "again" in refused(Reason.ROLLBACK, lambda: following(ahead, THIEF, now, lift=True)).next_step
+    again, _ = following(ahead, THIEF, now)
+    refused(Reason.EXISTS, following, again, THIEF, now)
+    assert Revocations.read(following(again, THIEF, now, lift=True)[0]).lifted["owner", THIEF].at == now

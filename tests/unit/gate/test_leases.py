@@ -389,3 +389,23 @@ def test_only_a_renewal_that_is_due_is_free_of_the_quota(tmp_path: Path, clock: 
     clock.now += LEASE
     assert outcome(first.request()) is Reason.QUOTA, "the lease has ended"
     committee.close()
+
+
+def test_evidence_that_was_saved_up_gives_no_series_of_free_renewals(tmp_path: Path, clock: Clock) -> None:
+    committee = build_committee(tmp_path, clock=clock, inventory=MACHINES, quota=1)
+    committee.open_all()
+    committee.generate(policy=KeyPolicy(lease_seconds=1800, reattest_seconds=600))
+    holder, saved = Holder(committee), []
+
+    def is_released(evidence: bytes) -> bool:
+        request = committee.worker_request(evidence, holder.envelope, holder.identity)
+        return not isinstance(committee.nodes["ch-1"].gate.release_together([request])[0], KeyquorumError)
+
+    assert is_released(holder.request().evidence)
+    for _ in range(8):
+        clock.now += 30
+        saved.append(holder.request().evidence)
+        assert not is_released(saved[-1]), "too early, but the custodian keeps its appraisal"
+    clock.now = START + 599
+    assert sum(map(is_released, saved)) == 1
+    committee.close()

@@ -134,10 +134,15 @@ def successor(
         revoked |= Revocations.read(lineage.given).revoked
         # The coordinator could have shown its signers an old list, whose lift was undone since.
         lifted = {name: each for name, each in lifted.items() if name not in revoked}
-    for listed in (revoked, lifted):  # no one would cosign a list that keeps a date in the future
-        listed.update({name: replace(each, at=now) for name, each in listed.items() if each.at > now + MAX_AHEAD})
+    # No one would cosign a list that keeps a date in the future. This operator's clock could be behind.
+    latest = max([now, *(each.issued_at for each in (previous, lineage.given) if each is not None)])
+    ahead = {name for name, each in (revoked | lifted).items() if each.at > latest + MAX_AHEAD}
+    # With today's date, an old lift would end a revocation that the coordinator has kept out of the ledger.
+    for listed, at in ((revoked, latest), (lifted, now if previous is None else previous.issued_at)):
+        listed.update({name: replace(listed[name], at=at) for name in ahead & listed.keys()})
     entries = [replace(entry, subject=each) for each in (entry.subject, *also)]
-    entries = [each for each in entries if (each.name in revoked) == lift]
+    standing = revoked.keys() if lift else revoked.keys() - ahead
+    entries = [each for each in entries if (each.name in standing) == lift]
     if lift and not entries:
         raise StateError(Reason.NOT_FOUND, f"this {entry.target} is not revoked", actual=entry.subject[:200])
     if not entries:
