@@ -73,7 +73,9 @@ class Store:
     async def get(self, name: str, *, earlier: bool = False) -> Entry:
         """The data set with this name or digest. With ``earlier``, a digest can be of an earlier identity with the
         owner's name. Raises ``NOT_FOUND``."""
-        name = name.removeprefix("sha256:")
+        # Callers ask no quorum about a digest, so a name must not pass as a shortened one.
+        if SHA256_HEX.fullmatch(digest := name.removeprefix("sha256:")):
+            name = digest
         return await self._open(
             await self.connection.unary(self._stub.Get, pb.DataSetName(name=name)), name, earlier=earlier
         )

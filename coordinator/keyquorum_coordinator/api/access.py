@@ -247,8 +247,7 @@ class JobRequests:
         """The job's key for its owner, as :meth:`Releases.to_owner`."""
         job = await self.owned(peer, job_id)
         # A delegate could cause releases that the ledger shows under the name of its team or of a colleague.
-        if peer.delegation is not None and getattr(facts_of(job).manifest.delegate, "name", "") != peer.actor:
-            raise only_the_teams_key(peer.name)
+        _require_own_job(peer, job)
         denied: dict[str, KeyquorumError] = {}
         async with aclosing(self.releases.to_owner(job)) as answers:
             async for shown, arrival in answers:
@@ -354,6 +353,9 @@ class JobRequests:
         job = await self.may_stat(peer, job_id)
         allowed = ("result", "log", *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
         self._check_kind(kind, allowed, peer, "write", job)
+        if kind in APART_KINDS:
+            # They have no digest. A delegate could spoil those of its team or a colleague, and so all later jobs.
+            _require_own_job(peer, job)
         if peer.role == "worker":
             # The manifest's limit for output, plus room for encryption and packaging.
             output = facts_of(job).manifest.resources.output_mib * _MIB
@@ -573,6 +575,12 @@ class JobRequests:
                 "the coordinator is stopping",
                 next_step="Ask again when it has restarted. Stored data is kept",
             )
+
+
+def _require_own_job(peer: Peer, job: StoredJob) -> None:
+    """If the caller is a delegate, the job is one of its own delegation."""
+    if peer.delegation is not None and getattr(facts_of(job).manifest.delegate, "name", "") != peer.actor:
+        raise only_the_teams_key(peer.name)
 
 
 def _require_no_posing(delegation: Delegation, peer: Peer, claimed: Manifest | KeyRequest, now: int) -> None:

@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.api.access import JobRequests
 from keyquorum_coordinator.api.messages import outcome_message
+from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.stored.held import decisions_for, lock_of
 from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.storage.data_tables import DataSetRow
@@ -90,8 +91,7 @@ class ReviewsService(rpc.ReviewsServicer):
         def enter(session: Session) -> None:
             if session.get(RequestRow, asked.id) is not None:
                 return
-            named = or_(DataSetRow.name == asked.data, DataSetRow.digest == asked.data)
-            if session.scalar(select(DataSetRow.digest).filter_by(owner=asked.owner).where(named)) is None:
+            if session.scalar(select(DataSetRow.digest).where(catalogue.named(asked.owner, asked.data))) is None:
                 raise StateError(
                     Reason.NOT_FOUND, f"{asked.owner} has no data set {asked.data}", next_step="Ask for its name."
                 )

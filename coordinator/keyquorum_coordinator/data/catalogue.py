@@ -18,7 +18,18 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_runtime.blocks.layout import Layout
 
-__all__ = ["announce", "find", "forget", "layout_of", "mark", "page", "services_under_epochs", "under_epochs", "unname"]
+__all__ = [
+    "announce",
+    "find",
+    "forget",
+    "layout_of",
+    "mark",
+    "named",
+    "page",
+    "services_under_epochs",
+    "under_epochs",
+    "unname",
+]
 
 _MAX_SETS: Final = 10_000  # of one owner
 _PAGE: Final = 64  # 16 MiB with the largest headers
@@ -93,9 +104,16 @@ def _check_quota(session: Session, owner: str, size: int, quota: int) -> None:
         )
 
 
+def named(owner: str, name: str) -> ColumnElement[bool]:
+    """Selects an owner's data set by its name or digest."""
+    # A member could give its data set the digest of another one as its name.
+    column = DataSetRow.digest if SHA256_HEX.fullmatch(name) else DataSetRow.name
+    return (DataSetRow.owner == owner) & (column == name)
+
+
 def find(owner: str, name: str, session: Session) -> pb.StoredDataSet:
     """An owner's data set, by name or digest. Raises ``NOT_FOUND``, also for the data set of another owner."""
-    row = session.scalar(select(DataSetRow).where(_named(owner, name)))
+    row = session.scalar(select(DataSetRow).where(named(owner, name)))
     if row is None:
         raise _missing(name)
     return _message(row)
@@ -103,7 +121,7 @@ def find(owner: str, name: str, session: Session) -> pb.StoredDataSet:
 
 def layout_of(owner: str | None, name: str, session: Session) -> Layout:
     """As :func:`find`. Without an owner, ``name`` is the digest of any data set."""
-    where = DataSetRow.digest == name if owner is None else _named(owner, name)
+    where = DataSetRow.digest == name if owner is None else named(owner, name)
     row = session.execute(select(DataSetRow.digest, DataSetRow.size, DataSetRow.header).where(where)).first()
     if row is None:
         raise _missing(name)
@@ -148,12 +166,6 @@ def _under_epochs(
     columns = select(table.key_id, table.epoch, table.owner, table.name)
     rows = session.execute(columns.join(KeyRow, same).where(wanted, which).order_by(table.name))
     return [(row.key_id, row.epoch, row.owner, row.name) for row in rows]
-
-
-def _named(owner: str, name: str) -> ColumnElement[bool]:
-    # A member could give its data set the digest of another one as its name.
-    column = DataSetRow.digest if SHA256_HEX.fullmatch(name) else DataSetRow.name
-    return (DataSetRow.owner == owner) & (column == name)
 
 
 def _missing(name: str) -> StateError:

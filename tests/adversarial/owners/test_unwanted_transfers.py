@@ -116,6 +116,17 @@ async def test_a_name_does_not_pass_as_the_digest_of_another_data_set(scene, mon
     assert (await Store(session).get(decoy.digest)).header == decoy
 
 
+async def test_a_name_does_not_pass_as_the_beginning_of_a_digest(scene):
+    """No quorum is asked about a digest, and a member can give its data set any name."""
+    short = scene.header.digest[:16]
+    store = Store(session_of(scene, scene.hospital, scene.sealed(name=short)))
+    with pytest.raises(RefusedError) as caught:
+        await store.get(f"sha256:{short}")
+    assert caught.value.reason is Reason.DIGEST
+    store = Store(session_of(scene, scene.hospital, scene.header))
+    assert (await store.get(f"sha256:{scene.header.digest}")).header == scene.header
+
+
 def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_path, monkeypatch):
     monkeypatch.setattr(Store, "remove", AsyncMock())
     scene = Scene(tmp_path / "cluster")

@@ -1,13 +1,16 @@
 """Members and workloads act for an owner on a real cluster. alice is the team, and the hospital its member."""
 
+import asyncio
 import io
 import json
 import os
+import shutil
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import grpc
 import pytest
@@ -17,15 +20,19 @@ from keyquorum import Reason
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import fetch_sealing_key
 from keyquorum.data.sealed.sealing import Sealer
+from keyquorum.jobs import apart
+from keyquorum.jobs.folders.digests import LARGE_BYTES
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.job.attachments import NO_DIGEST
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.workloads import COORDINATOR, audience, custodian_audience
-from keyquorum_protos.v1.coordinator_pb2 import SubmitRequest
+from keyquorum_protos.v1.coordinator_pb2 import PlaceBlocksRequest, SubmitRequest
 from keyquorum_protos.v1.workloads_pb2 import SvidRequest, SvidResponse
+from keyquorum_runtime.caller.transfer import Transfer
 from tests.support import forked
 from tests.support.ceremonies import refused
 from tests.support.cluster import KEY, deciding, eventually, make_quick_to_open, operator_of
@@ -173,6 +180,40 @@ def test_a_member_deletes_no_job_beyond_its_limits(team, job):
     with team.member() as member:
         member.delete(submitted.id)
     refused(Reason.NOT_FOUND, alice.job, submitted.id)
+
+
+def test_a_member_cannot_spoil_the_large_files_that_later_jobs_of_its_team_use(team, job, tmp_path, monkeypatch):
+    """They have no digest, so the commit would not notice. The damage would outlast the member's removal."""
+    alice, folder, upload, errors = team.client, shutil.copytree(job, tmp_path / "large"), apart.upload, []
+    (folder / "input").write_bytes(bytes(LARGE_BYTES))
+    alice.team_add("hospital", until="1h", actions="submit")
+
+    async def spoil(job_id, kind, size):
+        connection = member._async._session.connection("owner")
+        noise = SimpleNamespace(size=size, sha256=NO_DIGEST, piece=lambda at: bytes(min(1 << 20, size - at)))
+        transfer = Transfer(connection, job_id, kind, backoff=connection.backoff(), waits=print, stall_seconds=60)
+        with pytest.raises(grpc.aio.AioRpcError):  # a refusal during a write can lose its reason
+            await transfer.send(noise, 0)
+        with pytest.raises(keyquorum.KeyquorumError) as caught:
+            await connection.unary(connection.artifacts.Place, PlaceBlocksRequest(job_id=job_id, kind=kind, size=size))
+        errors.append(caught.value.reason)
+
+    async def spoiled(connection, job_id, kind, part, *rest, **options):
+        await upload(connection, job_id, kind, part, *rest, **options)
+        await asyncio.to_thread(member._run, spoil(job_id, kind, part.size))
+
+    monkeypatch.setattr(apart, "APART_BYTES", LARGE_BYTES)
+    with team.member() as member:
+        with monkeypatch.context() as patch:
+            patch.setattr(apart, "upload", spoiled)
+            first = alice.submit(folder, key=KEY, regions=[team.running.region])
+        own = member.submit(folder, key=KEY, regions=[team.running.region])
+        assert "4711" in echo(member, own)
+    alice.team_remove("hospital")
+    later = alice.submit(folder, key=KEY, regions=[team.running.region])
+    assert later.job.manifest.options.apart == {"inputs": first.id}
+    assert "4711" in echo(alice, later)
+    assert errors == [Reason.DELEGATION]
 
 
 @pytest.mark.parametrize("posing", ["as the team", "as a workload", "as itself with other keys"])

@@ -1,14 +1,16 @@
 """Tests which grant the coordinator chooses for a job, and which one it names when none allows the job."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
+from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs.releasing.grants import Grants
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, StateError
 from tests.support.data_sets import Scene
 from tests.support.samples.databases import engine_of
 from tests.support.scenes.gate import START
@@ -42,3 +44,29 @@ def test_a_newer_grant_for_other_code_does_not_hide_why_the_jobs_own_has_ended(t
         database.close()
         scene.committee.close()
     assert (error.reason, Grant.peek(own).id in error.message) == (reason, True)
+
+
+def test_a_data_set_that_is_named_like_a_digest_does_not_hide_the_one_with_that_digest(tmp_path):
+    """A member who may store could otherwise keep its team from granting that data."""
+    scene, database = Scene(tmp_path / "committee"), Database(engine_of(tmp_path / "c.db"))
+    grants, header = Grants(database, lambda: START), scene.header
+    stored = {"owner": "hospital", "key_id": "key-1", "epoch": 1, "size": 1, "created_at": START, "complete": True}
+    rows = [
+        DataSetRow(digest=each.digest, name=each.description.name, header=each.encoded, **stored)
+        for each in (scene.sealed(name=header.digest), header)
+    ]
+
+    async def grant():
+        await database.write(lambda session: session.add(rows[0]))
+        await database.write(lambda session: session.add(rows[1]))
+        await grants.add("hospital", scene.grant())
+        await database.write(partial(catalogue.forget, header.digest))
+        with pytest.raises(StateError) as caught:
+            await grants.find("hospital", "hospital", header.digest)
+        assert caught.value.reason is Reason.NOT_FOUND
+
+    try:
+        asyncio.run(grant())
+    finally:
+        database.close()
+        scene.committee.close()

@@ -11,6 +11,7 @@ from typing import Final
 from sqlalchemy import delete, func, or_, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.storage.data_tables import DataSetRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.sealing_tables import GrantRow
@@ -46,10 +47,8 @@ class Grants:
     async def find(self, caller: str, owner: str, name: str) -> bytes:
         """The header of a data set that is the caller's or was granted to it. Raises ``NOT_FOUND``."""
         granted = DataSetRow.digest.in_(select(GrantRow.data_sha256).filter_by(grantee=caller))
-        query = select(DataSetRow.header).filter_by(owner=owner, complete=True)
-        query = query.where(
-            or_(DataSetRow.name == name, DataSetRow.digest == name), or_(DataSetRow.owner == caller, granted)
-        )
+        query = select(DataSetRow.header).filter_by(complete=True)
+        query = query.where(catalogue.named(owner, name), or_(DataSetRow.owner == caller, granted))
         header = await self._database.read(lambda session: session.scalar(query))
         if header is None:
             raise StateError(
