@@ -3,8 +3,10 @@
 #SBATCH --job-name=keyquorum
 #SBATCH --ntasks-per-node=1
 #SBATCH --exclusive
-# To stop a step, Slurm signals the job's own processes too. The keyquorum job then fails, and cannot continue.
-#SBATCH --no-requeue
+# If a node fails, Slurm finds other nodes, and the job continues from its checkpoint.
+#SBATCH --requeue
+# Each worker gets SIGTERM a minute before the time limit. They save a checkpoint, and give the job back.
+#SBATCH --signal=TERM@60
 
 # If the job fails, its workers still upload their logs. So Slurm must not kill them when the first one has ended.
 exec srun --kill-on-bad-exit=0 --wait=0 --label keyquorum-worker run --dir "${2:-/etc/keyquorum}" --job "$1"

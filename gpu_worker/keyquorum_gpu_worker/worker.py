@@ -12,6 +12,7 @@ from pathlib import Path
 
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, UnavailableError
 from keyquorum_core.operators.roster import Roster
+from keyquorum_gpu_worker.attempt.surroundings import JobInterruptedError
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.coordinator.connection import Link
@@ -264,7 +265,7 @@ class Worker:
         self._job_id = hint(job).job_id
         try:
             end = await run_one(surroundings, job)
-        except asyncio.CancelledError:  # the job's data has been removed
+        except (asyncio.CancelledError, JobInterruptedError):  # the job's data has been removed
             await self.report(hint(job).job_id, "returned", draining=True, seat=hint(job).seat)
             raise
         finally:

@@ -15,7 +15,7 @@ from tests.support.cluster import KEY, Running, lay_out
 from tests.support.machines import lan
 from tests.support.outside.kubernetes import MANIFESTS, control_plane
 from tests.support.outside.programs import PATIENCE, environment, program, until
-from tests.support.processes.scheduling import SUM_AFTER_A_RESTART, submit_script
+from tests.support.processes.scheduling import SUM_OF_RANKS, submit_script
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "schedulers" / "kubernetes_nodes.yaml"
 SETTINGS = ("namespaces = false", "namespaces = true"), ("nodes = false", "nodes = true")
@@ -73,7 +73,7 @@ def test_an_indexed_job_runs_all_ranks_and_replaces_a_killed_one(tmp_path):
         cluster.worker.stop()
         client = stack.enter_context(Running(layout, cluster).connect())
         client.key_create(KEY)
-        job = submit_script(client, tmp_path / "job", SUM_AFTER_A_RESTART, nodes=2)
+        job = submit_script(client, tmp_path / "job", SUM_OF_RANKS, nodes=2)
         text = EXAMPLE.read_text().replace("JOB_ID", job.id).replace("NODES", "2")
 
         def is_admitted():

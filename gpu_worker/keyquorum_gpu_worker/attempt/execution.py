@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import signal
 import tempfile
 from contextlib import ExitStack
 from typing import BinaryIO, cast
@@ -16,7 +17,7 @@ from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.holding import Holder
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.outputs import Outputs, collect_outputs
-from keyquorum_gpu_worker.attempt.surroundings import JobLostError, Surroundings
+from keyquorum_gpu_worker.attempt.surroundings import JobInterruptedError, JobLostError, Surroundings
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
 from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
@@ -32,6 +33,8 @@ from keyquorum_gpu_worker.plaintext import Sealed, Unpacking, room_for_files, se
 
 __all__ = ["Execution"]
 
+_TERMINATED = frozenset({-signal.SIGTERM, 128 + signal.SIGTERM, -signal.SIGKILL})
+"""Exit codes of a job that got SIGTERM, of its shell, and of one whose supervisor got it."""
 _OF_THIS_MACHINE = frozenset({Reason.STORAGE, Reason.SANDBOX})
 """Reasons why the job's program could not begin here. The worker reports them instead of signing a statement, so that
 another worker gets the job."""
@@ -213,7 +216,11 @@ class Execution:
             ),
         )
         try:
-            run = self._data.screen(await asyncio.shield(running))
+            run = await asyncio.shield(running)
+            if await self._is_interrupted(run):
+                wipe(run.log)
+                raise JobInterruptedError(Reason.STATE, "the job was stopped together with its worker")
+            run = self._data.screen(run)
         except asyncio.CancelledError:
             self._stop.set()
             await asyncio.wait([running])
@@ -230,6 +237,16 @@ class Execution:
             wipe(run.log)
             raise JobLostError(Reason.STATE, run.reason)
         return run
+
+    async def _is_interrupted(self, run: JobRun) -> bool:
+        """Slurm sends SIGTERM to every process of a step. That is no failure of the job."""
+        if run.outcome != "failed" or run.exit_code not in _TERMINATED:
+            return False
+        for _ in range(10):  # the worker's own signal may come a moment later
+            if self._with.draining():
+                return True
+            await asyncio.sleep(0.05)
+        return False
 
     def _confined(self, layers: dict[str, object]) -> None:
         self._begun = True

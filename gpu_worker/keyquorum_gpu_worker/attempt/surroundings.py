@@ -19,11 +19,15 @@ from keyquorum_gpu_worker.lease import boottime
 from keyquorum_gpu_worker.machine.gpus import Gpu
 from keyquorum_runtime.caller.transfer import Waits
 
-__all__ = ["JobLostError", "Surroundings"]
+__all__ = ["JobInterruptedError", "JobLostError", "Surroundings"]
 
 
 class JobLostError(UnavailableError):
     """The job was cancelled or given to another worker."""
+
+
+class JobInterruptedError(JobLostError):
+    """The signal that stops this worker has also ended the job's processes. Another worker can continue the job."""
 
 
 @dataclass(frozen=True, slots=True)

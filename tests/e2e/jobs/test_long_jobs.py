@@ -2,7 +2,8 @@
 
 import json
 import os
-from contextlib import closing
+import signal
+from contextlib import closing, suppress
 from dataclasses import replace
 
 import pytest
@@ -12,6 +13,7 @@ from keyquorum.cli import run
 from keyquorum.jobs.arrays import ArrayFolder
 from keyquorum.jobs.outcomes.logs import NEXT_ATTEMPT
 from keyquorum_core.job.manifest import Subject
+from keyquorum_gpu_worker.jail.processes import descendants
 from tests.support import forked
 from tests.support.cluster import eventually
 from tests.support.processes.scheduling import idle, other_worker, submit_script
@@ -88,6 +90,20 @@ def test_a_job_continues_after_a_crash_and_on_another_worker_after_a_drain(runni
         assert len(checkpoints) == 2
         client.delete(submitted)
         assert not any(path.exists() for path in checkpoints)
+
+
+def test_a_job_continues_elsewhere_if_all_processes_of_its_worker_get_sigterm(running, job, tmp_path):
+    """Slurm stops a step in this way."""
+    with running.connect() as client:
+        with idle(running), other_worker(running, tmp_path, "--drain", "50") as worker:
+            submitted = submit_script(client, job, RESUMING.replace("done < 2", "done < 1"))
+            until(client, submitted, "checkpoint 1 saved")
+            for pid in (worker.pid, *descendants(worker.pid, 1000)):
+                with suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGTERM)
+            assert worker.popen.wait(60) == 0
+        assert (client.wait(submitted, timeout=90), client.job(submitted).worker) == ("completed", "gpu-1")
+        assert b"".join(client.logs(submitted, timeout=60)).endswith(b"private step 1\n")
 
 
 @pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="needs two CPUs")

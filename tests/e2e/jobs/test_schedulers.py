@@ -10,7 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.cluster import eventually
 from tests.support.machines import lan
+from tests.support.outside.programs import program
 from tests.support.outside.slurm import slurm_cluster
 from tests.support.processes.scheduling import SUM_OF_RANKS, idle, other_worker, submit_script
 
@@ -48,14 +50,23 @@ def test_slurm_reports_the_exit_code(running, client, slurm, job, tmp_path):
         assert subprocess.call(command, cwd=tmp_path, timeout=60) == 42
 
 
-def test_slurm_places_three_ranks(running, client, slurm, job, tmp_path):
+def test_slurm_places_three_ranks_and_places_them_again_after_a_requeue(running, client, slurm, job, tmp_path):
     lan.require()
     with idle(running):
         submitted = submit_script(client, job, SUM_OF_RANKS, nodes=3)
-        command = ["sbatch", "--wait", "-N3", SCHEDULERS / "slurm_nodes.sh", submitted.id, running.layout.worker]
-        assert subprocess.call(command, cwd=tmp_path, timeout=120) == 0
-    with client.result(submitted) as result:
-        assert dict(result.files) == {"sum": b"3", "rank-1/sum": b"3", "rank-2/sum": b"3"}
+        command = ["sbatch", "--parsable", "-N3", SCHEDULERS / "slurm_nodes.sh", submitted.id, running.layout.worker]
+        number = subprocess.check_output(command, cwd=tmp_path, text=True).strip()
+        with closing(client.watch(submitted)) as events:
+            assert any("checkpoint 1 saved" in event.detail for event in events)
+        subprocess.check_call([program("scontrol"), "requeue", number])
+        with client.result(submitted, timeout=180) as result:
+            assert dict(result.files) == {"sum": b"3", "rank-1/sum": b"3", "rank-2/sum": b"3"}
+
+        def shown():
+            return set(subprocess.check_output([program("scontrol"), "show", "job", number], text=True).split())
+
+        eventually(lambda: "JobState=COMPLETED" in shown(), "Slurm sees the end of all workers", 90)
+        assert {"Restarts=1", "NodeList=node[1-3]", "ExitCode=0:0"} < shown()
 
 
 def test_slurm_reports_the_failure_of_one_rank(running, client, slurm, job, tmp_path):

@@ -20,12 +20,13 @@ def slurm_cluster(folder, nodes):
     lines = "\n".join(f"NodeName={name} NodeAddr=127.0.0.1 NodeHostname=localhost Port={free_port()}" for name in names)
     (folder / "key").write_bytes(os.urandom(128))
     (folder / "key").chmod(0o600)
+    # A job that is requeued waits until its old credential has expired.
     (folder / "slurm.conf").write_text(f"""
 ClusterName=test
 SlurmctldHost={socket.gethostname().split(".")[0]}(127.0.0.1)
 SlurmctldPort={free_port()}
 CommunicationParameters=NoInAddrAny,NoCtldInAddrAny
-AuthInfo=socket={folder}/munge
+AuthInfo=socket={folder}/munge,cred_expire=10
 StateSaveLocation={folder}/state
 SlurmdSpoolDir={folder}/spool-%n
 SlurmctldPidFile={folder}/slurmctld.pid

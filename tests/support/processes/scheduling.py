@@ -10,7 +10,7 @@ from keyquorum_local.layout import REGION, WORKER
 from tests.support.cluster import KEY
 
 _HEAD = "import os, sys, time\nfrom pathlib import Path\nOUT = Path(os.environ['KEYQUORUM_OUTPUT'])\n"
-_ADD = """
+SUM_OF_RANKS = """
 import socket
 rank, hosts = int(os.environ["KEYQUORUM_RANK"]), int(os.environ["KEYQUORUM_NODES"])
 state = Path(os.environ["KEYQUORUM_CHECKPOINT"], "state")
@@ -27,17 +27,12 @@ else:
         time.sleep(0.05)
     link.send(bytes([rank, continued]))
     *total, continued = link.recv(2, socket.MSG_WAITALL)
-"""
-_WAIT = """
 if not continued:
     state.write_text("met")
     time.sleep(600)
+(OUT / "sum").write_text(str(total[0]))
 """
-_WRITE = "(OUT / 'sum').write_text(str(total[0]))"
-SUM_OF_RANKS = _ADD + _WRITE
-"""A job that adds up its ranks over the private network."""
-SUM_AFTER_A_RESTART = _ADD + _WAIT + _WRITE
-"""The same job, but it ends only when it has continued from a checkpoint."""
+"""A job that adds up its ranks over the private network. It ends only when it has continued from a checkpoint."""
 
 
 def submit_script(client, folder, script, **options):
