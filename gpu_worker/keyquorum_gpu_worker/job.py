@@ -180,7 +180,7 @@ class _Work:
                 raise
             except KeyquorumError as error:
                 return await self._give_up(error)
-            end = Ending(self._job_id, keys, int(around.clock()))
+            end = Ending(self._job_id, keys, int(around.clock()), self._meeting.ranks if self._meeting else ())
             self._telemetry.begin(keys.identity, combination.key.purpose_key("telemetry"))
             self._telemetry.note(
                 "key-released", {"custodians": len(combination.used), "lease_seconds": grant.terms.seconds}

@@ -49,10 +49,11 @@ class JobEnd:
 class Ending:
     """Collects the contents of the result statement and signs it."""
 
-    def __init__(self, job: str, keys: JobKeys, started_at: int) -> None:
+    def __init__(self, job: str, keys: JobKeys, started_at: int, ranks: tuple[str, ...] = ()) -> None:
         self._job = job
         self._keys = keys
         self._started_at = started_at
+        self._ranks = ranks
         self.outcome = "refused"
         self.exit_code = NOT_RUN
         self.reason = ""
@@ -95,6 +96,7 @@ class Ending:
             artifacts=self.artifacts,
             started_at=self._started_at,
             finished_at=max(finished_at, self._started_at),
+            ranks=self._ranks,
         )
         self.statement = sign_result(statement, self._keys.identity)
 

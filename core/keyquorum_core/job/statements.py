@@ -28,12 +28,14 @@ from keyquorum_core.encoding.members import (
     read_members,
     records,
     text,
+    texts,
     write_members,
 )
-from keyquorum_core.encoding.names import within
+from keyquorum_core.encoding.names import SHA256_HEX, within
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.candidates import Candidate
+from keyquorum_core.job.options import MAX_NODES
 
 __all__ = [
     "ARTIFACT_KINDS",
@@ -159,7 +161,7 @@ class ResultStatement(JsonRecord, SignedRecord):
 
     ``worker`` is the fingerprint of that key. ``exit_code`` is that of the process; if it is negative, a signal ended
     the process. ``reason`` explains an ``outcome`` other than ``completed``. ``artifacts`` may have ``result`` and
-    ``log``.
+    ``log``. On several machines, ``ranks`` has the digest of the key of each rank with which this worker ran the job.
     """
 
     NAME: ClassVar[str] = "result statement"
@@ -175,6 +177,7 @@ class ResultStatement(JsonRecord, SignedRecord):
     artifacts: Annotated[Mapping[str, ArtifactDigest], _ARTIFACTS]
     started_at: Time
     finished_at: Time
+    ranks: Annotated[tuple[str, ...], optional(texts(text(SHA256_HEX), MAX_NODES, 2, in_order=False), ())] = ()
 
     def __post_init__(self) -> None:
         JsonRecord.__post_init__(self)

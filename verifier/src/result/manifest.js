@@ -122,7 +122,7 @@ export function openStatement(bytes, worker, jobId) {
     reason: is.matching("(?:[ \\n]|[^\\p{C}\\p{Z}]){0,1024}"),
     artifacts: is.object({}, { result: artifact, log: artifact }),
     started_at: is.count, finished_at: is.count,
-  });
+  }, { ranks: is.list(is.digest, 2, 64) });
   need(statement.started_at <= statement.finished_at, "MALFORMED", "the job finished before it started");
   need(statement.job_id === jobId, "WRONG_JOB", "the worker's statement is of another job");
   need(statement.worker === worker.fingerprint, "DIGEST", "the worker's statement names another signing key");

@@ -26,6 +26,8 @@ export function verifyResult({ outcome, artifacts }, jobId, roster, times) {
 
   // Only the key in the accepted evidence may speak for the job.
   const statement = openStatement(outcome.statement, releases[0].worker, jobId);
+  // The coordinator could send the same evidence again with a leaf that lists other machines, and show those.
+  need(statement.ranks?.join() === keys, "LEAF", "the worker's statement names other ranks than the releases");
   need(statement.artifacts.log, "ARTIFACT", "the worker's statement names no log");
   need(statement.artifacts.result || statement.outcome !== "completed", "ARTIFACT", "a completed job has no result");
   for (const name of ["log", "result"]) {

@@ -10,7 +10,7 @@ The checks form a chain:
 5. This key signed the result statement.
 6. The statement names the artifacts: always a log, and a result if the job completed.
 
-On several machines, steps 2 to 4 hold for each rank, and every rank's leaf lists the keys of all.
+On several machines, steps 2 to 4 hold for each rank, and every leaf and the statement list the keys of all.
 
 The artifacts decrypt only with the job's key, and only as artifacts of this signing key. So a worker without the job's
 key cannot make a valid result. The coordinator transports all these documents, but none of the checks relies on it.
@@ -151,6 +151,9 @@ def verify_outcome(
     verify = partial(verify_release, job=job, owner=owner, roster=roster, made_for=made_for, now=now)
     ranks = (found, *map(verify, outcome.ranks[:MAX_NODES]))
     _check_ranks(ranks, found.manifest.options.nodes)
+    # A coordinator could send the same evidence again with a leaf that lists other machines, and show those.
+    if statement.ranks != found.leaf.ranks:
+        raise RefusedError(Reason.LEAF, "the worker's statement names other ranks than the releases")
     return VerifiedOutcome(
         manifest=found.manifest,
         binding=found.binding,

@@ -120,7 +120,9 @@ class RankExecution(Execution):
             # A coordinator could damage a part, and learn from the statement what a review would hide.
             why = "a grant withholds the details" if self._data.restricted else error.message
             raise self._give_up(type(error)(error.reason, f"the part of another rank is unusable: {why}")) from None
-        end.log += self._parts.log
+        # Under limits, a rank's log is a fixed text, or empty after an error. So the job could tell one bit for each.
+        if self._data.limits is None or not self._begun:
+            end.log += self._parts.log
         ends = {0: end_of(end), **self._parts.ends}
         failed = [rank for rank, each in ends.items() if each.outcome != "completed"]
         rank = min(failed, key=lambda each: _STOPPED in ends[each].reason, default=None)
