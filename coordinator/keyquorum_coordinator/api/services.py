@@ -452,7 +452,8 @@ async def _answer_events(
             event.leaf, event.leaf_proof = shown.leaf, shown.proof
             first = False
         together.append(event)
-        if not arrival.followed:
+        # Several large answers would not fit into one message.
+        if not arrival.followed or sum(each.ByteSize() for each in together) > _PAGE_BYTES:
             together[0].more.extend(together[1:])
             yield together[0]
             together = []

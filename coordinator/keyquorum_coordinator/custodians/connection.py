@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 __all__ = ["Link", "Waiting"]
 
 _MAX_PENDING = 1024
+_MAX_ANSWER = 60 << 20  # callers accept messages of 64 MiB, which also have a window statement and a leaf
 _HEDGE_FACTOR = 3
 _PROBE_TIMEOUT = 5.0
 _POLL = 10.0
@@ -275,6 +276,10 @@ class Link:
                     actual=answer.custodian[:64],
                 ),
             )
+            return
+        # One lying custodian could make a message too large to send, and so end the caller's stream.
+        if answer.ByteSize() > _MAX_ANSWER:
+            waiting.failed(self.id, RefusedError(Reason.TOO_LARGE, f"the answer of {self.id} is too large"))
             return
         if not answer.HasField("share"):
             if not (answer.HasField("refusal") and self._conflicts(answer, pending, waiting)):

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from keyquorum_coordinator.api.services import _answer_events
 from keyquorum_coordinator.custodians import release_stream
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
 from keyquorum_coordinator.custodians.release_stream import framed
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.fakes.fake_custodian import FakeCommittee
 
 COUNT = 10
@@ -35,7 +38,7 @@ async def fanout(committee: FakeCommittee) -> AsyncIterator[Fanout]:
     """
     for name, group in (("ch-1", 0), ("de-1", 3), ("de-2", 99), ("is-1", 99), ("jp-1", 99)):
         committee.custodians[name].behaviour.group = group
-    async with Fanout(committee.roster, committee.coordinator, deadline=20, hedge_at_least=60) as fanout:
+    async with Fanout(committee.roster, committee.coordinator, deadline=60, hedge_at_least=60) as fanout:
         await fanout.ready()
         for link in fanout.links.values():
             await link.first_stream.wait()
@@ -129,3 +132,24 @@ async def test_the_rest_is_asked_at_once_if_one_of_the_quorum_refuses(
 async def test_a_held_request_leaves_by_itself(fanout: Fanout) -> None:
     release, order = first_asked(fanout, [])
     assert sorted([each.custodian async for each in release if each.window_statement]) == sorted(order)
+
+
+@pytest.mark.parametrize(("liars", "sealed"), [(("ch-1",), MAX_MESSAGE - 4096), (("ch-1", "de-1"), MAX_MESSAGE // 2)])
+async def test_huge_answers_do_not_make_a_message_too_large_for_the_caller(
+    committee: FakeCommittee, fanout: Fanout, liars: tuple[str, ...], sealed: int
+) -> None:
+    for name in liars:  # no quorum is complete without them
+        committee.custodians[name].behaviour.sealed = sealed
+    missing = {"is-1", "jp-1"}
+    for name in missing:
+        committee.custodians[name].behaviour.holding = asyncio.Event()
+    release = fanout.release(pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf"), late=lambda _: None)
+    shown, shares = Mock(leaf=b"leaf", proof=b"proof"), set()
+    async with release:
+        async for event in _answer_events(((shown, each) async for each in release), "id"):
+            size = event.ByteSize()  # a failed assertion must not print the event
+            assert size <= MAX_MESSAGE
+            shares |= {each.answer.custodian for each in (event, *event.more) if each.answer.HasField("share")}
+            for name in missing:
+                committee.custodians[name].behaviour.holding.set()
+    assert shares >= committee.custodians.keys() - set(liars)
