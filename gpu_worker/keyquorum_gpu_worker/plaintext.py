@@ -128,6 +128,9 @@ class Unpacking:
                 next_step="Give the files the modes that they had for `keyquorum grant digest`, and submit the job "
                 "again.",
             )
+        # A grantee chooses which files are stored apart, and so the order in which reviewed code would find them.
+        if fixed_modes or self.parts:
+            self._work.put_in_order()
 
 
 def _check_subject(expected: dict[str, str], name: str, digest: str) -> None:
@@ -169,6 +172,7 @@ class FileWriter:
         self._root = str(root)
         self._user = user
         self._folders = {""}
+        self._written: list[str] = []
         self.files = 0
 
     def write(self, name: str, pieces: Iterable[bytes], *, executable: bool = False) -> None:
@@ -180,8 +184,20 @@ class FileWriter:
             with open(os.open(path, flags, 0o700 if executable else 0o600), "wb") as out:
                 out.writelines(pieces)
             self._hand_over(path)
+            self._written.append(name)
         except FileExistsError:
             raise RefusedError(Reason.BUNDLE, "the bundle has a file twice") from None
+        except OSError as error:
+            raise failure("the bundle could not be unpacked", error) from None
+
+    def put_in_order(self) -> None:
+        """Make listings and file times independent of the order of writing. Raises :class:`UnavailableError`."""
+        spare = f"{self._root}/{os.urandom(16).hex()}"
+        try:
+            for name in sorted([*self._written, *self._folders - {""}]):
+                os.rename(path := f"{self._root}/{name}", spare)
+                os.rename(spare, path)
+                os.utime(path)
         except OSError as error:
             raise failure("the bundle could not be unpacked", error) from None
 

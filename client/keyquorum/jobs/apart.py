@@ -67,7 +67,6 @@ class Apart:
         self._notes_folder = state_dir / _NOTES
         self._folder = folder
         self._files = _divide(folder) if allowed else {}
-        self._secret = b""
         self._names: dict[str, str] = {}
         self._notes: dict[str, _Note] = {}
 
@@ -140,10 +139,10 @@ class Apart:
         """Hash the files whose digests no note has, and keep the notes whose files are the same."""
         known: dict[str, str] = {}
         stamps = {file.name: stamp_of(file) for files in self._files.values() for file in files}
+        self._identity = owner.identity
         for kind, files in self._files.items():
-            self._secret = self._secret or owner.identity.resume_key(hashlib.sha512(b"keyquorum/v1/uploads").digest())
             shape = json.dumps([scope, kind, [(file.name, file.size, file.executable) for file in files]])
-            self._names[kind] = hmac.digest(self._key("name"), shape.encode(), "sha256").hex()
+            self._names[kind] = hmac.digest(self._key(b"name"), shape.encode(), "sha256").hex()
             self._notes[kind] = note = self._load(self._names[kind])
             known |= {name: note.digests[name] for name, stamp in note.stamps.items() if stamp == stamps[name] != ""}
         subjects = self._folder.subjects(known, progress)
@@ -152,19 +151,23 @@ class Apart:
             present = {file.name: digests[file.name] for file in files}
             if present != self._notes[kind].digests:
                 self._notes[kind] = _Note(digests=present)
-            # The digest of a file that changed while it was read belongs to no stamp.
-            steady = (file.name for file in files if file.name in known or stamp_of(file) == stamps[file.name])
+            # A digest belongs to a stamp only if the file had that stamp before and after it was read.
+            steady = {name for name in present if known.get(name) == present[name]}
+            if not self._folder.HASHED_EARLIER:
+                steady |= {each.name for each in files if each.name in steady or stamp_of(each) == stamps[each.name]}
             self._notes[kind].stamps = {name: stamps[name] for name in steady}
         return subjects
 
-    def _key(self, use: str) -> bytes:
-        return hmac.digest(self._secret, use.encode(), "sha256")
+    def _key(self, use: bytes) -> bytes:
+        """Each note has its own. Otherwise one call to a keeper would open all notes that are written after its end."""
+        return self._identity.resume_key(hashlib.sha512(b"keyquorum/v1/uploads" + use).digest())
 
     def _load(self, name: str) -> _Note:
         for path in self._notes_folder.glob(f"{name}.*"):
             with contextlib.suppress(OSError, InvalidTag, ValueError):
                 data = path.read_bytes()
-                return _Note(**json.loads(AESGCM(self._key("note")).decrypt(data[:12], data[12:], path.name.encode())))
+                nonce, sealed = data[:12], data[12:]
+                return _Note(**json.loads(AESGCM(self._key(nonce)).decrypt(nonce, sealed, path.name.encode())))
         return _Note()
 
     def _write(self, job: str) -> None:
@@ -174,7 +177,7 @@ class Apart:
                 note.job = note.job or job
                 name, nonce = f"{self._names[kind]}.{note.job}", secrets.token_bytes(12)
                 _remove(list(self._notes_folder.glob(f"{self._names[kind]}.*")))
-                sealed = AESGCM(self._key("note")).encrypt(nonce, json.dumps(asdict(note)).encode(), name.encode())
+                sealed = AESGCM(self._key(nonce)).encrypt(nonce, json.dumps(asdict(note)).encode(), name.encode())
                 replace_file(self._notes_folder / name, nonce + sealed, mode=0o600, durable=False)
             _remove(sorted(self._notes_folder.iterdir(), key=os.path.getmtime)[:-_MOST_NOTES])
 

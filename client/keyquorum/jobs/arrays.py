@@ -13,7 +13,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
+from typing import ClassVar, Final
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.progress import ProgressCallback, silent
@@ -57,6 +57,7 @@ class ArrayFolder(JobFolder):
     """A folder that was read and hashed once for all jobs of an array. ``submit`` takes it in place of a path."""
 
     hashed: tuple[Subject, ...]
+    HASHED_EARLIER: ClassVar[bool] = True
 
     @staticmethod
     def read(path: Path) -> ArrayFolder:

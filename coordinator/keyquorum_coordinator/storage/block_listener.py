@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from keyquorum_coordinator.storage.objects import URL_SECONDS, Objects
+from keyquorum_core.cache import Cache
 from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
@@ -30,6 +31,7 @@ from keyquorum_runtime.listeners.ports import parse_address
 __all__ = ["BlockListener", "read_head"]
 
 _CONNECTIONS: Final = 48  # each can hold a block. A caller that is turned away uses the coordinator's calls
+_OPEN_URLS: Final = 8192  # a caller whose URL was forgotten uses the calls too
 _HEAD_BYTES: Final = 4096
 _IDLE_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 30.0
@@ -68,10 +70,15 @@ class BlockListener:
         self._objects, self._folder, self._clock = objects, folder, clock
         self._secret = secrets.token_bytes(32)
         self._open: dict[socket.socket, threading.Thread] = {}
+        self._writable: Cache[str, str] = Cache(_OPEN_URLS)
+        """The object that may be written in each place of a block."""
+        self._lock = threading.Lock()
+        self._writing: dict[str, bool] = {}
+        """The places that are being written, and whether their blocks are still wanted."""
         self._stopped = threading.Event()
         self._accepting = threading.Thread(target=self._accept, name="block-listener", daemon=True)
         self._accepting.start()
-        objects.sign_with(self._sign)
+        objects.sign_with(self._sign, self._end_urls)
 
     def stop(self) -> None:
         """Close all connections, and wait for their threads."""
@@ -90,7 +97,18 @@ class BlockListener:
         until = str(int(self._clock()) + URL_SECONDS)
         signature = self._mac("PUT" if write else "GET", path, until).hex()
         url = f"{self.url}/{path}?until={until}&signature={signature}"  # for programs
-        return f"{url}#{self._mac('check', path, until).hex()}" if write else url
+        if not write:
+            return url
+        with self._lock:
+            self._writable[_place_of(path)] = path
+        return f"{url}#{self._mac('check', path, until).hex()}"
+
+    def _end_urls(self, prefix: str) -> None:
+        below = prefix.rstrip("/") + "/"
+        with self._lock:
+            for place in [each for each in self._writable if each.startswith(below)]:
+                del self._writable[place]
+            self._writing |= {each: False for each in self._writing if each.startswith(below)}
 
     def _accept(self) -> None:
         while not self._stopped.is_set():
@@ -160,15 +178,43 @@ class BlockListener:
         return None
 
     def _put(self, connection: socket.socket, path: str, block: memoryview) -> HTTPStatus | None:
-        try:
-            # A URL outlives its upload, and must not destroy what is complete by then.
-            if (self._folder / path).exists():
+        place = _place_of(path)
+        with self._lock:
+            # Two writers would both find the place empty.
+            if place in self._writing:
                 return HTTPStatus.CONFLICT
-            self._objects.put_durable(path, block)
+            self._writing[place] = True
+        try:
+            refusal = self._store(place, path, block)
         except OSError:
             return HTTPStatus.INSUFFICIENT_STORAGE
-        _reply(connection, HTTPStatus.OK, 0)
-        return None
+        finally:
+            with self._lock:
+                del self._writing[place]
+        if refusal is None:
+            _reply(connection, HTTPStatus.OK, 0)
+        return refusal
+
+    def _store(self, place: str, path: str, block: memoryview) -> HTTPStatus | None:
+        found = self._folder / place
+        # A URL must not destroy what is complete by now. And with other digests, one block could fill the disk.
+        if found.is_file() or (found.is_dir() and os.listdir(found)):
+            return HTTPStatus.CONFLICT
+        # Its upload was replaced or deleted. No limit would count this object, and no one would delete it.
+        if self._writable.get(place) != path:
+            return HTTPStatus.GONE
+        self._objects.put_durable(path, block)
+        with self._lock:
+            self._writable.pop(place, None)
+            if self._writing[place]:
+                return None
+        (self._folder / path).unlink(missing_ok=True)
+        return HTTPStatus.GONE
+
+
+def _place_of(path: str) -> str:
+    """What can hold only one block. The name of a data set's block ends in a digest, which its writer chooses."""
+    return path.rpartition("/")[0] if path.startswith("data/") else path
 
 
 def _head(connection: socket.socket, incoming: BufferedReader[socket.SocketIO]) -> bytes:

@@ -65,6 +65,8 @@ class Objects:
         self._store = store
         self.folder = folder
         self._sign: Callable[[str, bool], str] = lambda path, write: ""
+        self.end_urls: Callable[[str], None] = lambda prefix: None
+        """Ends the URLs that write below a prefix, if they come from :meth:`sign_with`."""
 
     def put(self, path: str, data: bytes) -> None:
         self.put_durable(path, data)
@@ -138,6 +140,7 @@ class Objects:
 
     def clear(self, prefix: str) -> None:
         """Delete everything below ``prefix``, on local disk also the temporary files that a crash has left."""
+        self.end_urls(prefix)
         if self.folder is not None:
             with contextlib.suppress(FileNotFoundError):
                 shutil.rmtree(self.folder / prefix)
@@ -151,9 +154,9 @@ class Objects:
                 return obstore.sign(self._store, "PUT" if write else "GET", path, timedelta(seconds=URL_SECONDS))
         return self._sign(path, write)
 
-    def sign_with(self, sign: Callable[[str, bool], str]) -> None:
+    def sign_with(self, sign: Callable[[str, bool], str], end: Callable[[str], None]) -> None:
         """Take URLs from ``sign(path, write)``, for a store that has none of its own."""
-        self._sign = sign
+        self._sign, self.end_urls = sign, end
 
     def delete(self, paths: list[str]) -> None:
         obstore.delete(self._store, paths)

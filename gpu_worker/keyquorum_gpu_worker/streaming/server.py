@@ -33,6 +33,7 @@ _UNCACHED_BYTES: Final = 64 << 20
 _ASYNC_READ, _MAX_PAGES, _INIT_EXT = 1, 1 << 22, 1 << 30
 _DIRECT_IO_ALLOW_MMAP: Final = 1 << 4  # in the second word of flags, from Linux 6.6 on
 _DIRECT_IO, _KEEP_CACHE = 1, 2
+_EXITING: Final = 4  # among the flags of a thread
 
 
 class _Op(IntEnum):
@@ -157,10 +158,16 @@ class Server:
 
 
 def _killed(process: int) -> bool:
-    """Whether this thread has ended or is being killed. The kernel lets it end only after its read was answered."""
+    """Whether this thread has ended, is ending or is being killed. It can end only after its reads were answered."""
     try:
         status = Path(f"/proc/{process}/status").read_bytes()
-    except OSError:
+        flags = int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[6])
+    except (FileNotFoundError, ProcessLookupError):
         return process != 0
+    except OSError:  # a living program must not get an error, so look again later
+        return False
+    # It closes its files now, and no signal reaches it. A store that withholds blocks could keep it there for ever.
+    if flags & _EXITING:
+        return True
     pending = re.findall(rb"\n(?:SigPnd|ShdPnd):\t([0-9a-f]+)", status)
     return any(int(each, 16) >> (signal.SIGKILL - 1) & 1 for each in pending)

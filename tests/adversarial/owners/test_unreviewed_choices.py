@@ -2,7 +2,10 @@
 
 import hashlib
 import io
+import os
+import tempfile
 from dataclasses import fields, replace
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -28,7 +31,7 @@ from keyquorum_core.job.options import JobOptions
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.outputs import Outputs
 from keyquorum_gpu_worker.jail.runner import JobRun
-from keyquorum_gpu_worker.plaintext import unpack
+from keyquorum_gpu_worker.plaintext import Unpacking, unpack
 from tests.support.ceremonies import refused
 
 DATA = "d" * 64
@@ -170,3 +173,27 @@ def test_a_folder_of_wheels_is_covered_byte_by_byte(folder):
 def test_an_unpinned_requirement_is_named(line):
     error = refused(Reason.BUNDLE, parse_pins, f"{PINNED}{line}\n".encode(), "requirements.txt", Target())
     assert f"'{line}'" in error.message
+
+
+def test_files_that_are_stored_apart_do_not_change_the_order_of_a_listing(folder):
+    names = ["steps/1-suppress", "steps/2-publish", "steps/3-clean"]
+    (folder / "steps").mkdir()
+    for name in names:
+        (folder / name).write_text(name)
+    files = [(each.name, each.size, each.open) for each in read_folder(folder).files]
+
+    def listed(apart):
+        with tempfile.TemporaryDirectory(dir="/dev/shm") as top:  # a tmpfs lists files by their order of creation
+            (work := Path(top, "work")).mkdir()
+            scratch = SimpleNamespace(path=Path(top), work=work, free_bytes=lambda: 1 << 40, mark_filled=int)
+            unpacking = Unpacking(scratch, submitted(folder), None, skip_software=False)
+            for later in (False, True):
+                part, sink = [each for each in files if (each[0] in apart) is later], io.BytesIO()
+                with EncryptingWriter(bytes(32), sink, b"") as writer:
+                    write_bundle(part, writer, executable={"suppress.py"} & {each[0] for each in part})
+                unpacking.read(bytes(32), io.BytesIO(sink.getvalue()), b"")
+            unpacking.finish(fixed_modes=True)
+            assert [(work / name).read_text() for name in names] == names
+            return os.listdir(work), os.listdir(work / "steps")
+
+    assert listed(names[:1]) == listed(names[2:]) == listed(["run.sh"])

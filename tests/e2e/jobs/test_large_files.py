@@ -5,10 +5,13 @@ import os
 import shutil
 
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from keyquorum.jobs import apart
+from keyquorum.jobs.arrays import ArrayFolder
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.folders.stamps import stamp_of
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_local.layout import REGION
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
@@ -133,3 +136,39 @@ def test_streams_continue_where_the_direct_way_fails(running, client, folder, mo
     broke = next(number for number, each in enumerate(sent) if "no route" in each.detail)
     assert sent[broke + 1].done == 32 << 20
     runs_with_its_input(client, job, folder)
+
+
+def test_an_input_that_changes_while_an_array_is_submitted_is_not_taken_for_the_old_one(
+    running, client, folder, monkeypatch
+):
+    runs_with_its_input(client, client.submit(folder, key=running.key), folder)
+    read = ArrayFolder.read
+
+    def then_changed(path):
+        found = read(path)
+        with (folder / "input").open("r+b") as file:
+            file.write(b"changed")
+        return found
+
+    monkeypatch.setattr(ArrayFolder, "read", then_changed)
+    client.wait(client.submit_array(folder, range(1), key=running.key)[0], timeout=60)
+    runs_with_its_input(client, client.submit(folder, key=running.key), folder)
+
+
+def test_keys_that_a_keeper_gave_out_open_no_later_note(running, client, folder, monkeypatch):
+    given, resume_key = [], Identity.resume_key
+
+    def noting(self, state):
+        given.append(resume_key(self, state))
+        return given[-1]
+
+    monkeypatch.setattr(Identity, "resume_key", noting)
+    source(client, client.submit(folder, key=running.key))
+    earlier = set(given)
+    (folder / "input").write_bytes(os.urandom(SIZE))
+    job = client.submit(folder, key=running.key)
+    source(client, job)
+    (note,) = client.profile.state_dir.glob(f"uploads/*.{job.id}")
+    data = note.read_bytes()
+    assert given[-1] not in earlier
+    assert AESGCM(given[-1]).decrypt(data[:12], data[12:], note.name.encode())

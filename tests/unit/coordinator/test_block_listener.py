@@ -1,10 +1,14 @@
 """The listener that gives a store on local disk signed URLs, against someone who sees its requests."""
 
+import asyncio
 import http.client
+from contextlib import closing, suppress
+from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
 
+from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.objects import URL_SECONDS, open_objects
 from keyquorum_core.errors import UnavailableError
@@ -73,3 +77,33 @@ def test_a_url_is_for_one_object_one_method_and_a_short_time(objects, now):
 def test_the_check_is_the_gmac_of_the_block():
     # NIST's test case 13 of GCM: a zero key and nonce, and no data.
     assert check_of(bytes(32), [], bytes(12)) == "00" * 12 + "530f8afbc74536b9a963b4f1c4cb738b"
+
+
+def written(url, path):
+    with closing(StoreConnection()) as connection, suppress(UnavailableError):
+        connection.exchange(url, path, 5, b"block")
+        return True
+    return False
+
+
+def test_a_block_of_a_data_set_takes_its_room_only_once(objects):
+    paths = [f"data/a/0/{digest}" for digest in "bcd"]
+    assert [written(objects.signed_url(path, write=True), path) for path in paths] == [True, False, False]
+    assert objects.paths("data") == paths[:1]
+
+
+def test_a_url_cannot_write_into_a_removed_data_set(objects):
+    path, other = "data/a/0/b", "data/ab/0/b"
+    url, kept = (objects.signed_url(each, write=True) for each in (path, other))
+    objects.clear("data/a")
+    assert not written(url, path)
+    assert written(kept, other)
+    assert written(objects.signed_url(path, write=True), path)
+
+
+@pytest.mark.parametrize("kind", ["bundle", ""])
+def test_a_url_cannot_write_into_a_replaced_upload_or_a_deleted_job(objects, kind):
+    url = objects.signed_url(PATH, write=True)
+    asyncio.run(ArtifactStore(Mock(), objects).sweep("a", kind, frozenset()))
+    assert not written(url, PATH)
+    assert not objects.paths("jobs")

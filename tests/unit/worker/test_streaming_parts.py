@@ -1,6 +1,12 @@
 """The window over a data set's blocks, and the tree of its files."""
 
+import errno
+import os
+import subprocess
+import sys
+import threading
 from concurrent.futures import Future
+from pathlib import Path
 
 import pytest
 
@@ -9,7 +15,10 @@ from keyquorum_core.datasets.listing import Entry, encode_listing
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import ANYWHERE, Service
-from keyquorum_gpu_worker.streaming.tree import read_tree
+from keyquorum_gpu_worker.jail import fuse
+from keyquorum_gpu_worker.streaming import server
+from keyquorum_gpu_worker.streaming.server import Server
+from keyquorum_gpu_worker.streaming.tree import Node, read_tree
 from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, Window
 
 
@@ -70,3 +79,38 @@ def test_a_shared_service_cannot_stream():
     service = Service(name="a", machines=({"sev-snp.measurement": "ab" * 48},), shared=True)
     with pytest.raises(MalformedError, match="cannot stream"):
         JobOptions(stream=True, service=service, egress=(ANYWHERE,))
+
+
+@pytest.fixture
+def withheld(tmp_path):
+    """A mounted file whose blocks never come."""
+    works = fuse.works(tmp_path / "probe")
+    fuse.unmount_below(tmp_path)
+    if not works:
+        pytest.skip("this process may not mount FUSE")
+    window, ended = Window(lambda index: Future(), 4, plaintext_before(4)), threading.Event()
+    device = fuse.mount(tmp_path / "data", folder=False)
+    Server(device, [Node(0, window.size)], window, (os.geteuid(), os.getegid()), ended.set)
+    yield tmp_path / "data"
+    window.close()
+    fuse.unmount_below(tmp_path)
+    assert ended.wait(30)
+
+
+def test_a_store_cannot_keep_a_program_from_ending(withheld):
+    # The kernel closes the files of an ending process. It waits for the answer, and no signal reaches it any more.
+    code = "import os, sys\nfile = os.open(sys.argv[1], os.O_RDONLY)\nfor at in range(8):\n"
+    code += "    os.posix_fadvise(file, at << 20, 4096, os.POSIX_FADV_WILLNEED)"
+    program = subprocess.Popen([sys.executable, "-c", code, withheld])
+    try:
+        assert program.wait(60) == 0
+    finally:
+        program.kill()
+
+
+def test_a_reader_does_not_count_as_killed_when_the_worker_cannot_look(monkeypatch):
+    def fails(self):
+        raise OSError(errno.EMFILE, "too many open files")
+
+    monkeypatch.setattr(Path, "read_bytes", fails)
+    assert not server._killed(os.getpid())

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, ClassVar
 
 from keyquorum.cluster.files.placing import open_unfollowed
 from keyquorum.cluster.progress import ProgressCallback, silent
@@ -42,6 +42,8 @@ class JobFolder:
     settings: JobSettings
     read_at: float = field(default_factory=time.time, kw_only=True)
     """A time before the digests of the files were computed."""
+    HASHED_EARLIER: ClassVar[bool] = False
+    """Whether :meth:`subjects` gives digests that are older than its call."""
 
     def subjects(
         self, known: Mapping[str, str] | None = None, progress: ProgressCallback = silent

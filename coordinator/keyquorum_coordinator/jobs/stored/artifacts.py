@@ -38,7 +38,7 @@ from keyquorum_coordinator.jobs.stored.uploads import (
     state_of,
 )
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow, Database, JobRow
-from keyquorum_coordinator.storage.objects import ObjectStorage, stored
+from keyquorum_coordinator.storage.objects import Objects, ObjectStorage, stored
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import RETRY_AFTER, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
@@ -267,6 +267,8 @@ class ArtifactStore:
 
     async def sweep(self, job_id: str, kind: str, keep: frozenset[str]) -> None:
         """Delete objects without a record. They are left by an older generation, or by a kill before the record."""
+        if isinstance(self.objects, Objects):  # a sender could write its blocks afterwards, beyond every limit
+            self.objects.end_urls(f"jobs/{job_id}/{kind}")
         stale = [path for path in await self.paths(job_id, kind) if path not in keep]
         if stale:
             await self._ask(lambda: self.objects.delete(stale))
