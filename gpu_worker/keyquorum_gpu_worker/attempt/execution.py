@@ -240,6 +240,9 @@ class Execution:
 
     async def _is_interrupted(self, run: JobRun) -> bool:
         """Slurm sends SIGTERM to every process of a step. That is no failure of the job."""
+        # The host could send the signal, and learn before the review which exit code the job has chosen.
+        if self._data.reviewers:
+            return False
         if run.outcome != "failed" or run.exit_code not in _TERMINATED:
             return False
         for _ in range(10):  # the worker's own signal may come a moment later

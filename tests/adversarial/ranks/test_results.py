@@ -1,25 +1,34 @@
 """What the result of several ranks tells: all machines that made it, and nothing that a grant withholds."""
 
+import base64
 import hashlib
+import json
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from keyquorum.cluster.keys import MadeFor
+from keyquorum.cluster.ledger import data_uses
 from keyquorum.jobs.outcomes.verify import OutcomeBytes, verify_outcome
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.manifest import ArtifactDigest, Opening, sign_manifest
+from keyquorum_core.crypto.signing import Identity, PublicIdentity
+from keyquorum_core.encoding import jcs
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.job.manifest import ArtifactDigest, Opening, ResultStatement, open_result, sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.release.key_request import peek_request
+from keyquorum_core.release.protocol import Leaf
 from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
 from keyquorum_gpu_worker.attempt.ranks.parts import end_of
+from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.job_end import Ending
 from tests.support.custodian import build_committee
 from tests.support.scenes.gate import Clock
+
+VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
 
 
 class Job:
@@ -96,9 +105,6 @@ def test_the_coordinator_cannot_use_the_same_evidence_to_show_other_ranks(job, r
 async def end_under_limits(failing):
     """What the grantee gets if these of four ranks write more than the grant allows, which empties their logs."""
 
-    async def nothing(*_):
-        pass
-
     def ending(rank):
         end = Ending("a" * 26, None, 0)
         end.outcome, end.exit_code = "output-too-large" if rank in failing else "completed", 0
@@ -120,3 +126,65 @@ async def end_under_limits(failing):
 
 async def test_under_limits_the_log_does_not_tell_which_ranks_failed():
     assert len({await end_under_limits(each) for each in ({1}, {2}, {1, 3})}) == 1
+
+
+async def nothing(*_):
+    pass
+
+
+def reviewed_rank(rank, end):
+    around = SimpleNamespace(log_bytes=1 << 20, link=None, waits=lambda *_: None, draining=lambda: True)
+    manifest = SimpleNamespace(options=SimpleNamespace(nodes=3), resources=SimpleNamespace(output_mib=1))
+    meeting, beat = SimpleNamespace(rank=rank, told=nothing, failed=True), SimpleNamespace(cancelled=False)
+    data = SimpleNamespace(granted=True, restricted=True, limits=None, reviewers=("clinic",))
+    execution = RankExecution(meeting, around, SimpleNamespace(manifest=manifest), None, end, beat, *[None] * 3, data)
+    execution._begun, execution._parts.fetch_ends, execution._parts.fetch_outputs = True, nothing, nothing
+    return execution
+
+
+async def test_a_job_cannot_avoid_its_review_by_making_a_stopped_rank_look_cancelled():
+    """Rank 2 fails, which stops the others. The job has filled the disk of rank 1, whose reason is then withheld."""
+    ends = [Ending("a" * 26, None, 0) for _ in range(3)]
+    first, second = reviewed_rank(0, ends[0]), reviewed_rank(1, ends[1])
+    ends[0].outcome, ends[0].reason = "cancelled", first._stopped_because()
+    ends[1].outcome, ends[2].outcome = "cancelled", "failed"
+    await second._ended(None)
+    ends[1].refuse(UnavailableError(Reason.STORAGE, "a grant withholds the details"))
+    await second._last_words({})
+    first._parts.ends = {1: first._parts._read_log(SimpleNamespace(readall=lambda: ends[1].log)), 2: end_of(ends[2])}
+    await first._ended(None)
+    assert ends[0].outcome == "failed"  # it is held, like that of a job that completed
+
+
+@pytest.mark.parametrize("exit_code", [143, -15, -9])
+async def test_the_exit_code_of_a_reviewed_job_does_not_decide_whether_a_stopping_worker_gives_it_back(exit_code):
+    execution, run = reviewed_rank(0, None), JobRun("failed", exit_code, "", bytearray(), {}, 1)
+    assert not await execution._is_interrupted(run)
+    execution._data.reviewers = ()
+    assert await execution._is_interrupted(run)
+
+
+@pytest.mark.parametrize("development", [(False, True), (True, False), (False, False)])
+async def test_the_owner_of_the_data_sees_development_hardware_on_any_rank(monkeypatch, development):
+    first = replace(Leaf.parse(json.loads(VECTORS.read_text())["leaf"].encode()), data=("d" * 64,))
+
+    async def scan(roster, word, see, log, ca):
+        for index, key in enumerate(first.ranks):
+            see(index, replace(first, recipient_sha256=key, development=development[index]))
+
+    monkeypatch.setattr(data_uses, "_scan", scan)
+    (use,) = await data_uses.find_uses(None, first.data, None, None)
+    assert use.development == any(development)
+
+
+def test_the_vectors_of_the_statement():
+    given = json.loads(VECTORS.read_text())
+    leaf, vector = Leaf.parse(given["leaf"].encode()), given["result_statement"]
+    signer = PublicIdentity.from_bytes(base64.b64decode(vector["signer"]))
+    statement = open_result(vector["envelope"].encode(), signer, leaf.job_id)
+    assert (statement.ranks, statement.payload()) == (leaf.ranks, vector["payload"].encode())
+    assert replace(statement, ranks=()).payload() == vector["payload_on_one_machine"].encode()
+    assert replace(statement, ranks=leaf.ranks[::-1]).payload() != statement.payload()
+    for ranks in vector["malformed_ranks"]:
+        with pytest.raises(MalformedError):
+            ResultStatement.parse(jcs.dumps({**json.loads(vector["payload"]), "ranks": ranks}))

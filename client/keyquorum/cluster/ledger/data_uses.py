@@ -20,6 +20,8 @@ class DataUse:
     """One worker key that asked for a data set. The leaf comes before the custodians decide, so they may have refused.
 
     ``index`` and ``time`` are those of its first leaf. ``releases`` also counts repeated requests and renewals.
+    The ranks of a job on several machines are one use: ``worker_sha256`` is the digest of all their keys, and
+    ``development`` is true if it is for any of them.
     """
 
     data_sha256: str
@@ -92,5 +94,7 @@ async def find_uses(roster: Roster, digests: Collection[str], log: str | None, c
     uses = []
     for (digest, job_id, worker), leaves in found.items():
         index, leaf = min(leaves, key=lambda each: each[0])
-        uses.append(DataUse(digest, job_id, worker, index, leaf.time, leaf.development, len(leaves)))
+        # A coordinator could hide a rank on development hardware behind the leaf of another one.
+        development = any(each.development for _, each in leaves)
+        uses.append(DataUse(digest, job_id, worker, index, leaf.time, development, len(leaves)))
     return tuple(sorted(uses, key=lambda each: each.index))

@@ -153,6 +153,10 @@ class RankExecution(Execution):
             if meeting.rank or not (self._begun and self._data.restricted):
                 await self._conclude()
         if meeting.rank:
+            # A job could provoke an error that erases why this rank was stopped. It would then count as cancelled by
+            # its owner, and the statement would show before the review that a rank has failed.
+            if end.outcome == "cancelled" and self._data.restricted:
+                end.reason = self._stopped_because()
             end.log[:0] = front_of(end, sealed["result"].size if "result" in sealed else 0)
 
     def _sealing(self, kind: str) -> tuple[bytes, bytes]:
