@@ -172,7 +172,12 @@ class Session:
         """The committee and quorum rule of an epoch's certificate. The current roster may have others."""
         record = self._known(key_id, epoch)
         if record is None and self.profile.roster.cluster_id:  # a result can be verified while custodians are away
-            record = await keyring.fetch_key(connection, self.profile, key_id, epoch)
+            claimed = await keyring.fetch_key(connection, self.profile, key_id, epoch)
+            rosters = self.profile.roster_of(claimed.roster_digest), self.profile.roster
+            then, today = ({each.id: each.identity.fingerprint for each in roster.custodians} for roster in rosters)
+            # A quorum of an earlier roster could invent a certificate, so that its own receipts count.
+            if then == today and claimed.quorum == self.profile.quorum:
+                record = claimed
         record = record or await self.certified(connection, key_id, epoch)
         return MadeFor(record.quorum, self.profile.roster_of(record.roster_digest))
 

@@ -24,7 +24,7 @@ from keyquorum_core.changes import transfers, waiting
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Step, Transfer, retired, transferred
-from keyquorum_core.datasets.grantee import identity_of
+from keyquorum_core.datasets.grantee import OwnerStatement, identity_of
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
@@ -72,7 +72,10 @@ class Heirs:
 
         async def ask(name: str) -> None:
             with contextlib.suppress(grpc.aio.AioRpcError):
-                found[name] = (await links[name].stub.DescribeOwner(request, timeout=_ANSWER_SECONDS)).statement
+                statement = (await links[name].stub.DescribeOwner(request, timeout=_ANSWER_SECONDS)).statement
+                # One lying custodian could make every answer too large to send.
+                if len(statement) <= OwnerStatement.MAX_ENVELOPE:
+                    found[name] = statement
 
         await asyncio.gather(*map(ask, links))
         return found

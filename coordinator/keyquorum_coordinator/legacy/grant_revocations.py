@@ -8,6 +8,7 @@ import grpc.aio
 
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -28,9 +29,15 @@ async def _tell(fanout: Fanout, request: RevokeGrantRequest) -> pb.RevokeGrantRe
 
     async def tell(name: str) -> None:
         try:
-            answer.receipts[name] = (await links[name].stub.RevokeGrant(request, timeout=10)).receipt
+            receipt = (await links[name].stub.RevokeGrant(request, timeout=10)).receipt
         except grpc.aio.AioRpcError as error:
             answer.problems[name] = str(from_rpc_error(error, f"custodian {name}"))
+            return
+        # One lying custodian could make every answer too large to send.
+        if len(receipt) > GrantRevocation.MAX_ENVELOPE:
+            answer.problems[name] = "its receipt is too large"
+        else:
+            answer.receipts[name] = receipt
 
     await asyncio.gather(*map(tell, links))
     return answer

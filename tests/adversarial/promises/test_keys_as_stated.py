@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import io
+import os
+import secrets
 import shutil
 from unittest.mock import AsyncMock
 
@@ -17,11 +19,18 @@ from keyquorum.data.key_requests import derive
 from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.custodians.connection import Link
+from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
 from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.crypto.signing import sign_many
+from keyquorum_core.datasets.grantee import identity_of
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import RELEASE
+from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE, build_committee, new_roster
 from tests.support.scenes.ceremony_scene import open_scene, refusal
@@ -287,3 +296,56 @@ async def test_the_status_names_missing_promises_and_a_key_that_takes_no_new_wor
     assert not status.healthy
     assert "A KEY TAKES NO NEW WORK" in printed(status)
     assert "keyquorum key rotate key-1 --fresh" in printed(status)
+
+
+async def test_a_quorum_of_an_earlier_roster_cannot_make_its_receipts_count(scene, monkeypatch):
+    committee, before = scene.committee, scene.committee.quorum
+    await scene.generate("key-3")
+    plan = committee.plan("key-2", 2, kind=Kind.ROTATE, certificate="0" * 64, policy=KeyPolicy(absent_at_most=1))
+    made_up = EpochCertificate(plan, tuple(os.urandom(32) for _ in range(before.seed_count)), ("no-1",))
+    liars = [committee.nodes[name].keystore.identity() for name in made_up.signers]
+    forged = sign_many(liars, CERTIFICATE_TYPE, made_up.to_payload())
+    await next_roster(scene, rule={"at_least": 3})
+    async with connect(scene) as client:
+        await client.key_create("key-2")
+        assert (await client.key_rotate("key-2")).quorum != before
+    ceremonies = scene.running.server.ceremonies
+    honest = ceremonies.key
+
+    async def key(key_id, number=0):
+        found = await honest(key_id, number)
+        return dataclasses.replace(found, certificate=forged) if key_id == "key-2" else found
+
+    monkeypatch.setattr(ceremonies, "key", key)
+    async with connect(scene) as client:
+        session, connection = client._session, client._session.connection("owner")
+        await fails(Reason.EPOCH, session.made_for(connection, "key-2", 2))
+        for earlier in ("key-1", "key-3"):
+            assert (await session.made_for(connection, earlier, 1)).quorum == before
+    monkeypatch.setattr(ceremonies, "key", honest)
+    monkeypatch.setattr(scene.running.server.changes, "ask", None)  # today's committee needs no statements
+    async with connect(scene) as client:
+        assert (await client._session.made_for(client._session.connection("owner"), "key-2", 2)).quorum != before
+
+
+async def test_a_huge_answer_of_one_custodian_is_not_passed_on(scene, monkeypatch):
+    huge, server = bytes(MAX_MESSAGE - 16), scene.running.server
+
+    def stub(link, honest=Link.stub.fget):
+        found = honest(link)
+        receipt = huge if link.id == "no-1" else b"receipt"
+        found.RevokeGrant = AsyncMock(return_value=pb.GrantReceipt(receipt=receipt))
+        if link.id == "no-1":
+            found.DescribeOwner = AsyncMock(return_value=pb.OwnerStatement(statement=huge))
+        return found
+
+    monkeypatch.setattr(Link, "stub", property(stub))
+    told = await tell_custodians(server.fanout, server.changes, pb.RevokeGrantRequest())
+    outcome = [sorted(told.receipts), sorted(told.problems)]  # a failed assertion must not print the answer
+    async with connect(scene) as client:
+        connection = client._session.connection("owner")
+        request = pb.DescribeOwnerRequest(name="alice", nonce=secrets.token_hex(16))
+        stated = dict(to_verify(await connection.unary(connection.sealing.FindOwner, request)).statements)
+    found = identity_of("alice", request.nonce, scene.committee.roster, stated)
+    assert found == scene.committee.owner.identity.public.fingerprint
+    assert outcome == [["ch-1", "is-1"], ["no-1"]]
