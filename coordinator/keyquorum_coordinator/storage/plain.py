@@ -61,7 +61,7 @@ def plain_transaction(engine: Engine) -> Iterator[Statements]:
             driver: Any = pooled.dbapi_connection
             driver.execute("BEGIN IMMEDIATE" if is_writing(engine) else "BEGIN")
             yield driver
-            driver.commit()
+            engine.dialect.do_commit(pooled)
     except sqlite3.Error as error:
         raise DBAPIError.instance(None, None, error, sqlite3.Error) from None
 

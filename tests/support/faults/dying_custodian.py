@@ -94,9 +94,9 @@ class DyingKeystore(Keystore):
         else:
             super()._commit()
 
-    def record_release(self, record: ReleaseRecord) -> bool:
+    def record_release(self, record: ReleaseRecord, *, counted: bool = True) -> bool:
         global _left
-        new = super().record_release(record)
+        new = super().record_release(record, counted=counted)
         _left -= _when == "record"
         if _left == 0 and _when == "record":
             _die()

@@ -17,6 +17,7 @@ from keyquorum_core.crypto.hpke import RecipientKey, Suite, suite_of
 from keyquorum_core.crypto.keywrap import KEYS_PURPOSE, LoadedKeys, keys_from, unwrap
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_runtime.system.children import child_environment
 
 __all__ = ["MAX_SECONDS", "Unlocked", "kept", "listed", "lock", "require_linux", "start"]
 
@@ -209,7 +210,7 @@ def start(path: Path, key_file: bytes, passphrase: str, seconds: int) -> Unlocke
                     stdout=subprocess.DEVNULL,
                     stderr=subprocess.DEVNULL,
                     cwd="/",
-                    env={name: value for name, value in os.environ.items() if not name.startswith("KEYQUORUM_")},
+                    env=child_environment(),
                     start_new_session=True,
                     check=True,
                 )
