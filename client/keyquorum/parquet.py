@@ -7,6 +7,7 @@ import binascii
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+import pyarrow as pa
 import pyarrow.parquet.encryption as pe
 
 from keyquorum.cluster.arguments import wrong
@@ -62,11 +63,22 @@ class KmsClient(pe.KmsClient):  # type: ignore[misc]
         return self._cipher(master_key_identifier).decrypt(ciphertext, _ASSOCIATED)
 
 
-def _column(name: object) -> str:
+def _column(name: object, schema: Any) -> str:
     # pyarrow cuts and trims the names. It would encrypt other columns, and leave this one in plaintext.
     if not isinstance(name, str) or name != name.strip() or any(each in name for each in ",;:"):
         raise wrong("a column", "a name without , ; : and without spaces at its ends", name, "Rename the column.")
+    if "." in name and schema is None:
+        raise wrong("a column", "a name without a dot, unless the schema is given", name, "Add schema=table.schema.")
+    # pyarrow accepts such a name, but then looks for the part before the dot. The column would stay in plaintext.
+    if "." in name and any(each.name == name and _is_nested(each.type) for each in schema):
+        raise wrong("a list, map or struct", "a name without a dot", name, "Rename the column.")
     return name
+
+
+def _is_nested(kind: Any) -> bool:
+    if isinstance(kind, pa.BaseExtensionType):
+        return _is_nested(kind.storage_type)
+    return _is_nested(kind.value_type) if pa.types.is_dictionary(kind) else bool(kind.num_fields)
 
 
 class ParquetKeys:
@@ -83,16 +95,20 @@ class ParquetKeys:
         }
         self._factory = pe.CryptoFactory(lambda _: KmsClient(ciphers))
 
-    def encryption(self, footer_key: str, column_keys: Mapping[str, Sequence[str]] | None = None) -> Any:
+    def encryption(
+        self, footer_key: str, column_keys: Mapping[str, Sequence[str]] | None = None, *, schema: Any = None
+    ) -> Any:
         """``encryption_properties`` for one file. Without ``column_keys``, the footer's key encrypts all columns.
 
-        Otherwise they name the columns of each master key, and other columns are NOT ENCRYPTED.
+        Otherwise they name the columns of each master key, and other columns are NOT ENCRYPTED. A name with a dot needs
+        the table's ``schema``.
         """
         for each in (column_keys or {}).values():
             # Its letters would count as the names, and the column itself would stay in plaintext.
             if isinstance(each, str):
                 raise wrong("the columns of a master key", "a list of names", each)
-        columns = {"column_keys": {name: list(map(_column, each)) for name, each in (column_keys or {}).items()}}
+        listed = {key: [_column(name, schema) for name in names] for key, names in (column_keys or {}).items()}
+        columns = {"column_keys": listed}
         configuration = pe.EncryptionConfiguration(
             footer_key=footer_key,
             data_key_length_bits=_BITS,

@@ -353,8 +353,9 @@ class JobRequests:
         job = await self.may_stat(peer, job_id)
         allowed = ("result", "log", *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
         self._check_kind(kind, allowed, peer, "write", job)
-        if kind in APART_KINDS:
-            # They have no digest. A delegate could spoil those of its team or a colleague, and so all later jobs.
+        # No digest is checked here: parts have none, and that of a bundle in blocks is only claimed. So a delegate
+        # could spoil the files of its team or a colleague, and with them all later jobs that share these files.
+        if peer.delegation is not None and not (kind == "bundle" and _is_packed(facts_of(job).manifest)):
             _require_own_job(peer, job)
         if peer.role == "worker":
             # The manifest's limit for output, plus room for encryption and packaging.
@@ -575,6 +576,11 @@ class JobRequests:
                 "the coordinator is stopping",
                 next_step="Ask again when it has restarted. Stored data is kept",
             )
+
+
+def _is_packed(manifest: Manifest) -> bool:
+    """Whether the team has packed this job, so that a delegate may be the one who submits it."""
+    return manifest.delegate is None and bool(manifest.options.sealed_key)
 
 
 def _require_own_job(peer: Peer, job: StoredJob) -> None:

@@ -1,5 +1,7 @@
 """Tests the KMS client for Parquet with pyarrow and a real cluster."""
 
+from types import SimpleNamespace
+
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pyarrow.parquet.encryption as pe
@@ -59,3 +61,29 @@ def test_a_name_in_place_of_a_list_of_columns_is_refused():
 def test_a_column_that_pyarrow_would_take_for_another_one_is_refused(column):
     with pytest.raises(MalformedError, match="a column"):
         ParquetKeys(None, "key", {}).encryption("footer", {"pii": [column]})
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        pa.array([["Lovelace"]]),
+        pa.array([{"last": "Lovelace"}]),
+        pa.array([[("last", "Lovelace")]], pa.map_(pa.string(), pa.string())),
+        pa.ExtensionArray.from_storage(pa.fixed_shape_tensor(pa.int8(), [1]), pa.array([[1]], pa.list_(pa.int8(), 1))),
+    ],
+)
+def test_a_nested_column_with_a_dot_is_refused_because_pyarrow_would_not_encrypt_it(values):
+    keys, schema = ParquetKeys(None, "key", {}), pa.table({"user.names": values}).schema
+    with pytest.raises(MalformedError, match="a column"):
+        keys.encryption("footer", {"pii": ["user.names"]})
+    with pytest.raises(MalformedError, match="a list, map or struct"):
+        keys.encryption("footer", {"pii": ["user.names"]}, schema=schema)
+
+
+def test_other_names_with_a_dot_are_encrypted(tmp_path):
+    cipher = SimpleNamespace(encrypt=lambda key, associated: key)
+    keys = ParquetKeys(SimpleNamespace(cipher=lambda *_, **__: cipher), "key", BOTH)
+    table, path = pa.table({"user.name": ["Lovelace"], "boss": [{"name": "Babbage", "town": "London"}]}), tmp_path / "p"
+    properties = keys.encryption("footer", {"pii": ["user.name", "boss.name"]}, schema=table.schema)
+    pq.write_table(table, path, compression="none", encryption_properties=properties)
+    assert [each in path.read_bytes() for each in (b"Lovelace", b"Babbage", b"London")] == [False, False, True]

@@ -17,11 +17,14 @@ import pytest
 
 import keyquorum
 from keyquorum import Reason
+from keyquorum.cluster.progress import silent
 from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.sealed.opening import fetch_sealing_key
 from keyquorum.data.sealed.sealing import Sealer
 from keyquorum.jobs import apart
 from keyquorum.jobs.folders.digests import LARGE_BYTES
+from keyquorum.jobs.folders.folder import read_folder
+from keyquorum.jobs.packed.packing import pack
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
@@ -200,7 +203,8 @@ def test_a_member_cannot_spoil_the_large_files_that_later_jobs_of_its_team_use(t
 
     async def spoiled(connection, job_id, kind, part, *rest, **options):
         await upload(connection, job_id, kind, part, *rest, **options)
-        await asyncio.to_thread(member._run, spoil(job_id, kind, part.size))
+        for each in (kind, "bundle"):  # the other jobs of an array use the bundle
+            await asyncio.to_thread(member._run, spoil(job_id, each, part.size))
 
     monkeypatch.setattr(apart, "APART_BYTES", LARGE_BYTES)
     with team.member() as member:
@@ -213,7 +217,17 @@ def test_a_member_cannot_spoil_the_large_files_that_later_jobs_of_its_team_use(t
     later = alice.submit(folder, key=KEY, regions=[team.running.region])
     assert later.job.manifest.options.apart == {"inputs": first.id}
     assert "4711" in echo(alice, later)
-    assert errors == [Reason.DELEGATION]
+    assert errors == [Reason.DELEGATION] * 2
+
+
+def test_a_member_submits_a_job_that_its_team_has_packed(team, job, tmp_path):
+    alice, folder, session = team.client, read_folder(job), team.client._async._session
+    folder = replace(folder, settings=folder.settings.overridden(regions=[team.running.region]))
+    to, keys = alice._run(fetch_sealing_key(session, KEY, alice.key(KEY).epoch)), alice._run(session.unlocked("owner"))
+    packed = pack(folder, tmp_path / "job.kqj", to, keys, int(time.time()) + 3600, silent, tmp_path / "job.key")
+    alice.team_add("hospital", until="1h", actions="submit")
+    with team.member() as member:
+        assert member.submit_packed(tmp_path / "job.kqj").id == packed
 
 
 @pytest.mark.parametrize("posing", ["as the team", "as a workload", "as itself with other keys"])
@@ -393,6 +407,11 @@ def test_tokens_with_fixed_audiences_are_sealed_to_each_custodian(team, issuer, 
     (tmp_path / f"custodian-{team.roster.custodians[0].id}").write_text(shared)
     with keyquorum.connect(profile) as workload:
         assert "another audience" in refused(Reason.TOKEN, workload.keys).message
+    # The coordinator could use a token that is meant for someone else. So the workload itself must refuse it.
+    (tmp_path / f"custodian-{team.roster.custodians[0].id}").unlink()
+    (tmp_path / COORDINATOR).write_text(issuer.token("https://kubernetes.default.svc", time.time()))
+    with keyquorum.connect(profile) as workload:
+        assert "token for the coordinator is for another audience" in refused(Reason.TOKEN, workload.keys).message
 
 
 def test_a_gateway_serves_as_a_workload_without_a_key_file(team, ci, tmp_path):

@@ -17,6 +17,7 @@ import grpc.aio
 
 from keyquorum.cluster.workloads.settings import WorkloadSettings
 from keyquorum.cluster.workloads.sources import fetch_token, token_in_file
+from keyquorum_core.attestation.formats.jwt import Token
 from keyquorum_core.crypto.delegate import Delegate, SealedToken
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -111,6 +112,8 @@ class Workload:
         bare = Delegate(settings.name, identity.public, settings.issuer)
         if settings.source == "files":
             shown = token_in_file(settings, COORDINATOR)
+            # The coordinator could use a token with another audience, such as that of Kubernetes' API server.
+            _require_audience(read_token(shown), audience(roster.cluster_id, COORDINATOR), "the coordinator")
             delegate, ends = self._sealed(bare, roster)
         else:
             shown = fetch_token(settings, audience(roster.cluster_id, identity.public.fingerprint))
@@ -130,9 +133,7 @@ class Workload:
                 continue
             parsed = read_token(token)
             # With one token for all, a single custodian could pose as this workload to the others.
-            if not parsed.is_for(wanted := custodian_audience(roster.cluster_id, custodian.id)):
-                message = f"the token for custodian {custodian.id} is for another audience or cluster"
-                raise RefusedError(Reason.TOKEN, message, expected=wanted)
+            _require_audience(parsed, custodian_audience(roster.cluster_id, custodian.id), f"custodian {custodian.id}")
             info = sealing_info(roster.cluster_id, custodian.id, bare.identity.fingerprint)
             sealed.append(SealedToken(custodian.id, seal(custodian.hpke, token.encode(), info)))
             ends.append(token_end(parsed))
@@ -152,6 +153,11 @@ class Workload:
             except grpc.aio.AioRpcError as error:
                 raise from_rpc_error(error, f"the coordinator's workloads_listen at {address}") from None
         return bytes(hint(as_claimed(answer)).certificate)  # only the coordinator reads it
+
+
+def _require_audience(token: Token, wanted: str, reader: str) -> None:
+    if not token.is_for(wanted):
+        raise RefusedError(Reason.TOKEN, f"the token for {reader} is for another audience or cluster", expected=wanted)
 
 
 def _halfway(now: float, ends: float) -> float:
