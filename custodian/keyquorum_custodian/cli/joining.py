@@ -109,6 +109,9 @@ def join(
         moved = address == unattended.present_address(config)
         there = f"{entry.id} in {entry.jurisdiction} at {address if moved else entry.shown_address}"
         check_same(directory, there, f"{custodian_id} in {jurisdiction} at {address}")
+        if listen and listen != config.listen:
+            kept = f"--listen is ignored: this custodian keeps `listen = {json.dumps(config.listen)}`"
+            typer.echo(printable(f"WARNING: {kept}. Change that in {directory / CONFIG_NAME}."), err=True)
         if secret is None and not no_start and peek_scheme(config.keystore) is not Scheme.SLIP39:
             secret = passphrase_from(passphrase_file)
         make_request(directory, found, "custodian", custodian_id, {"card": card})

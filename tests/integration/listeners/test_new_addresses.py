@@ -54,6 +54,11 @@ def workers(scene):
     return {"workers": scene.words("gpu-1"), "regions": ["eu"], "evidence": "development"}
 
 
+def test_a_repeated_join_says_that_it_keeps_the_listener(scene):
+    assert "--listen is ignored" in scene.join("custodian", "ch-1", "--listen", "127.0.0.1:7999")
+    assert "WARNING" not in scene.join("custodian", "ch-1", "--listen", load_config(scene.root / "ch-1").listen)
+
+
 def test_a_custodian_joins_without_a_port(scene):
     config = load_config(scene.root / "is-1")
     assert (config.listen, config.connect_to) == ("", (scene.request("main").text("address"),))
