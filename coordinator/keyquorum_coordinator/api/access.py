@@ -342,15 +342,19 @@ class JobRequests:
 
     # -- artifacts ----------------------------------------------------------------------------------------------------
 
-    async def may_stat(self, peer: Peer, job_id: str) -> StoredJob:
-        return await (self.jobs.held(job_id, peer.name) if peer.role == "worker" else self.owned(peer, job_id))
+    async def may_stat(self, peer: Peer, job_id: str, kind: str) -> StoredJob:
+        job = await (self.jobs.held(job_id, peer.name) if peer.role == "worker" else self.owned(peer, job_id))
+        # A job could tell granted data to its owner through the size of a rank's part, past limits and reviews.
+        if peer.role != "worker" and kind in RANK_KINDS:
+            raise RefusedError(Reason.ROLE, "only the job's workers may use the part of a rank", actual=kind)
+        return job
 
     async def may_upload(self, peer: Peer, job_id: str, kind: str) -> WriteRight:
         """Owners write the bundle until the job is committed. The worker that holds the job writes the other kinds.
 
         The returned right is checked again in every transaction that changes the artifact, because an upload can take
         longer than the worker holds the job."""
-        job = await self.may_stat(peer, job_id)
+        job = await self.may_stat(peer, job_id, kind)
         allowed = ("result", "log", *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
         self._check_kind(kind, allowed, peer, "write", job)
         # No digest is checked here: parts have none, and that of a bundle in blocks is only claimed. So a delegate
@@ -365,7 +369,7 @@ class JobRequests:
         return WriteRight(self._max_artifact, lambda session: self.jobs.check_bundle_write(session, job_id))
 
     async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
-        job = await self.may_stat(peer, job_id)
+        job = await self.may_stat(peer, job_id, kind)
         allowed = (
             ("bundle", SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
         )

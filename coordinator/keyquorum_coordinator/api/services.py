@@ -306,7 +306,7 @@ class ArtifactsService(rpc.ArtifactsServicer):
         self._job_requests = job_requests
 
     async def Stat(self, request: pb.StatArtifactRequest, context: Context) -> pb.ArtifactState:
-        await self._job_requests.may_stat(peer_of(context), request.job_id)
+        await self._job_requests.may_stat(peer_of(context), request.job_id, request.kind)
         return artifact_message(await self._job_requests.artifacts.state(request.job_id, request.kind))
 
     async def Upload(self, request_iterator: AsyncIterator[pb.UploadChunk], context: Context) -> pb.ArtifactState:

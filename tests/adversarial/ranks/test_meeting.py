@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.jobs.outcomes.logs import NEXT_ATTEMPT, RanksLogReader
+from keyquorum_core.datasets.review import HeldEnd
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.interim import seal_piece
@@ -19,6 +20,7 @@ from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.attempt.ranks import interim, meeting
 from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
 from keyquorum_gpu_worker.attempt.snapshot import ChangedError
+from keyquorum_gpu_worker.job_end import Ending
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import as_claimed
@@ -362,12 +364,12 @@ def test_the_owner_gets_whole_lines_and_refuses_a_live_log_that_was_not_signed()
         reader.finish([again], b"[rank 0] other\n")
 
 
-async def test_a_rank_that_hears_late_of_the_start_passes_on_no_log_that_a_review_would_hold():
+async def test_a_rank_that_hears_late_of_the_start_passes_on_no_log_that_a_grant_withholds():
     board = Board()
     async with running(board) as (first, second):
         first.around.log_bytes, first.around.waits = 1 << 20, lambda *_: None
-        reviewed = SimpleNamespace(granted=True, restricted=True)
-        execution = RankExecution(first.meeting, first.around, DOCUMENTS, *[None] * 6, reviewed)
+        limited = SimpleNamespace(granted=True, restricted=True, reviewers=())
+        execution = RankExecution(first.meeting, first.around, DOCUMENTS, *[None] * 6, limited)
         execution._parts.fetch_ends = lambda: pytest.fail("the other rank's log was fetched for the grantee")
         execution._end = SimpleNamespace(log=bytearray())
         second.meeting.tell(step=meeting.ENDED, failed=True)
@@ -376,3 +378,23 @@ async def test_a_rank_that_hears_late_of_the_start_passes_on_no_log_that_a_revie
             await execution._prepared(None)
         await execution._last_words({})
         assert execution._end.log == b""
+
+
+async def test_a_failure_of_which_the_first_rank_hears_before_its_start_is_held_for_review():
+    """The coordinator withholds the note that rank 1 is ready, until its program has read the data and failed."""
+    async with running(Board()) as (first, second):
+        first.around.log_bytes, first.around.waits = 1 << 20, lambda *_: None
+        reviewed = SimpleNamespace(granted=True, restricted=True, limits=None, reviewers=("clinic",))
+        end, beat = Ending(JOB, None, 0), SimpleNamespace(cancelled=False)
+        execution = RankExecution(first.meeting, first.around, DOCUMENTS, None, end, beat, *[None] * 3, reviewed)
+
+        async def fetch_ends():
+            execution._parts.ends[1] = HeldEnd("failed", 3, "", 0)
+
+        execution._parts.fetch_ends = fetch_ends
+        second.meeting.tell(step=meeting.ENDED, failed=True)
+        await until(lambda: first.meeting.failed)
+        await execution._prepared(None)  # an error would be signed as `refused`, which the grantee sees
+        end.take(await execution._run(None, None, None))  # no program can start without a folder
+        await execution._ended(None)
+        assert (end.outcome, end.exit_code, end.reason) == ("failed", 3, "rank 1")

@@ -11,6 +11,7 @@ import pytest
 
 from keyquorum.cluster.keys import MadeFor
 from keyquorum.cluster.ledger import data_uses
+from keyquorum.jobs.outcomes.results import Result
 from keyquorum.jobs.outcomes.verify import OutcomeBytes, verify_outcome
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
@@ -58,7 +59,7 @@ class Job:
         proof = TlogProof(index=inclusion.index, proof=inclusion.proof, checkpoint=committee.ledger.cosigned().encode())
         return OutcomeBytes(self.manifest, self.opening, request.leaf, proof.encode(), evidence, receipts, b"")
 
-    def verify(self, ran, shown):
+    def verify(self, ran, shown, change=lambda release: release):
         """The owner's view if the coordinator shows other ranks than those that ``ran``."""
         committee, now = self.committee, int(self.committee.clock())
         end = Ending(self.id, self.keys[shown[0]], now, self.listed(ran))
@@ -66,7 +67,7 @@ class Job:
         end.sign(now)
         first, second = (self.release(name, shown) for name in shown)
         return verify_outcome(
-            replace(first, statement=end.statement, ranks=(second,)),
+            replace(first, statement=end.statement, ranks=(change(second),)),
             job=self.id,
             owner=committee.owner.identity.public,
             roster=committee.roster,
@@ -86,6 +87,14 @@ def job(tmp_path_factory):
 
 def test_the_result_names_the_machines_that_ran(job):
     assert tuple(each.leaf.recipient_sha256 for each in job.verify("ab", "ab").ranks) == job.listed("ab")
+
+
+def test_the_owner_sees_an_invalid_receipt_of_any_rank(job):
+    other = job.release("c", "ac").receipts[0]
+    outcome = job.verify("ab", "ab", lambda release: replace(release, receipts=(other, *release.receipts[1:])))
+    doubts = Result(outcome, None, b"", from_cache=False).doubts
+    assert list(doubts) == [other[0].custodian]
+    assert doubts[other[0].custodian].startswith("rank 1: ")
 
 
 @pytest.mark.parametrize(

@@ -161,3 +161,13 @@ async def test_only_a_rank_reaches_what_the_ranks_store(running, owner, alice):
         alice.artifacts.Download(pb.DownloadRequest(job_id=job, kind="part-1")).read(),
     ]
     assert [(await refusal(each)).reason for each in refused] == [Reason.ROLE] * 5
+
+
+@pytest.mark.parametrize("kind", ["part-1", "log-1"])
+async def test_the_owner_of_a_job_does_not_learn_the_size_of_a_part(running, owner, alice, kind):
+    """A job could put granted data into that size, and so pass a grant's limits and its review."""
+    job, ((first, _), (second, _)) = await started(running, owner, alice)
+    await second.upload(job, kind, bytes(42))
+    assert (await first.stat(job, kind)).size == 42
+    assert (await refusal(alice.stat(job, kind))).reason is Reason.ROLE
+    assert (await alice.stat(job, "bundle")).size == 1

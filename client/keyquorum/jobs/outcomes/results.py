@@ -203,7 +203,12 @@ class Result:
     @property
     def doubts(self) -> dict[str, str]:
         """Custodians with an invalid receipt, each with the reason. The result is valid without them."""
-        return {name: str(error) for name, error in self._outcome.doubts.items()}
+        found = {name: str(error) for name, error in self._outcome.doubts.items()}
+        # A custodian could lie only to the ranks that do not sign the result.
+        for rank, release in enumerate(self._outcome.ranks[1:], 1):
+            for name, error in release.doubts.items():
+                found.setdefault(name, f"rank {rank}: {error}")
+        return found
 
     @property
     def exit_code(self) -> int:

@@ -56,7 +56,9 @@ class RankExecution(Execution):
         # The others can now start, read granted data and fail, before the coordinator lets this rank hear of it.
         self._begun = True
         meeting.tell(step=READY)
-        if not await meeting.all(lambda note: note.step >= READY):
+        ready = await meeting.all(lambda note: note.step >= READY)
+        # The statement would show that failure before the review. So this rank goes on, but starts no program.
+        if not ready and not self._data.reviewers:
             raise RefusedError(Reason.JOB_FAILED, _STOPPED)
 
     async def _run(self, folder: ScratchFolder, user: int | None, environment: Environment) -> JobRun:
@@ -64,7 +66,8 @@ class RankExecution(Execution):
         await self._connect()
         await meeting.until(lambda: meeting.leased or meeting.failed)
         if meeting.failed:
-            self._stop.set()
+            meeting.tell(step=ENDED, failed=True)
+            return JobRun("cancelled", -signal.SIGKILL, self._stopped_because(), bytearray(), {}, 0.0)
         meeting.running = True
         try:
             run = await super()._run(folder, user, environment)
