@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import binascii
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -70,15 +70,25 @@ def _column(name: object, schema: Any) -> str:
     if "." in name and schema is None:
         raise wrong("a column", "a name without a dot, unless the schema is given", name, "Add schema=table.schema.")
     # pyarrow accepts such a name, but then looks for the part before the dot. The column would stay in plaintext.
-    if "." in name and any(each.name == name and _is_nested(each.type) for each in schema):
+    if "." in name and name in _nested_paths(schema):
         raise wrong("a list, map or struct", "a name without a dot", name, "Rename the column.")
     return name
 
 
-def _is_nested(kind: Any) -> bool:
+def _nested_paths(fields: Any, prefix: str = "") -> Iterator[str]:
+    """The paths of all lists, maps and structs, also of those inside a struct."""
+    for each in fields:
+        kind = _stored(each.type)
+        if kind.num_fields:
+            yield prefix + each.name
+        if pa.types.is_struct(kind):
+            yield from _nested_paths(kind, f"{prefix}{each.name}.")
+
+
+def _stored(kind: Any) -> Any:
     if isinstance(kind, pa.BaseExtensionType):
-        return _is_nested(kind.storage_type)
-    return _is_nested(kind.value_type) if pa.types.is_dictionary(kind) else bool(kind.num_fields)
+        return _stored(kind.storage_type)
+    return _stored(kind.value_type) if pa.types.is_dictionary(kind) else kind
 
 
 class ParquetKeys:
@@ -103,6 +113,9 @@ class ParquetKeys:
         Otherwise they name the columns of each master key, and other columns are NOT ENCRYPTED. A name with a dot needs
         the table's ``schema``.
         """
+        # The schema of a Parquet file lists only the innermost fields, so a nested column would pass unnoticed.
+        if schema is not None and not isinstance(schema, pa.Schema):
+            raise wrong("the schema", "a pyarrow.Schema", schema, "Give table.schema, or a file's schema_arrow.")
         for each in (column_keys or {}).values():
             # Its letters would count as the names, and the column itself would stay in plaintext.
             if isinstance(each, str):

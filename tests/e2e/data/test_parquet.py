@@ -87,3 +87,16 @@ def test_other_names_with_a_dot_are_encrypted(tmp_path):
     properties = keys.encryption("footer", {"pii": ["user.name", "boss.name"]}, schema=table.schema)
     pq.write_table(table, path, compression="none", encryption_properties=properties)
     assert [each in path.read_bytes() for each in (b"Lovelace", b"Babbage", b"London")] == [False, False, True]
+
+
+def test_a_nested_field_is_refused_although_a_plain_column_has_the_same_path():
+    schema = pa.table({"user.names": ["none"], "user": [{"names": ["Lovelace"]}]}).schema
+    with pytest.raises(MalformedError, match="a list, map or struct"):
+        ParquetKeys(None, "key", {}).encryption("footer", {"pii": ["user.names"]}, schema=schema)
+
+
+def test_the_schema_of_a_file_is_refused_because_it_hides_nested_columns(tmp_path):
+    pq.write_table(pa.table({"user.names": [["Lovelace"]]}), tmp_path / "p")
+    schema = pq.read_metadata(tmp_path / "p").schema
+    with pytest.raises(MalformedError, match="schema"):
+        ParquetKeys(None, "key", {}).encryption("footer", {"pii": ["user.names"]}, schema=schema)

@@ -349,7 +349,8 @@ def test_a_workload_renews_its_token_and_follows_an_issuer_that_changes_its_keys
         ({"sub": "repo:thief/app:ref:refs/heads/main"}, Reason.TOKEN, "claim sub"),
     ],
 )
-def test_a_wrong_token_gets_no_login(team, runner, ci, claims, reason, words):
+def test_a_wrong_token_gets_no_login(team, runner, ci, claims, reason, words, monkeypatch):
+    monkeypatch.setattr("keyquorum.cluster.workloads.workload._require_audience", lambda *_: None)  # as a thief would
     team.client.team_add("ci", **REPOSITORY)
     runner.claims = claims
     with keyquorum.connect(ci) as workload:

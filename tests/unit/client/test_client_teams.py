@@ -12,6 +12,7 @@ from keyquorum.admin.inbox.planning import _issuer
 from keyquorum.cluster.team import KnownDelegates, team_identity
 from keyquorum.cluster.workloads.settings import WorkloadSettings
 from keyquorum.cluster.workloads.sources import fetch_token
+from keyquorum.cluster.workloads.workload import Workload
 from keyquorum_coordinator.api.delegates import _NEEDS
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.crypto.delegate import Delegate
@@ -110,3 +111,10 @@ def test_the_calls_of_delegates_exist():
     files = DESCRIPTOR, *(each.DESCRIPTOR for each in (changes_pb2, data_notices_pb2, data_store_pb2, sealing_pb2))
     services = [service for file in files for service in file.services_by_name.values()]
     assert _NEEDS.keys() <= {f"{service.name}/{method.name}" for service in services for method in service.methods}
+
+
+def test_a_fetched_token_for_another_audience_is_shown_to_no_one(tmp_path, monkeypatch):
+    token = Issuer().token("https://kubernetes.default.svc", START)
+    monkeypatch.setattr("keyquorum.cluster.workloads.workload.fetch_token", lambda *_: token)
+    workload = Workload(settings(tmp_path), "test", START)
+    assert "another audience" in refused(Reason.TOKEN, workload._prepare, SimpleNamespace(cluster_id="0" * 64)).message

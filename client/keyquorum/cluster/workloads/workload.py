@@ -110,14 +110,12 @@ class Workload:
         """What custodians get, when it ends, and the login."""
         settings, identity = self.settings, self._keys.identity
         bare = Delegate(settings.name, identity.public, settings.issuer)
-        if settings.source == "files":
-            shown = token_in_file(settings, COORDINATOR)
-            # The coordinator could use a token with another audience, such as that of Kubernetes' API server.
-            _require_audience(read_token(shown), audience(roster.cluster_id, COORDINATOR), "the coordinator")
-            delegate, ends = self._sealed(bare, roster)
-        else:
-            shown = fetch_token(settings, audience(roster.cluster_id, identity.public.fingerprint))
-            delegate, ends = replace(bare, token=shown), token_end(read_token(shown))
+        in_files = settings.source == "files"
+        wanted = audience(roster.cluster_id, COORDINATOR if in_files else identity.public.fingerprint)
+        shown = token_in_file(settings, COORDINATOR) if in_files else fetch_token(settings, wanted)
+        # The coordinator could use a token with another audience, such as that of Kubernetes' API server.
+        _require_audience(parsed := read_token(shown), wanted, "the coordinator")
+        delegate, ends = self._sealed(bare, roster) if in_files else (replace(bare, token=shown), token_end(parsed))
         signing_request = new_request(WORKLOAD, settings.name, self.tls.key)[1]
         login = Login(roster.cluster_id, settings.acts_for, replace(bare, token=shown), signing_request)
         return delegate, ends, login.sign(identity)
