@@ -12,6 +12,7 @@ can leave it unencrypted.
 
 from __future__ import annotations
 
+import array
 import errno
 import fcntl
 import os
@@ -31,6 +32,7 @@ _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR, _IFF_UP = 0x4004_54CA, 1, 0x100
 _NEW_LINK, _CREATE_NEW = 16, 0x600
 _IFLA_IFNAME, _IFLA_LINKINFO, _IFLA_NET_NS_FD, _IFLA_INFO_KIND = 3, 18, 28, 1
 _NETLINK_GENERIC = 16
+_SO_ATTACH_FILTER, _LOAD_HALF_WORD, _JUMP_IF_EQUAL, _RETURN = 26, 0x28, 0x15, 0x06
 _LIBRARIES = ("/usr/lib", "/usr/lib64", "/lib", "/lib64", "/etc/ld.so.cache")
 _WATCHED = f"/var/run/wireguard/{INTERFACE}.sock"  # wireguard-go ends if nothing has this name
 _CONTROL = "/tmp/control"  # noqa: S108 - in a file system that only this process has
@@ -61,9 +63,23 @@ def _make_namespace(parent: socket.socket, program: str, rank: int, mtu: int) ->
         fcntl.ioctl(pulse, call, struct.pack("16sH2x4s16x", _NAME, socket.AF_INET, socket.inet_aton(address)))
     fcntl.ioctl(pulse, _SIOCSIFMTU, struct.pack("16si20x", _NAME, mtu))
     fcntl.ioctl(pulse, _SIOCSIFFLAGS, struct.pack("16sH22x", _NAME, _IFF_UP))
+    _hear_only_workers(pulse)
     pulse.bind((address_of(rank), PULSE_PORT))
     found["pulse"] = pulse.detach()
     socket.send_fds(parent, [" ".join(found).encode()], list(found.values()))
+
+
+def _hear_only_workers(pulse: socket.socket) -> None:
+    """Let the kernel drop packets from other ports. A job could fill the socket's queue with them, and so choose which
+    ranks seem silent."""
+    steps = (
+        (_LOAD_HALF_WORD, 0, 0, 0),  # the UDP header begins with the sender's port
+        (_JUMP_IF_EQUAL, 0, 1, PULSE_PORT),
+        (_RETURN, 0, 0, 0xFFFF),
+        (_RETURN, 0, 0, 0),
+    )
+    code = array.array("B", b"".join(struct.pack("HBBI", *each) for each in steps))
+    pulse.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, struct.pack("HP", len(steps), code.buffer_info()[0]))
 
 
 def _add_kernel_interface(machine: socket.socket, namespace: int) -> bool:

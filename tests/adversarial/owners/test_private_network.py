@@ -11,9 +11,11 @@ from pathlib import Path
 import pytest
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_gpu_worker.jail import kernel, namespaces
 from keyquorum_gpu_worker.jail.processes import children_of
 from keyquorum_gpu_worker.network.private import Network, Peer
 from keyquorum_gpu_worker.network.settings import NetworkSettings
+from keyquorum_gpu_worker.network.userspace import start_helper
 from tests.support.machines import lan as machines
 from tests.support.machines import platforms
 from tests.support.machines.lan import Lan
@@ -230,6 +232,24 @@ def test_a_cut_link_is_noticed_although_the_host_replays_its_recording(lan, open
         assert eventually(second.broken) == "rank 1 has heard nothing from rank 0 for 2 s"
     finally:
         lan.machines[2].mend()
+
+
+def test_a_job_cannot_crowd_out_the_calls_of_other_ranks(lan):
+    with contextlib.ExitStack() as stack:
+        made = lan.machines[0].call(start_helper, stack, "namespace", "0", "1420")
+        pulse = stack.enter_context(socket.socket(fileno=os.dup(made["pulse"])))
+
+        def flood():
+            kernel.enter_namespace(made["net"], kernel.CLONE_NEWNET)
+            assert namespaces.start_loopback()
+            with socket.socket(type=socket.SOCK_DGRAM) as job:
+                for _ in range(100):
+                    job.sendto(b"job", pulse.getsockname())
+
+        lan.machines[0].call(flood)
+        pulse.settimeout(60)
+        pulse.sendto(b"worker", pulse.getsockname())
+        assert pulse.recv(16) == b"worker"
 
 
 def test_a_wrong_list_of_ranks_is_refused_and_changes_nothing(open_on):

@@ -37,6 +37,7 @@ class RankExecution(Execution):
     def __init__(self, meeting: Meeting, *arguments: Any) -> None:
         super().__init__(*arguments)
         self._meeting = meeting
+        meeting.restricted = self._data.restricted
         self._log_bytes = log_room(self._with, self._documents) // 2  # the rest is for the ranks in its lines
         self._parts = Parts(self._with, self._documents, meeting, self._with.waits(self._beat, "uploading"))
         self._concluded = False

@@ -53,6 +53,8 @@ class Meeting:
         self._keys: Sequence[DerivedKey] = ()
         self.running = False
         """Set while this rank's program runs."""
+        self.restricted = False
+        """Set if a grant limits or reviews what the job may tell its owner."""
         self.done: list[bool] = [False] * self.nodes
         """Which ranks have stored their parts, as the coordinator says."""
         self._closing: list[Callable[[], None]] = []
@@ -257,6 +259,8 @@ class Meeting:
                 rank = min(self._leased_until, key=self._leased_until.__getitem__)
                 lease.end(RefusedError(Reason.LEASE, f"rank {rank} has not shown that it still has a lease"))
             elif why := self.network.broken():
+                # By overloading its tunnel, a job could choose the ranks in this text.
+                why = "a grant withholds the details" if self.restricted else why
                 lease.end(UnavailableError(Reason.UNAVAILABLE, f"the network of the ranks is broken: {why}"))
 
 
