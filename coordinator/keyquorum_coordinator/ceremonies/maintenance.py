@@ -25,7 +25,7 @@ from keyquorum_coordinator.jobs.stored.states import FINAL
 from keyquorum_coordinator.keys.certificates import fetch_certificate
 from keyquorum_coordinator.storage.database import Database, JobRow, KeyRow, StaleRow
 from keyquorum_coordinator.storage.rosters import older_rosters
-from keyquorum_core.ceremony.certified import open_certificate
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, renumbered, unsigned_plan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import KeyquorumError, UnavailableError
@@ -271,8 +271,8 @@ class Tending:
 
     async def _learn_one(self, key_id: str, number: int) -> None:
         rosters = [self._fanout.roster, *await self._database.read(self._older)]
-        envelope = await fetch_certificate(self._fanout.links, key_id, number)
-        plan = (await asyncio.to_thread(open_certificate, envelope, rosters)).plan
+        envelope = await fetch_certificate(self._fanout.links, key_id, number, rosters=rosters)
+        plan = peek_certificate(envelope).plan
         now = self._now()
 
         def work(session: Session) -> None:

@@ -17,7 +17,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.storage.database import Database, KeyRow
 from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
-from keyquorum_core.datasets.sealing_key import SealingKey, assemble
+from keyquorum_core.datasets.sealing_key import Endorsement, SealingKey, assemble
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -27,6 +27,8 @@ __all__ = ["SealingKeys"]
 
 _SECONDS = 5.0
 _SETTLE = 1.0  # seconds: the operator who ordered the ceremony still waits for the custodians' statements
+_KEY_BYTES = 4096  # more than a public key of any suite
+
 _log = logger()
 
 
@@ -48,7 +50,10 @@ class SealingKeys:
         async def ask(name: str) -> None:
             try:
                 request = pb.EndorseRequest(key_id=key_id, epoch=epoch)
-                fresh[name] = await self._fanout.links[name].stub.Endorse(request, timeout=_SECONDS)
+                answer = await self._fanout.links[name].stub.Endorse(request, timeout=_SECONDS)
+                room = Endorsement.MAX_ENVELOPE + _KEY_BYTES * len(self._fanout.quorum.indices_of(name))
+                # One lying custodian could fill the database.
+                fresh[name] = answer if answer.ByteSize() <= room else pb.EndorseResponse()
             except grpc.aio.AioRpcError as error:
                 problems[name] = from_rpc_error(error, f"custodian {name}")
 

@@ -212,8 +212,10 @@ class Answers:
             # The custodian signed exactly this ciphertext, so the error is its own.
             self._combiner.reject(answer.custodian, f"{error.reason}: {error.message}")
             return True
+        # Under an invented certificate, a few liars could take the honest custodians' parts, and set the lease.
+        same_terms = self._terms in (None, share.lease)
         try:
-            if self.parts is not None and (wrong := self.parts.add(rest)):
+            if self.parts is not None and same_terms and (wrong := self.parts.add(rest)):
                 self._combiner.reject(answer.custodian, wrong)
         except KeyquorumError as error:
             self.rejected[answer.custodian] = error

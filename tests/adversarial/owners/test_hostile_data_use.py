@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 
@@ -18,7 +19,8 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import Subject
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.operators.bulletin import Bulletin
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.answers import Answers
+from keyquorum_core.release.protocol import Leaf, LeaseTerms
 from keyquorum_core.revocations import REVOCATIONS, Revocations
 from keyquorum_custodian.keystore.restore_state import Mark
 from keyquorum_custodian.release.data_sets import DataSets
@@ -58,6 +60,14 @@ def test_one_custodian_that_knows_all_parts_does_not_release_a_packed_job(scene)
     alone.parts.gives_key = complete.parts.gives_key = True
     assert (alone.parts.missing, alone.combination(confirmed=False)) == ((), None)
     assert complete.combination(confirmed=True).key.root == SECRET
+
+
+def test_parts_that_were_released_for_a_short_lease_open_nothing_under_a_longer_one(scene, monkeypatch):
+    """A quorum of an earlier roster can invent a certificate with a long lease, and with a rule that it satisfies."""
+    monkeypatch.setattr("tests.support.data_sets.Answers", partial(Answers, terms=LeaseTerms(604800, 604800)))
+    answers = scene.answers(scene.request(), scene.committee.ids)
+    assert set(answers.blamed) == set(scene.committee.ids)
+    assert answers.parts.missing
 
 
 def test_a_coordinator_cannot_show_the_worker_a_wider_grant_or_get_custodians_blamed(scene):

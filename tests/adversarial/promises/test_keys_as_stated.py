@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
 import io
 import os
@@ -12,6 +13,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from rich.console import Console
+from sqlalchemy import delete, func, select
 
 import keyquorum.aio
 from keyquorum.cli.ui.cluster import view
@@ -20,11 +22,14 @@ from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.legacy.grant_revocations import tell_custodians
+from keyquorum_coordinator.storage.database import KeyRow
+from keyquorum_coordinator.storage.sealing_tables import EndorsementRow
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind, Step
-from keyquorum_core.crypto.signing import sign_many
+from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.datasets.grantee import identity_of
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import RELEASE
@@ -349,3 +354,33 @@ async def test_a_huge_answer_of_one_custodian_is_not_passed_on(scene, monkeypatc
     found = identity_of("alice", request.nonce, scene.committee.roster, stated)
     assert found == scene.committee.owner.identity.public.fingerprint
     assert outcome == [["ch-1", "is-1"], ["no-1"]]
+
+
+async def test_one_custodian_neither_hides_a_certificate_nor_fills_the_database(scene, monkeypatch):
+    server = scene.running.server
+    real = (await server.ceremonies.key("key-1", 1)).certificate
+    false = sign_many([Identity.generate()], CERTIFICATE_TYPE, peek_certificate(real).to_payload())
+    liar = next(iter(server.fanout.links))
+    await server.sealing_keys.get("key-1", 1)  # honest answers fit
+
+    def lying(honest, method, answer):
+        def stub(link):
+            found = honest.fget(link)
+            if link.id == liar:
+                setattr(found, method, AsyncMock(return_value=answer))
+            return found
+
+        return property(stub)
+
+    monkeypatch.setattr(Link, "stub", lying(Link.stub, "Endorse", pb.EndorseResponse(endorsement=bytes(4 << 20))))
+    with contextlib.suppress(KeyquorumError):  # the others may be too few to decide
+        await server.sealing_keys.get("key-1", 1)
+    largest = select(func.max(func.length(EndorsementRow.answer)))
+    stored = await server.database.read(lambda session: session.scalar(largest))
+
+    answer = pb.GetCertificateResponse(certificate=false)
+    monkeypatch.setattr(Link, "ceremonies", lying(Link.ceremonies, "GetCertificate", answer))
+    await server.database.write(lambda session: session.execute(delete(KeyRow)))
+    await server.tending._learn_one("key-1", 1)
+    learned = await server.database.read(lambda session: session.scalar(select(KeyRow.certificate)))
+    assert (learned == real, 0 < stored < 1 << 20) == (True, True)
