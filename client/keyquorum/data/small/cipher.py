@@ -28,6 +28,8 @@ __all__ = ["AsyncCipher", "Item", "Room", "WrappedKey", "new_key"]
 
 _LONGEST_REUSE: Final = 86400
 _KEPT_KEYS: Final = 10_000
+_SHARED_SLOTS: Final = 4096
+_LEAST_SHARE: Final = 32  # a request takes memory too
 _BITS: Final = (128, 256, 512)
 
 Item = bytes | tuple[bytes, bytes]
@@ -79,6 +81,8 @@ class Room:
 
     def __init__(self) -> None:
         self.limit = _KEPT_KEYS
+        self.shared = 0
+        """The slots in requests that go on without their callers."""
         self._caches = WeakValueDictionary[int, Cache[bytes, tuple[SlotKey, float]]]()
 
     def trim(self, grown: Cache[bytes, tuple[SlotKey, float]]) -> None:
@@ -231,7 +235,7 @@ class AsyncCipher:
         # The caller may next give up the old epoch. So a kept key must not hide a rotation.
         if opened and self._reuse:
             try:
-                self._move_to(await (await self._source()).newest_epoch())
+                await self._look_up(Source.newest_epoch)
             except KeyquorumError as error:
                 return [error if at in opened else each for at, each in enumerate(outcomes)]
         for at, each in zip(opened, await self.encrypt_many(opened.values()), strict=True):
@@ -246,8 +250,16 @@ class AsyncCipher:
         :meth:`encrypt` does this itself. A program that seldom encrypts should call this about once a minute, so that
         it has a stock soon after each rotation. It raises an error only if encrypting would fail.
         """
-        self._move_to(await (await self._source()).prepare())
+        await self._look_up(Source.prepare)
         return self._epoch
+
+    async def _look_up(self, step: Callable[[Source], Coroutine[Any, Any, int]]) -> None:
+        source = await self._source()
+        try:
+            await step(source)
+        finally:
+            # One custodian that stays away after a rotation must not keep a key of the retired epoch in use.
+            self._move_to(source.seen_epoch)
 
     def _move_to(self, epoch: int) -> None:
         self._epoch = max(epoch, self._epoch)
@@ -349,9 +361,18 @@ class AsyncCipher:
         for each in headers:
             if (kept := self._reading.get(each)) is not None and now < kept[1]:
                 keys[each] = kept[0]
-        if new := {each: headers[each] for each in headers.keys() - keys.keys() if each not in self._fetching}:
-            self._fetching |= dict.fromkeys(new, _shared(self._fetch(new)))
-        for task in {self._fetching[each] for each in headers.keys() - keys.keys()}:
+        missing = headers.keys() - keys.keys()
+        tasks = {self._fetching[each] for each in missing if each in self._fetching}
+        if new := {each: headers[each] for each in missing if each not in self._fetching}:
+            share = max(len(new), _LEAST_SHARE)
+            # A shared request outlives a caller that gives up. Callers could fill the memory with such requests.
+            if self._room.shared + share > _SHARED_SLOTS:
+                keys |= await self._fetch(new)
+            else:
+                self._room.shared += share
+                tasks.add(task := _shared(self._fetch_for_all(new, share)))
+                self._fetching |= dict.fromkeys(new, task)
+        for task in tasks:
             keys |= await asyncio.shield(task)
         return keys
 
@@ -362,12 +383,16 @@ class AsyncCipher:
             return dict.fromkeys(headers, error)
 
     async def _fetch(self, headers: dict[bytes, Header]) -> _Keys:
+        reading, until = self._reading, _now() + self._reuse
+        keys = await self._ask(headers)
+        self._keep([each for each in keys.values() if isinstance(each, SlotKey)], until, reading)
+        return keys
+
+    async def _fetch_for_all(self, headers: dict[bytes, Header], share: int) -> _Keys:
         try:
-            reading, until = self._reading, _now() + self._reuse
-            keys = await self._ask(headers)
-            self._keep([each for each in keys.values() if isinstance(each, SlotKey)], until, reading)
-            return keys
+            return await self._fetch(headers)
         finally:
+            self._room.shared -= share
             for each in headers:
                 del self._fetching[each]
 

@@ -69,6 +69,8 @@ class Source:
         self.digest = scope.digest
         self.epochs = Epochs(session, scope, keys.owner_identity)
         self._stock_size = stock
+        self.seen_epoch = 0
+        """The newest epoch that a look-up has found, also if it cannot be used yet."""
         self._present: tuple[KeyRecord, Stock] | None = None
         self._changing = asyncio.Lock()
         self._filling = False
@@ -97,6 +99,7 @@ class Source:
             if unless_known and self._present is not None:
                 return self._present
             record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
+            self.seen_epoch = max(record.epoch, self.seen_epoch)
             await self._session.check_usable(record)
             if self._present is None or self._present[0].epoch != record.epoch:
                 await self.epochs.keep(record.epoch)
@@ -112,6 +115,8 @@ class Source:
         A quorum that answers a request for new data has not retired the epoch. So a known epoch needs no look-up.
         """
         record, stock = self._present or await self._newest(unless_known=True)
+        if record.epoch < self.seen_epoch:
+            record, stock = await self._newest()
         while True:
             try:
                 await self._session.check_usable(record)

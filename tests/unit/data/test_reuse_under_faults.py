@@ -1,0 +1,115 @@
+"""A cipher with ``reuse``, behind a gateway, while a custodian or the coordinator is away."""
+
+import asyncio
+import json
+import os
+from base64 import b64encode
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from keyquorum.data.small import source
+from keyquorum.data.small.cipher import AsyncCipher, Room
+from keyquorum.gateway.callers import add_caller
+from keyquorum.gateway.calls import Metrics
+from keyquorum.gateway.http import Head
+from keyquorum.gateway.keys import Keyring
+from keyquorum.gateway.transit import Transit
+from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.release.ciphertext import Header, SlotKey, epoch_of
+
+
+class Scene:
+    """Only the cluster is imitated. ``away`` is the step that fails."""
+
+    def __init__(self, folder, monkeypatch):
+        self.epoch, self.away, self.keys = 1, "", {}
+        self.session = session = AsyncMock(profile=Mock(state_dir=folder), connection=Mock(), grace=1.0)
+        session.profile.principal.return_value.name = "alice"
+        session.unlocked.return_value = Mock(**{"identity.public.to_bytes.return_value": b"alice"})
+        session.newest = self.newest
+        monkeypatch.setattr(source, "Epochs", lambda *_: SimpleNamespace(keep=self.keep))
+        monkeypatch.setattr(source, "most_slots", lambda _: 1000)
+        monkeypatch.setattr(source.Source, "_new", self.new)
+        monkeypatch.setattr(source.Source, "_open", self.open)
+        self.cipher = AsyncCipher(session, "app", "app", ("research", ""), "1d", 2, Room())
+        self.token = add_caller(folder / "g.toml", "a", ["app"], ["encrypt", "decrypt"], None, {"classification": "a"})
+        self.keyring = Keyring(folder / "g.toml", lambda _: self.cipher, Metrics(), timeout=60, check_every=0)
+        self.transit = Transit(self.keyring, Mock())
+
+    async def newest(self, *_):
+        return Mock(epoch=self.epoch, certificate_sha256=str(self.epoch))
+
+    async def keep(self, epoch):
+        if self.away == "notice":
+            raise UnavailableError(Reason.NO_QUORUM, "the notice is not decided")
+
+    async def new(self, record, tickets, grace):
+        if self.away == "custodian":
+            return UnavailableError(Reason.NO_QUORUM, "no new slot can be confirmed")
+        keys = [SlotKey(self.cipher._scope.digest, record.epoch, each, bytes(16), os.urandom(32)) for each in tickets]
+        self.keys |= {each.header: each for each in keys}
+        return keys
+
+    async def open(self, record, headers):
+        return {each.to_bytes(): self.keys[each.to_bytes()] for each in headers}
+
+    async def call(self, route, **body):
+        head = Head("PUT", f"/v1/transit/{route}/app", {b"x-vault-token": self.token.encode()}, "unix", 0)
+        return await self.transit.answer(head, json.dumps(body).encode())
+
+
+@pytest.fixture
+def scene(tmp_path, monkeypatch):
+    return Scene(tmp_path, monkeypatch)
+
+
+@pytest.mark.parametrize("away", ["custodian", "notice"])
+async def test_a_check_that_finds_a_rotation_ends_the_kept_key_although_it_then_fails(scene, away):
+    assert b"vault:v1:" in (await scene.call("encrypt", plaintext="")).body
+    scene.epoch, scene.away = 2, away
+    await scene.keyring.check_due()
+    assert scene.keyring.keys["app"].problem.reason is Reason.NO_QUORUM
+    assert scene.cipher._encrypt_at_once(b"", b"") is None
+    assert (await scene.call("encrypt", plaintext="")).status == 503
+    scene.away = ""
+    assert epoch_of(await scene.cipher.encrypt(b"")) == 2
+
+
+async def test_a_failed_check_without_a_rotation_leaves_the_kept_key(scene):
+    await scene.cipher.encrypt(b"")
+    scene.session.newest = AsyncMock(side_effect=UnavailableError(Reason.UNAVAILABLE, "away"))
+    await scene.keyring.check_due()
+    assert scene.cipher._encrypt_at_once(b"", b"") is not None
+
+
+def invented(scene, epoch):
+    header = Header.of(scene.cipher._scope.digest, epoch, os.urandom(24), bytes(16)).to_bytes()
+    return {"ciphertext": f"vault:v{epoch}:{b64encode(header + bytes(28)).decode()}"}
+
+
+@pytest.mark.parametrize(("calls", "items"), [(12, 1000), (200, 1)])
+async def test_calls_that_time_out_leave_a_limited_number_of_requests(scene, calls, items):
+    made = await scene.cipher.encrypt(b"kept")
+    scene.cipher._forget()
+    back = asyncio.Event()
+
+    async def certified(*_):
+        await back.wait()
+        raise UnavailableError(Reason.UNAVAILABLE, "away")
+
+    scene.session.certified, scene.keyring.timeout = certified, 0
+    before = asyncio.all_tasks()
+    for _ in range(calls):
+        batch = [invented(scene, each + 1) for each in range(items)]
+        assert (await scene.call("decrypt", batch_input=batch)).status == 503
+    left, waiting = asyncio.all_tasks() - before, len(scene.cipher._fetching)
+    scene.session.certified = AsyncMock()
+    assert await scene.cipher.decrypt(made) == b"kept"
+    scene.session.certified = certified
+    back.set()
+    await asyncio.wait(left)
+    assert len(left) <= 128
+    assert waiting <= 4096
+    assert not scene.cipher._fetching
