@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.derivation import DerivedKey, context, hkdf_sha256
@@ -28,6 +28,7 @@ __all__ = [
     "Note",
     "attempt_context",
     "attempt_digest",
+    "attempt_key",
     "kind_of",
     "line_start",
     "rank_checkpoint_binding",
@@ -62,6 +63,12 @@ def attempt_context(key_id: str, epoch: int, subject: bytes, ranks: Sequence[str
     """The derivation context of an attempt's key. ``subject`` is the SHA-256 of the manifest's payload."""
     about = H("keyquorum/v1/network", subject, bytes.fromhex(attempt_digest(ranks)))
     return context(key_id, epoch, "network", about)
+
+
+def attempt_key(derived: DerivedKey, opened: Sequence[bytes]) -> DerivedKey:
+    """The attempt's key. ``derived`` is for :func:`attempt_context`. ``opened`` has the root of the job's key, and the
+    key of each header in the release."""
+    return replace(derived, root=H("keyquorum/v1/attempt-root", derived.root, *opened))
 
 
 def rank_checkpoint_binding(job_id: str, rank: int, label: bytes) -> bytes:
@@ -130,7 +137,7 @@ class Attempt:
 
     @staticmethod
     def of(job_id: str, cards: Sequence[Card], inputs: bytes, key: DerivedKey) -> Attempt:
-        """``key`` is derived for :func:`attempt_context`. ``inputs`` is the digest of the job's headers and grants."""
+        """``key`` is from :func:`attempt_key`. ``inputs`` is the digest of the job's headers and grants."""
         view = H("keyquorum/v1/cards", inputs, *(each.payload() for each in cards))
         secret = hkdf_sha256(key.root, salt=view, info=b"keyquorum/v1/attempt-secret", length=32)
         return Attempt(job_id, tuple(cards), secret)

@@ -21,7 +21,7 @@ from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combination, Combiner, DerivedKey, decode_contributions
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.candidates import Candidate, job_key
-from keyquorum_core.job.ranks import attempt_context
+from keyquorum_core.job.ranks import attempt_context, attempt_key
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
@@ -238,7 +238,14 @@ class Answers:
     def attempt_keys(self) -> tuple[DerivedKey, ...]:
         """The attempt's key. There are several while custodians contradict each other; all of them are secret."""
         found = None if self._attempt is None else self._attempt.result()
-        return () if found is None else (found.key, *found.others)
+        if found is None or (job := self.combination(confirmed=False)) is None:
+            return ()
+        # A rank can read all data of the job. A grantee could choose an epoch whose seeds were stolen, and a quorum of
+        # an earlier roster could invent the contributions. Neither has the keys of the data.
+        opened = [job.key.root]
+        if self.parts is not None:
+            opened += map(self.parts.key, range(len(self.parts.headers)))
+        return tuple(attempt_key(each, opened) for each in (found.key, *found.others))
 
     def _compare_terms(self, latest: LeaseTerms) -> None:
         """Blames custodians whose shares have wrong terms. Without a certificate, the terms of a quorum are right."""

@@ -16,7 +16,15 @@ from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import parse, payload, sign_manifest
 from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.ranks import Attempt, Card, Note, attempt_context, attempt_digest, rank_checkpoint_binding
+from keyquorum_core.job.ranks import (
+    Attempt,
+    Card,
+    Note,
+    attempt_context,
+    attempt_digest,
+    attempt_key,
+    rank_checkpoint_binding,
+)
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request
@@ -167,4 +175,7 @@ def test_the_vectors():
         "label_of_stage_2": attempt.label(2).hex(),
         "checkpoint_binding_of_rank_1": rank_checkpoint_binding(leaf.job_id, 1, attempt.label(2)).hex(),
     }
+    made = given["attempt_root"]
+    derived = replace(key, root=bytes.fromhex(made["derived"]))
+    assert attempt_key(derived, [bytes.fromhex(each) for each in made["opened"]]).root.hex() == made["root"]
     assert attempt.open(1, bytes.fromhex(given["sealed_note_of_rank_1"])) == Note.parse(given["note"].encode())
