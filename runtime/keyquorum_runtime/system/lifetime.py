@@ -13,7 +13,7 @@ __all__ = ["loading", "run_service"]
 
 T = TypeVar("T")
 
-_OPTIONAL: Final = ("rich", "grpc_tools")
+_OPTIONAL: Final = ("colorama", "rich", "grpc_tools")
 """structlog and grpc import these if they can. Services do not use them."""
 
 

@@ -55,8 +55,8 @@ def workers(scene):
 
 
 def test_a_repeated_join_says_that_it_keeps_the_listener(scene):
-    assert "--listen is ignored" in scene.join("custodian", "ch-1", "--listen", "127.0.0.1:7999")
-    assert "WARNING" not in scene.join("custodian", "ch-1", "--listen", load_config(scene.root / "ch-1").listen)
+    assert "--listen is ignored" in scene.join("custodian", "de-1", "--listen", "127.0.0.1:7999")
+    assert "WARNING" not in scene.join("custodian", "de-1", "--listen", load_config(scene.root / "de-1").listen)
 
 
 def test_a_custodian_joins_without_a_port(scene):
