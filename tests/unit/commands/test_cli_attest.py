@@ -226,8 +226,8 @@ def test_a_real_tpm_quote_needs_an_enrolled_key(tmp_path: Path, capsys: pytest.C
 def test_the_options_documented_are_those_there_are() -> None:
     from keyquorum.cli.hardware.attest import TYPES, verify
 
-    text = (Path(__file__).parents[3] / "docs/spec/evidence.md").read_text(encoding="utf-8")
-    documented = text.split("## Offline verdicts")[1].split("Exit status")[0]
+    text = (Path(__file__).parents[3] / "docs/reference/verdicts.md").read_text(encoding="utf-8")
+    documented = text.split("Exit status")[0]
     names = set(verify.__annotations__) - {"kind", "evidence", "as_json", "return"}
     for option in {f"--{name.replace('_', '-')}" for name in names} | {"--json"} | set(TYPES):
         assert f"`{option}" in documented, option

@@ -157,14 +157,13 @@ async def test_what_is_watched_is_redrawn_in_place_and_the_terminal_is_as_it_was
             text = await seen.until(lambda text: "any 2; any 1 jurisdiction" in text)
             assert (seen.terminal.alternate, seen.terminal.hidden) == (True, True)
             coordinator.down = gone("ch-1", "de-1", "fr-1")
-            text = await seen.until(lambda text: "NO QUORUM" in text)
-            assert "every key has a quorum" not in text
+            # A read can end in the middle of a frame, so each wait names the whole state.
+            text = await seen.until(lambda text: "NO QUORUM" in text and "every key has a quorum" not in text)
             assert text.count("custodian  ") == 1  # drawn over what was there, not below it
             coordinator.down = {}
-            text = await seen.until(lambda text: "every key has a quorum" in text)
-            assert "NO QUORUM" not in text
-        text = await seen.until(lambda text: "no new status since" in text)
-        assert "every key has a quorum" in text  # the last known state, below the new message
+            await seen.until(lambda text: "every key has a quorum" in text and "NO QUORUM" not in text)
+        # The last known state stays below the new message.
+        await seen.until(lambda text: "no new status since" in text and "every key has a quorum" in text)
         seen.process.send_signal(signal.SIGINT)
         assert await asyncio.wait_for(seen.process.wait(), 20) == 0
         text = await seen.until(lambda text: "The coordinator reported" in " ".join(text.split()))

@@ -21,7 +21,6 @@ from typing import Final
 from keyquorum.cluster.files.keeper import wire
 from keyquorum_core.crypto.keywrap import LoadedKeys, keys_from
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
-from keyquorum_runtime.system.process import harden
 
 __all__ = ["End", "main"]
 
@@ -131,6 +130,8 @@ def _locked_memory(size: int) -> mmap.mmap:
 
 
 def _start(starter: socket.socket) -> tuple[_Keeper, mmap.mmap]:
+    from keyquorum_runtime.system.process import harden  # Windows cannot import it
+
     harden()
     place, key_file, seconds, size = wire.receive(starter)
     secret = _locked_memory(int(size))
