@@ -113,3 +113,43 @@ async def test_calls_that_time_out_leave_a_limited_number_of_requests(scene, cal
     assert len(left) <= 128
     assert waiting <= 4096
     assert not scene.cipher._fetching
+
+
+async def test_a_rotation_that_one_cipher_finds_ends_the_kept_keys_of_the_others(scene):
+    """A gateway checks four keys at a time, so with many keys, the check of the last one can be minutes late."""
+    room = scene.cipher._room
+    same, other = (AsyncCipher(scene.session, key, "b", ("research", ""), "1d", 2, room) for key in ("app", "other"))
+    for each in (scene.cipher, same, other):
+        await each.encrypt(b"")
+    scene.epoch = 2
+    await scene.cipher.prepare()
+    assert epoch_of(await same.encrypt(b"")) == 2
+    assert other._encrypt_at_once(b"", b"") is not None
+
+
+async def test_the_kept_key_ends_while_the_look_up_still_waits(scene):
+    await scene.cipher.encrypt(b"")
+    reached, back = asyncio.Event(), asyncio.Event()
+
+    async def keep(epoch):
+        reached.set()
+        await back.wait()
+
+    scene.epoch, scene.cipher._opened.epochs.keep = 2, keep
+    check = asyncio.create_task(scene.cipher.prepare())
+    await reached.wait()
+    meanwhile = scene.cipher._encrypt_at_once(b"", b"")
+    back.set()
+    assert await check == 2
+    assert meanwhile is None
+
+
+async def test_a_call_that_asks_alone_and_shares_too_gets_all_its_keys(scene):
+    first = await scene.cipher.encrypt(b"first")
+    scene.cipher._forget()
+    second = await scene.cipher.encrypt(b"second")
+    scene.cipher._forget()
+    scene.cipher._room.shared = 4096 - 32
+    found = await asyncio.gather(scene.cipher.decrypt(first), scene.cipher.decrypt_many([first, second]))
+    assert found == [b"first", [b"first", b"second"]]
+    assert scene.cipher._room.shared == 4096 - 32

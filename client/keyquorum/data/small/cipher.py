@@ -18,7 +18,7 @@ from keyquorum.cluster.arguments import Duration, seconds, wrong
 from keyquorum.cluster.ledger.data_uses import EpochUse, find_slot_uses
 from keyquorum.cluster.session import Session
 from keyquorum.data.small.epochs import CipherState
-from keyquorum.data.small.source import Source
+from keyquorum.data.small.source import Seen, Source
 from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.release.ciphertext import HEADER_BYTES, NONCE_BYTES, OVERHEAD, Header, SlotKey, check_sizes
@@ -83,6 +83,8 @@ class Room:
         self.limit = _KEPT_KEYS
         self.shared = 0
         """The slots in requests that go on without their callers."""
+        self.seen = WeakValueDictionary[str, Seen]()
+        """By the key's id. So a rotation that one cipher finds ends the reused keys of all."""
         self._caches = WeakValueDictionary[int, Cache[bytes, tuple[SlotKey, float]]]()
 
     def trim(self, grown: Cache[bytes, tuple[SlotKey, float]]) -> None:
@@ -113,7 +115,7 @@ class AsyncCipher:
         self._room = room
         self._opened: Source | None = None
         self._closed = False
-        self._epoch = 0  # the newest that a look-up has found
+        self._seen = room.seen.setdefault(key, Seen())
         # Keys are kept with the time at which they end. The two tasks are requests that simultaneous calls share.
         self._writing: tuple[SlotKey, float] | None = None
         self._reading: Cache[bytes, tuple[SlotKey, float]] = Cache(_KEPT_KEYS)
@@ -235,7 +237,7 @@ class AsyncCipher:
         # The caller may next give up the old epoch. So a kept key must not hide a rotation.
         if opened and self._reuse:
             try:
-                await self._look_up(Source.newest_epoch)
+                await (await self._source()).newest_epoch()
             except KeyquorumError as error:
                 return [error if at in opened else each for at, each in enumerate(outcomes)]
         for at, each in zip(opened, await self.encrypt_many(opened.values()), strict=True):
@@ -250,21 +252,8 @@ class AsyncCipher:
         :meth:`encrypt` does this itself. A program that seldom encrypts should call this about once a minute, so that
         it has a stock soon after each rotation. It raises an error only if encrypting would fail.
         """
-        await self._look_up(Source.prepare)
-        return self._epoch
-
-    async def _look_up(self, step: Callable[[Source], Coroutine[Any, Any, int]]) -> None:
-        source = await self._source()
-        try:
-            await step(source)
-        finally:
-            # One custodian that stays away after a rotation must not keep a key of the retired epoch in use.
-            self._move_to(source.seen_epoch)
-
-    def _move_to(self, epoch: int) -> None:
-        self._epoch = max(epoch, self._epoch)
-        if self._writing is not None and self._writing[0].epoch < self._epoch:
-            self._writing = None
+        await (await self._source()).prepare()
+        return self._seen.epoch
 
     async def state(self) -> CipherState:
         """The epochs, which of them ciphertexts may depend on, and the oldest one that may decrypt."""
@@ -300,11 +289,16 @@ class AsyncCipher:
 
     def _encrypt_at_once(self, plaintext: bytes, associated_data: bytes) -> bytes | None:
         """None unless a kept key does it. Any thread may call this."""
-        kept = self._writing
-        if kept is None or _now() >= kept[1] or type(plaintext) is not bytes or type(associated_data) is not bytes:
+        key = self._for_writing()
+        if key is None or type(plaintext) is not bytes or type(associated_data) is not bytes:
             return None
         check_sizes(plaintext, associated_data)
-        return kept[0].encrypt(os.urandom(NONCE_BYTES), plaintext, associated_data)
+        return key.encrypt(os.urandom(NONCE_BYTES), plaintext, associated_data)
+
+    def _for_writing(self) -> SlotKey | None:
+        """The kept key, until its time ends or a look-up finds a rotation."""
+        kept = self._writing
+        return None if kept is None or _now() >= kept[1] or kept[0].epoch < self._seen.epoch else kept[0]
 
     def _decrypt_at_once(self, ciphertext: bytes, associated_data: bytes) -> bytes | None:
         """As :meth:`_encrypt_at_once`."""
@@ -327,15 +321,15 @@ class AsyncCipher:
     async def _open(self) -> None:
         keys = await self._session.unlocked("owner")
         if self._opened is None:  # simultaneous calls share one
-            self._opened = Source(self._session, keys, self._scope, self._stock)
+            self._opened = Source(self._session, keys, self._scope, self._stock, self._seen)
 
     async def _new_keys(self, count: int) -> list[SlotKey]:
         """A key for each of the first items."""
         if not self._reuse:
             return await (await self._source()).for_new_data(count)
-        if self._writing is not None and _now() < self._writing[1]:
-            return [self._writing[0]] * count
-        least = self._epoch
+        if (kept := self._for_writing()) is not None:
+            return [kept] * count
+        least = self._seen.epoch
         while True:
             if self._renewing is None:
                 self._renewing = _shared(self._renew())
@@ -348,7 +342,7 @@ class AsyncCipher:
             # The time counts from before the request, so a coordinator that delays the answers cannot extend it.
             reading, until = self._reading, _now() + self._reuse
             (key,) = await (await self._source()).for_new_data(1)
-            if self._keep([key], until, reading) and key.epoch >= self._epoch:
+            if self._keep([key], until, reading):
                 self._writing = key, until
             return key
         finally:

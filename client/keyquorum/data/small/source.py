@@ -7,7 +7,7 @@ import logging
 import os
 import time
 from collections.abc import Collection, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
 from keyquorum.cluster.asking import gather
@@ -28,7 +28,7 @@ from keyquorum_core.release.key_request import KeyRequest, sign_key_request
 from keyquorum_core.release.slot_answers import SlotAnswers
 from keyquorum_core.release.slots import SLOT_BYTES, Scope, most_slots, new_slots
 
-__all__ = ["Source"]
+__all__ = ["Seen", "Source"]
 
 _FIRST_PAUSE: Final = 5.0
 _LONGEST_PAUSE: Final = 60.0
@@ -39,6 +39,13 @@ _LOG = logging.getLogger("keyquorum")
 
 
 _Error = TypeVar("_Error", bound=KeyquorumError)
+
+
+@dataclass
+class Seen:
+    """The newest epoch of a key that a look-up has found, also if it cannot be used yet."""
+
+    epoch: int = 0
 
 
 class _Failures:
@@ -62,15 +69,14 @@ class _Failures:
 class Source:
     """The slots of one scope. It keeps no keys. ``stock`` is the number of confirmed slots to keep ready."""
 
-    def __init__(self, session: Session, keys: LoadedKeys, scope: Scope, stock: int) -> None:
+    def __init__(self, session: Session, keys: LoadedKeys, scope: Scope, stock: int, seen: Seen) -> None:
         self._session = session
         self._keys = keys
         self.scope = scope
         self.digest = scope.digest
         self.epochs = Epochs(session, scope, keys.owner_identity)
         self._stock_size = stock
-        self.seen_epoch = 0
-        """The newest epoch that a look-up has found, also if it cannot be used yet."""
+        self._seen = seen
         self._present: tuple[KeyRecord, Stock] | None = None
         self._changing = asyncio.Lock()
         self._filling = False
@@ -99,7 +105,8 @@ class Source:
             if unless_known and self._present is not None:
                 return self._present
             record = await self._session.newest(self._session.connection("owner"), self.scope.key_id)
-            self.seen_epoch = max(record.epoch, self.seen_epoch)
+            # A custodian that stays away can delay the next steps. That must not keep a retired epoch's key in use.
+            self._seen.epoch = max(record.epoch, self._seen.epoch)
             await self._session.check_usable(record)
             if self._present is None or self._present[0].epoch != record.epoch:
                 await self.epochs.keep(record.epoch)
@@ -115,7 +122,7 @@ class Source:
         A quorum that answers a request for new data has not retired the epoch. So a known epoch needs no look-up.
         """
         record, stock = self._present or await self._newest(unless_known=True)
-        if record.epoch < self.seen_epoch:
+        if record.epoch < self._seen.epoch:
             record, stock = await self._newest()
         while True:
             try:
