@@ -165,6 +165,24 @@ async def test_a_job_cannot_avoid_its_review_by_making_a_stopped_rank_look_cance
     assert ends[0].outcome == "failed"  # it is held, like that of a job that completed
 
 
+@pytest.mark.parametrize("of_the_first", ["completed", "failed"])
+@pytest.mark.parametrize("of_the_second", ["completed", "failed", "cancelled"])
+async def test_cancelling_one_rank_does_not_show_before_the_review_how_a_program_ended(of_the_first, of_the_second):
+    """The coordinator tells only rank 1 that the job is cancelled. A held result would show that a rank has failed."""
+    ends = [Ending("a" * 26, None, 0) for _ in range(2)]
+    first, second = reviewed_rank(0, ends[0]), reviewed_rank(1, ends[1])
+    ends[0].outcome, ends[1].outcome, second._beat.cancelled = of_the_first, of_the_second, True
+    await second._ended(None)
+    await second._last_words({})
+    first._parts.ends = {1: first._parts._read_log(SimpleNamespace(readall=lambda: ends[1].log))}
+    await first._ended(None)
+    assert (ends[0].outcome, ends[0].exit_code, ends[0].reason) == (
+        "cancelled",
+        -9,
+        "the job was cancelled while it ran",
+    )
+
+
 @pytest.mark.parametrize("exit_code", [143, -15, -9])
 async def test_the_exit_code_of_a_reviewed_job_does_not_decide_whether_a_stopping_worker_gives_it_back(exit_code):
     execution, run = reviewed_rank(0, None), JobRun("failed", exit_code, "", bytearray(), {}, 1)

@@ -129,6 +129,10 @@ class RankExecution(Execution):
             end.log += self._parts.log
         ends = {0: end_of(end), **self._parts.ends}
         failed = [rank for rank, each in ends.items() if each.outcome != "completed"]
+        # A coordinator could cancel only one rank, and see from the statement whether a lower one has failed.
+        if self._data.restricted:
+            cancelled = [each for each in failed if ends[each].outcome == "cancelled"]
+            failed = [each for each in cancelled if _STOPPED not in ends[each].reason] or failed
         rank = min(failed, key=lambda each: _STOPPED in ends[each].reason, default=None)
         if rank is None:
             end.reason = "; ".join([f"rank {rank}: {each.reason}" for rank, each in ends.items() if each.reason][:3])
@@ -157,6 +161,9 @@ class RankExecution(Execution):
             if meeting.rank or not (self._begun and self._data.restricted):
                 await self._conclude()
         if meeting.rank:
+            # Otherwise a late cancellation would count only for a rank that the failure of another one has stopped.
+            if self._data.restricted and self._beat.cancelled:
+                end.outcome = "cancelled"
             # A job could provoke an error that erases why this rank was stopped. It would then count as cancelled by
             # its owner, and the statement would show before the review that a rank has failed.
             if end.outcome == "cancelled" and self._data.restricted:
