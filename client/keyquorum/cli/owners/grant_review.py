@@ -144,7 +144,7 @@ def _review_all(client: Client, *, as_json: bool, review_outputs: bool) -> None:
     if as_json:
         output.emit({"items": [each.as_dict() for each in items]})
         return
-    for each in items:
+    for each in sorted(items, key=lambda item: item.kind):  # requests before results; ids have no useful order
         output.line(f"{each.id}  {each.kind} from {each.sender} to {each.owner}: {each.state} {each.answer}".strip())
     if not items:
         output.line("The coordinator reports no requests and no held results.")
