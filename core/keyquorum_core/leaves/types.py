@@ -24,6 +24,7 @@ from keyquorum_core.encoding.members import (
     check_members,
     integer,
     read_members,
+    sequence,
     text,
     texts,
     write_members,
@@ -31,6 +32,7 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import CUSTODIAN_ID
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.job.options import MAX_NODES
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.release import protocol
 
@@ -49,6 +51,7 @@ __all__ = [
     "LedgerLeaf",
     "PolicyDecision",
     "Result",
+    "ResultOfRanks",
     "Revocation",
     "RosterInUse",
     "Run",
@@ -246,6 +249,29 @@ class Result(LedgerLeaf):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class ResultOfRanks(Result):
+    """Version 2, for a job on several machines that has a statement. ``ranks_evidence_sha256`` has the digest of each
+    rank's evidence, in their order, or :data:`NOTHING` if its release is not on record. ``development`` is true if it
+    is so for any rank."""
+
+    VERSION: ClassVar[int] = 2
+
+    ranks_evidence_sha256: Annotated[tuple[str, ...], sequence(text("[0-9a-f]{64}"), MAX_NODES)]
+
+    def __post_init__(self) -> None:
+        Result.__post_init__(self)
+        ranks = self.ranks_evidence_sha256
+        if len(ranks) < 2:
+            raise _bad(self.TYPE, "too few ranks", "at least 2", len(ranks))
+        if ranks[0] != self.evidence_sha256:
+            raise _bad(self.TYPE, "rank 0 has other evidence than the statement", self.evidence_sha256, ranks[0])
+        named = [each for each in ranks if each != NOTHING]
+        # One machine must not count as several.
+        if len(set(named)) != len(named):
+            raise _bad(self.TYPE, "two ranks have the same evidence", "different digests", named)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Ceremony(LedgerLeaf):
     """The end of a ceremony. ``certificate_sha256`` is the digest of the document that the custodians signed at the
     end: an epoch certificate or receipts. A ceremony that was given up has :data:`NOTHING` and a reason instead."""
@@ -393,6 +419,8 @@ def parse_leaf(data: bytes) -> LedgerLeaf | protocol.Leaf:
         found = Fields(loads(data, "leaf", max_bytes=MAX_LEAF, max_depth=2), "leaf").text("type", max_length=40)
     if found == protocol.LEAF_TYPE:
         return protocol.Leaf.parse(data)
+    if found == Result.TYPE and data.endswith(b'"version":2}'):
+        return ResultOfRanks.parse(data)
     if found not in _TYPES:
         raise MalformedError(
             Reason.UNSUPPORTED,

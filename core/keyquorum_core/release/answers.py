@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from keyquorum_core.causes import by_custodian, grouped
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -306,9 +307,20 @@ class Answers:
             used = tuple(sorted(set(self.answered) - set(self.blamed)))
             if not self._quorum.is_qualified(used):  # the sealing owner could give all parts to one custodian
                 return None
-            return Combination(self._job.key_from(self.parts.key(0)), used, self.blamed, confirmed=True)
+            key = self._job.key_from(self.parts.key(0))
+            return self._with_attempt(Combination(key, used, self.blamed, confirmed=True))
         found = self._combiner.result(require_confirmed=confirmed)
-        return job_key(found, self._candidates) if found is not None and self._candidates else found
+        if found is None:
+            return None
+        return self._with_attempt(job_key(found, self._candidates) if self._candidates else found)
+
+    def _with_attempt(self, found: Combination) -> Combination:
+        """Adds what the contributions to the attempt's key prove. A custodian could lie only about those."""
+        if self._attempt is None or (attempt := self._attempt.result()) is None:
+            return found
+        blamed = {*found.blamed, *attempt.blamed}
+        suspected = {*found.suspected, *attempt.suspected} - blamed
+        return replace(found, blamed=tuple(sorted(blamed)), suspected=tuple(sorted(suspected)))
 
     @property
     def suspects_unheard(self) -> bool:
@@ -320,7 +332,12 @@ class Answers:
 
     @property
     def blamed(self) -> tuple[str, ...]:
-        return self._combiner.blamed
+        return tuple(sorted(self._wrong()))
+
+    def _wrong(self) -> dict[str, str]:
+        """The custodians whose answers are proven wrong, each with the reason."""
+        liars = () if self._attempt is None else self._attempt.blamed
+        return dict.fromkeys(liars, "its contributions to the key of the ranks are wrong") | self._combiner.wrong
 
     def worth_asking_again(self) -> bool:
         """Whether another request may bring answers that are still missing."""
@@ -339,7 +356,7 @@ class Answers:
         for name in self.answered:
             missing.pop(name, None)
         details = {name: "no answer" if error is None else in_words(error) for name, error in missing.items()}
-        for name, why in self._combiner.wrong.items():
+        for name, why in self._wrong().items():
             details[name] = f"{Reason.BLAME}: {why}"
         step = next_step(self._quorum, missing, set(self.answered) - set(self.blamed))
         reasons = {None if error is None else error.reason for error in missing.values()}
@@ -369,6 +386,8 @@ class Answers:
                     details=details,
                 )
         missing_words = str(self._combiner.missing())
+        if self._attempt is not None and self._attempt.result() is None:
+            missing_words = str(self._attempt.missing())
         if self.parts is not None and self.parts.missing:
             missing_words = f"parts of {', '.join(self.parts.missing)} are missing"
         if self._terms is None and self._combiner.result() is not None:

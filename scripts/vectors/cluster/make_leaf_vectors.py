@@ -134,6 +134,16 @@ def leaves() -> dict[str, v.LedgerLeaf | Leaf]:
         "alarm": v.Alarm(alarm="fork", seat=v.custodian_seat("de-1"), evidence_sha256=digest("two"), time=NOW),
         "run": v.Run(grant_id=digest("grant")[:32], job_id="a" * 26, recipient_sha256=digest("worker"), time=NOW),
         "change": v.Change(kind="data-set", topic_sha256=digest("topic"), content_sha256=digest("content"), time=NOW),
+        "result of three ranks": v.ResultOfRanks(
+            **ended,
+            outcome="failed",
+            reason="JOB_FAILED",
+            statement_sha256=digest("statement"),
+            evidence_sha256=digest("evidence"),
+            ranks_evidence_sha256=(digest("evidence"), digest("evidence 1"), v.NOTHING),
+            result_sha256=v.NOTHING,
+            log_sha256=digest("log"),
+        ),
     }
 
 
@@ -201,6 +211,15 @@ def refused(good: dict[str, bytes]) -> list[tuple[str, bytes, str]]:
         ("a continuation of no leaves with a root", good["continuation"].replace(b"1005", b"0"), "LEAF"),
         ("too large", submitted.replace(b'"CH"', b'"' + b"c" * 8192 + b'"'), "TOO_LARGE"),
     ]  # fmt: skip
+    ranks, zero, one = good["result of three ranks"], digest("evidence").encode(), digest("evidence 1").encode()
+    out += [
+        ("ranks in version 1", ranks.replace(b'"version":2', b'"version":1'), "MALFORMED"),
+        ("version 2 without ranks", done.replace(b'"version":1', b'"version":2'), "MALFORMED"),
+        ("a result of version 3", ranks.replace(b'"version":2', b'"version":3'), "UNSUPPORTED"),
+        ("one rank", ranks.replace(b',"%s","%s"]' % (one, nothing), b"]"), "LEAF"),
+        ("rank 0 has not signed", ranks.replace(zero, digest("evidence 2").encode(), 1), "LEAF"),
+        ("two ranks with one evidence", ranks.replace(one, zero), "LEAF"),
+    ]
     return out
 
 

@@ -9,10 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from keyquorum.jobs.outcomes.verify import _check_ranks
-from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.parts import Parts
-from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.derivation import CONTRIBUTION_SIZE, DerivedKey, encode_contributions
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.manifest import parse, payload, sign_manifest
 from keyquorum_core.job.options import JobOptions
@@ -28,7 +28,7 @@ from keyquorum_core.job.ranks import (
 from keyquorum_core.policy.facts import JobFacts
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import peek_request
-from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.release.protocol import Leaf, encode_share, open_share, share_info, sign_answer
 from tests.support.data_sets import Scene
 
 VECTORS = Path(__file__).parents[3] / "docs/spec/vectors/ranks.json"
@@ -55,13 +55,22 @@ def request_of(scene, job, worker, keys, grant=None):
     return scene.request(job=job, grant=grant, ranks=listed(keys))
 
 
-def answers_to(scene, job, worker, keys, names=None):
+def answers_to(scene, job, worker, keys, names=None, liar=None):
     committee, request = scene.committee, request_of(scene, job, worker, keys)
     about = peek_request(request.manifest).binding(), committee.roster, committee.quorum, worker, "worker"
     answers = Answers(*about, clock=committee.clock, parts=Parts(request.data), ranks=listed(keys))
     answers._leaf = request.leaf, Leaf.parse(request.leaf).hash()
     for node in map(committee.nodes.get, names or committee.ids):
-        answers.take(node.gate.release(request), node.windows.current().statement)
+        answer, window = node.gate.release(request), node.windows.current()
+        if (name := answer.custodian) == liar:  # only about the attempt's key
+            share = open_share(answer, worker, answers._leaf[1], committee.quorum, with_parts=True)
+            zeros = encode_contributions(dict.fromkeys(share.contributions, bytes(CONTRIBUTION_SIZE)))
+            false = encode_share(share.contributions, share.lease) + zeros + share.parts[len(zeros) :]
+            sealed = seal(worker.public, false, share_info(answers._leaf[1], name, worker.public))
+            answer = sign_answer(
+                window.answer_key, about[0].subject, answers._leaf[1], name, "key-1", 1, window.number, sealed
+            )
+        answers.take(answer, window.statement)
     return answers
 
 
@@ -83,6 +92,22 @@ def test_a_rank_waits_for_more_answers_until_the_key_is_confirmed(scene):
     job, keys = scene.job(options={"nodes": 2}), machines()
     assert answers_to(scene, job, keys[0], keys, scene.committee.ids[:3]).suspects_unheard
     assert not answers_to(scene, job, keys[0], keys).suspects_unheard
+
+
+def test_a_custodian_that_lies_only_about_the_attempts_key_is_named(scene):
+    job, keys, liar = scene.job(options={"nodes": 2}), machines(), scene.committee.ids[1]
+    honest, lied_to = answers_to(scene, job, keys[0], keys), answers_to(scene, job, keys[0], keys, liar=liar)
+    assert lied_to.attempt_keys == honest.attempt_keys
+    assert (lied_to.blamed, lied_to.combination(confirmed=False).blamed) == ((liar,), (liar,))
+    assert (honest.blamed, honest.combination(confirmed=False).blamed) == ((), ())
+
+
+def test_a_contradiction_about_the_attempts_key_is_named_and_blames_no_honest_custodian(scene):
+    job, keys, three = scene.job(options={"nodes": 2}), machines(), scene.committee.ids[:3]
+    answers = answers_to(scene, job, keys[0], keys, three, liar=three[0])
+    assert (answers.combination(confirmed=False), answers.blamed) == (None, ())
+    assert answers.failure().reason is Reason.BLAME
+    assert f"{', '.join(sorted(three))} contradict each other" in answers.failure().actual
 
 
 def test_the_owner_of_the_job_does_not_get_the_key(scene):

@@ -165,6 +165,16 @@ async def test_a_job_cannot_avoid_its_review_by_making_a_stopped_rank_look_cance
     assert ends[0].outcome == "failed"  # it is held, like that of a job that completed
 
 
+async def test_the_words_in_a_failure_do_not_make_a_reviewed_job_look_cancelled():
+    own, failed = Ending("a" * 26, None, 0), Ending("a" * 26, None, 0)
+    first = reviewed_rank(0, own)
+    own.outcome, own.reason = "cancelled", first._stopped_because()
+    failed.outcome, failed.reason = "failed", f"cannot run '{own.reason}'"
+    first._parts.ends = {1: end_of(failed)}
+    await first._ended(None)
+    assert own.outcome == "failed"
+
+
 @pytest.mark.parametrize("of_the_first", ["completed", "failed"])
 @pytest.mark.parametrize("of_the_second", ["completed", "failed", "cancelled"])
 async def test_cancelling_one_rank_does_not_show_before_the_review_how_a_program_ended(of_the_first, of_the_second):

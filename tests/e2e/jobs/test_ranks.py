@@ -18,6 +18,7 @@ from tests.support import forked
 from tests.support.ceremonies import refused
 from tests.support.cluster import deciding, eventually, operator_of
 from tests.support.custodian import PASSPHRASE
+from tests.support.processes.ledger_of_ranks import evidence_of_ranks
 from tests.support.processes.scheduling import idle, other_worker
 from tests.support.processes.two_owners import add_hospital
 
@@ -112,6 +113,7 @@ def test_the_ranks_talk_and_the_result_has_the_output_log_and_evidence_of_each(r
         assert sorted(b"".join(client.logs(submitted)).splitlines()) == sorted(result.log.splitlines())
     shown = json.loads(command(running, capsys, "job", "result", submitted.id, "--json"))
     assert [each["evidence_sha256"] for each in shown["ranks"]] == [each.evidence_sha256 for each in result.ranks]
+    assert evidence_of_ranks(running.layout, submitted.id) == [each.evidence_sha256 for each in result.ranks]
     assert "ended" in [each.event for each in client.telemetry(submitted).records]
     assert client.delete(submitted)
 

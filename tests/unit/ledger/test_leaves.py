@@ -28,6 +28,7 @@ from keyquorum_core.leaves.types import (
     JobSubmitted,
     LedgerLeaf,
     Result,
+    ResultOfRanks,
     Revocation,
     RosterInUse,
     Telemetry,
@@ -166,6 +167,14 @@ def test_parsing_one_type_refuses_the_others() -> None:
         JobDenied.parse(SUBMITTED)
     assert caught.value.reason is Reason.MALFORMED
     assert isinstance(JobSubmitted.parse(SUBMITTED), LedgerLeaf)
+
+
+def test_the_result_of_64_ranks_fits_and_is_a_result() -> None:
+    leaf = parse_leaf(next(each["data"].encode() for each in GOOD if each["name"] == "result of three ranks"))
+    assert isinstance(leaf, ResultOfRanks)
+    largest = dataclasses.replace(leaf, ranks_evidence_sha256=(leaf.evidence_sha256, *(f"{n:064}" for n in range(63))))
+    assert parse_leaf(largest.to_bytes()) == largest
+    assert isinstance(largest, Result)
 
 
 def test_the_largest_leaf_fits() -> None:

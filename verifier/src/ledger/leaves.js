@@ -55,14 +55,24 @@ const TYPES = {
   change: [{ kind: word, topic_sha256: digest, content_sha256: digest }],
 };
 
+// Version 2 of `result` is for a job on several machines.
+const different = (digests) => new Set(digests).size === digests.length;
+const RESULT_OF_RANKS = [
+  { ...TYPES.result[0], ranks_evidence_sha256: is.list(digest, 2, 64) },
+  ...TYPES.result.slice(1),
+  (leaf) => leaf.ranks_evidence_sha256[0] === leaf.evidence_sha256,
+  (leaf) => different(leaf.ranks_evidence_sha256.filter((each) => !none(each))),
+];
+
 export function parseLeaf(bytes) {
   const leaf = canonicalJson(bytes, 8192, "LEAF");
   need(is.text(leaf?.type), "MALFORMED", "a leaf has no type");
   if (leaf.type === "release.intent") return parseIntent(bytes);
   need(Object.hasOwn(TYPES, leaf.type), "UNSUPPORTED", "a leaf has an unknown type");
   need(is.positive(leaf.version), "MALFORMED", "a leaf has no version");
-  need(leaf.version === 1, "UNSUPPORTED", "a leaf has an unknown version");
-  const [own, ...rules] = TYPES[leaf.type];
+  const ofRanks = leaf.type === "result" && leaf.version === 2;
+  need(leaf.version === 1 || ofRanks, "UNSUPPORTED", "a leaf has an unknown version");
+  const [own, ...rules] = ofRanks ? RESULT_OF_RANKS : TYPES[leaf.type];
   is.members(`a leaf ${leaf.type}`, leaf, { type: is.text, version: count, time: is.positive, ...own }, {}, "LEAF");
   need(rules.every((rule) => rule(leaf)), "LEAF", `the members of a leaf ${leaf.type} contradict each other`);
   return leaf;
@@ -86,7 +96,7 @@ export function parseIntent(bytes) {
   if (leaf.ranks) {
     need(is.list(digest, 2, 64)(leaf.ranks), "LEAF", "the leaf's ranks are not 2 to 64 digests");
     // One machine must not count as several.
-    need(new Set(leaf.ranks).size === leaf.ranks.length, "LEAF", "the leaf has a rank's key twice");
+    need(different(leaf.ranks), "LEAF", "the leaf has a rank's key twice");
     need(leaf.ranks.includes(leaf.recipient_sha256), "LEAF", "the leaf's recipient is none of its ranks");
   }
   return leaf;

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Callable
+from functools import partial
 
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.storage.database import ArtifactRow, JobRow, ReleaseRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
@@ -22,6 +25,7 @@ from keyquorum_core.leaves.types import (
     JobSubmitted,
     PolicyDecision,
     Result,
+    ResultOfRanks,
 )
 from keyquorum_core.ledger.merkle import leaf_hash
 from keyquorum_core.policy.engine import Decision
@@ -143,7 +147,12 @@ def result_leaf(session: Session, row: JobRow, now: int, error: KeyquorumError |
             artifact = session.get(ArtifactRow, (row.job_id, kind))
             if artifact is not None and artifact.complete:
                 digests[kind] = (artifact.sha256 or b"").hex()
-    return Result(
+    leaf: Callable[..., Result] = Result
+    machines = [evidence]
+    if row.statement and (others := seats.of_job(session, row.job_id)[1:]):
+        machines += [each.evidence for each in others]
+        leaf = partial(ResultOfRanks, ranks_evidence_sha256=tuple(map(_sha256, machines)))
+    return leaf(
         job_id=row.job_id,
         outcome=str(state),
         reason=str(error.reason) if error is not None and state is not JobState.COMPLETED else _WITHOUT_ERROR[state],
@@ -151,6 +160,6 @@ def result_leaf(session: Session, row: JobRow, now: int, error: KeyquorumError |
         evidence_sha256=_sha256(evidence),
         result_sha256=digests["result"],
         log_sha256=digests["log"],
-        development=evidence is not None and claims_development(EvidenceDocument.parse(evidence)),
+        development=any(claims_development(EvidenceDocument.parse(each)) for each in machines if each),
         time=now,
     )

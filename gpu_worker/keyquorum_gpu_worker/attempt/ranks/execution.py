@@ -129,11 +129,12 @@ class RankExecution(Execution):
             end.log += self._parts.log
         ends = {0: end_of(end), **self._parts.ends}
         failed = [rank for rank, each in ends.items() if each.outcome != "completed"]
+        cancelled = [rank for rank in failed if ends[rank].outcome == "cancelled"]
+        stopped = {rank for rank in cancelled if _STOPPED in ends[rank].reason}
         # A coordinator could cancel only one rank, and see from the statement whether a lower one has failed.
         if self._data.restricted:
-            cancelled = [each for each in failed if ends[each].outcome == "cancelled"]
-            failed = [each for each in cancelled if _STOPPED not in ends[each].reason] or failed
-        rank = min(failed, key=lambda each: _STOPPED in ends[each].reason, default=None)
+            failed = [each for each in cancelled if each not in stopped] or failed
+        rank = min(failed, key=lambda each: each in stopped, default=None)
         if rank is None:
             end.reason = "; ".join([f"rank {rank}: {each.reason}" for rank, each in ends.items() if each.reason][:3])
         elif ends[rank].outcome == "cancelled":  # no review follows, so it must not have words of the job
