@@ -257,7 +257,7 @@ class _Work:
             try:
                 again, grant = await self._obtain_key(documents, keys, roster)
             except KeyquorumError as error:
-                raise with_lasting_cause(error, documents.quorum) from None
+                raise with_lasting_cause(error, documents.rules.quorum) from None
             if not hmac.compare_digest(
                 again.key.key_check, key.key_check
             ):  # the opening's key check already ensures this

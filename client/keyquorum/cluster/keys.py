@@ -17,6 +17,7 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
+from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.changes.statement import MAX_ASKED, Statement
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -217,7 +218,8 @@ async def get_key(connection: Connection, profile: Profile, key_id: str, epoch: 
 
 async def _ask(connection: Connection, profile: Profile, records: Sequence[KeyRecord]) -> Statements:
     topics = [topic for each in records for topic in (key_topic(each.key_id), epoch_topic(each.key_id, each.epoch))]
-    digests, keys = (each.certificate_sha256 for each in records), (each.key_id for each in records)
+    digests, keys = (each.certificate_sha256 for each in records), [each.key_id for each in records]
+    keys += [_claimed(each).name for each in records if _may_be_older(each, profile)]
     return await Changes(connection, profile).about_keys(topics, digests, keys)
 
 
@@ -243,20 +245,16 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
         return profile.quorum.is_qualified([name for name, each in statements.current.items() if holds(each)])
 
     span = Span.parse(statements.newest(key_topic(found.key_id)).means)
-    made_under = profile.roster_of(found.roster_digest)
-    in_ledger = 0 < span.first <= found.epoch or (made_under.digest == found.roster_digest and made_under.cluster_id)
-    if in_ledger:
-        real = quorum_says(lambda each: found.certificate_sha256 in each.decided)
-        is_newest = span.last == found.epoch
-    elif span.first:
-        real, is_newest = True, False
-    else:
-        # The key is older than the ledger's say. Custodians that joined later never had it, and cannot object.
-        own = f"{found.epoch}/{found.certificate_sha256}"
-        is_newest = quorum_says(lambda each: each.keys.get(found.key_id) in ("", own))
-        real = is_newest or quorum_says(lambda each: _may_follow(each.keys.get(found.key_id), found.epoch))
+    claimed, current = _claimed(found), statements.current
+    real = in_ledger = claimed.is_decided(current, profile.quorum)
+    if not in_ledger and _may_be_older(found, profile):
         # A quorum of an earlier roster could invent a whole key.
-        real = real and any(each.keys.get(found.key_id) for each in statements.current.values())
+        has_key = span.first > 0 or any(each.keys.get(found.key_id) for each in current.values())
+        real = has_key and claimed.is_uncontested(current, profile.quorum)
+    if span.first:
+        is_newest = span.last == found.epoch
+    else:
+        is_newest = quorum_says(lambda each: each.keys.get(found.key_id) in ("", claimed.held))
     # A quorum of an earlier roster could invent a certificate, and a coordinator could keep one out of the ledger.
     if not real:
         raise RefusedError(
@@ -273,8 +271,14 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     return replace(found, state="active" if is_newest else "retired"), is_newest
 
 
-def _may_follow(held: str | None, epoch: int) -> bool:
-    return held is not None and (not held or int(held.partition("/")[0]) > epoch)
+def _claimed(found: KeyRecord) -> ClaimedEpoch:
+    return ClaimedEpoch(found.key_id, found.epoch, found.certificate_sha256)
+
+
+def _may_be_older(found: KeyRecord, profile: Profile) -> bool:
+    """Whether the epoch can be from the time before the ledger decided."""
+    made_under = profile.roster_of(found.roster_digest)
+    return made_under.digest != found.roster_digest or not made_under.cluster_id
 
 
 def _not_newest(found: KeyRecord, statements: Statements) -> KeyquorumError:

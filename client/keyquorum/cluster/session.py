@@ -18,6 +18,7 @@ from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.keys import KeyRecord, MadeFor
 from keyquorum.cluster.profile import Principal, Profile
 from keyquorum.cluster.team import KnownDelegates, team_identity
+from keyquorum_core.changes.real_epochs import same_committee
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError
@@ -173,10 +174,8 @@ class Session:
         record = self._known(key_id, epoch)
         if record is None and self.profile.roster.cluster_id:  # a result can be verified while custodians are away
             claimed = await keyring.fetch_key(connection, self.profile, key_id, epoch)
-            rosters = self.profile.roster_of(claimed.roster_digest), self.profile.roster
-            then, today = ({each.id: each.identity.fingerprint for each in roster.custodians} for roster in rosters)
             # A quorum of an earlier roster could invent a certificate, so that its own receipts count.
-            if then == today and claimed.quorum == self.profile.quorum:
+            if same_committee(self.profile.roster_of(claimed.roster_digest), self.profile.roster):
                 record = claimed
         record = record or await self.certified(connection, key_id, epoch)
         return MadeFor(record.quorum, self.profile.roster_of(record.roster_digest))

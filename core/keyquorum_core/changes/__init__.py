@@ -16,4 +16,5 @@
 - ``voters``: who decides the next roster
 - ``statement``: what a custodian signs about its state
 - ``agreement``: what follows from the statements of several custodians
+- ``real_epochs``: whether an epoch's certificate is real
 """

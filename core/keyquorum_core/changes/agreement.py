@@ -77,6 +77,9 @@ class Statements:
             else:
                 self.valid[custodian.id] = found
         self.current = {name: each for name, each in self.valid.items() if each.current}
+        self.under_any_roster = {name: each for name, each in self._others.items() if each.current}
+        """Also has custodians that use another roster, or answer another question. Only for facts that they name
+        themselves, and that stay true."""
         for name in self.valid.keys() - self.current.keys():
             self.problems[name] = "too few others have vouched for its view of the ledger"
 

@@ -32,6 +32,7 @@ MAX_ASKED: Final = 1024
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 _DIGESTS: Final = texts(text(SHA256_HEX), MAX_ASKED)
 _HELD: Final = text("([0-9]{1,16}/[0-9a-f]{64})?")
+_KEY_OR_EPOCH: Final = text(f"{KEY_ID.pattern}(/[1-9][0-9]{{0,15}})?")
 _MAX_SUBJECT: Final = 300
 _NONCE: Final = text("[0-9a-f]{32}")
 
@@ -44,7 +45,8 @@ class Question:
     topics: Annotated[tuple[str, ...], _DIGESTS] = ()
     changes: Annotated[tuple[str, ...], _DIGESTS] = ()
     history: Annotated[str, _DIGEST_OR_NONE] = ""
-    keys: Annotated[tuple[str, ...], texts(text(KEY_ID), MAX_ASKED)] = field(default=(), kw_only=True)
+    keys: Annotated[tuple[str, ...], texts(_KEY_OR_EPOCH, MAX_ASKED)] = field(default=(), kw_only=True)
+    """Each is the id of a key, or ``KEY/EPOCH``."""
     status: Bool = field(default=False, kw_only=True)
     """Also asks for the custodian's description and its list of epochs, unless that is one of ``known_lists``."""
     outlook: Bool = field(default=False, kw_only=True)
@@ -113,11 +115,12 @@ class Statement(JsonRecord, SignedRecord):
     decided: Annotated[tuple[str, ...], _DIGESTS] = ()
     held_back: Annotated[tuple[str, ...], _DIGESTS] = ()
     """Valid changes that the custodian does not use yet, because they wait for its admin."""
-    keys: Annotated[Mapping[str, str], optional(table(text(KEY_ID), _HELD, MAX_ASKED), {})] = field(
+    keys: Annotated[Mapping[str, str], optional(table(_KEY_OR_EPOCH, _HELD, MAX_ASKED), {})] = field(
         default_factory=dict
     )
     """For each key in the question that has no certificate in the ledger: the custodian's newest epoch of it, as
-    ``NUMBER/DIGEST`` of its certificate. Empty if it never had the key."""
+    ``NUMBER/DIGEST`` of its certificate. Empty if it never had the key. For ``KEY/EPOCH``, the same about this epoch,
+    unless the custodian knows that it is not from before the ledger's say."""
     waiting: Annotated[Mapping[str, int], optional(table(text(SHA256_HEX), integer(), MAX_ASKED), {})] = field(
         default_factory=dict
     )

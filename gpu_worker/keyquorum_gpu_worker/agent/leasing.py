@@ -18,7 +18,7 @@ from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.coordinator.connection import Link
-from keyquorum_gpu_worker.coordinator.documents import rules_of
+from keyquorum_gpu_worker.coordinator.epochs import confirm, rules_of
 from keyquorum_gpu_worker.coordinator.key_release import gather
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.keys import JobKeys
@@ -79,7 +79,7 @@ class Leasing:
         self.manifest, self.binding = open_service(to_verify(job).manifest, wanted)
         self._fetched = self.binding.job_id
         await self._follow_roster()
-        self._quorum, self._terms = rules_of(job, self.manifest, self._rosters.current)
+        self._rules = rules_of(job, self.manifest, self._rosters.current)
         self._keys = JobKeys.generate(suite_of(self.manifest.owner_hpke))
         return to_verify(answer).bundle
 
@@ -103,14 +103,15 @@ class Leasing:
         parts = Parts(inputs, gives_key=True)
         if tuple(each.digest for each in parts.headers[1:]) != manifest.options.data_sets:
             raise RefusedError(Reason.DIGEST, "the coordinator sent headers of other data sets than the service names")
+        await confirm(link, self._rules, roster)
         answers = Answers(
             self.binding,
             roster,
-            self._quorum,
+            self._rules.quorum,
             self._keys.recipient,
             "worker",
             clock=time.time,
-            terms=self._terms,
+            terms=self._rules.terms,
             parts=parts,
         )
         await gather(

@@ -9,10 +9,12 @@ from __future__ import annotations
 import grpc
 import grpc.aio
 
+from keyquorum_core.cache import Cache
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.config import WorkerConfig
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
+from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralStub
 from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.retry import BROKEN, Backoff
@@ -52,6 +54,9 @@ class Link(CoordinatorConnection):
         super().__init__(tls)
         self.workers = rpc.WorkersStub(self.channel)
         self.collateral = CollateralStub(self.channel)
+        self.changes = ChangesStub(self.channel)
+        self.confirmed: Cache[str, bool] = Cache(1024)
+        """The digests of the epoch certificates that custodians have confirmed over this connection."""
 
     @property
     def _peer(self) -> str:

@@ -28,6 +28,7 @@ from keyquorum_core.release.protocol import WINDOW_LIFETIME, WINDOW_SECONDS, Win
 from keyquorum_core.times import duration
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.epochs import confirm
 from keyquorum_gpu_worker.evidence import Collection
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import QuorumLease, boottime
@@ -132,17 +133,18 @@ async def obtain_key(
     ``said(event, values)`` writes to the log and never gets a secret. Raises the error of :meth:`Answers.failure`, and
     those of the evidence sources and of the coordinator.
     """
+    await confirm(link, documents.rules, roster, patience=patience)
     answers = Answers(
         documents.binding,
         roster,
-        documents.quorum,
+        documents.rules.quorum,
         keys.recipient,
         "worker",
         clock=clock,
         key_check=documents.opening.key_check_bytes,
         check_confirmed=documents.opening.confirmed,
         candidates=documents.opening.candidates,
-        terms=documents.terms,
+        terms=documents.rules.terms,
         parts=parts,
         ranks=ranks,
     )

@@ -56,7 +56,7 @@ class Question(_message.Message):
 
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Ids of keys, sorted."""
+        """Ids of keys, and KEY/EPOCH for single epochs, sorted."""
 
     def __init__(
         self,

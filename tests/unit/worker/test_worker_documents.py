@@ -69,19 +69,19 @@ def job(world: World) -> pb.Job:
 def test_the_epochs_own_rule_is_what_answers_are_combined_by(world: World, job: pb.Job) -> None:
     pinned = successor(world)
     documents = open_documents(job, pinned, int(time.time()))
-    assert documents.quorum == world.quorum
-    assert documents.quorum != pinned.quorum_of()
-    assert documents.terms == LeaseTerms(3600, 1800)
+    assert documents.rules.quorum == world.quorum
+    assert documents.rules.quorum != pinned.quorum_of()
+    assert documents.rules.terms == LeaseTerms(3600, 1800)
     job.ClearField("certificate")
     documents = open_documents(job, pinned, int(time.time()))
-    assert (documents.quorum, documents.terms) == (pinned.quorum_of(), None)
+    assert (documents.rules.quorum, documents.rules.terms) == (pinned.quorum_of(), None)
 
 
 def test_a_certificate_under_a_later_roster_than_the_pinned_one_is_done_without(world: World, job: pb.Job) -> None:
     later = replace(world.roster, version=2, previous=world.roster.digest)
     job.certificate = world.certify(plan(world, roster_digest=later.digest))
     documents = open_documents(job, world.roster, int(time.time()))
-    assert (documents.quorum, documents.terms) == (world.quorum, None)
+    assert (documents.rules.quorum, documents.rules.terms) == (world.quorum, None)
 
 
 def test_a_certificate_comes_with_only_the_rosters_that_it_needs_also_after_many(world, job, tmp_path):
@@ -98,7 +98,7 @@ def test_a_certificate_comes_with_only_the_rosters_that_it_needs_also_after_many
         assert older_rosters(session, chain[-1], chain[-3].digest) == [envelopes[-2], envelopes[-3]]
         job.rosters[:] = older_rosters(session, chain[-1], chain[0].digest)
     engine.dispose()
-    assert open_documents(job, chain[-1], int(time.time())).quorum == world.quorum
+    assert open_documents(job, chain[-1], int(time.time())).rules.quorum == world.quorum
 
     for roster, envelope in zip(chain, envelopes, strict=True):  # a client keeps them itself
         (tmp_path / f"{roster.version}.json").write_bytes(envelope)

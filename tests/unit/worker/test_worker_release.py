@@ -20,6 +20,7 @@ from keyquorum_core.job.manifest import open_opening, payload
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.protocol import WINDOW_SECONDS, Leaf
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.coordinator.epochs import EpochRules
 from keyquorum_gpu_worker.coordinator.key_release import make_evidence, read_windows
 from keyquorum_gpu_worker.coordinator.transfer import ChunkSource
 from keyquorum_gpu_worker.evidence import Collection
@@ -44,7 +45,7 @@ class Release:
         self.document = EvidenceDocument.parse(self.evidence)
         opening = open_opening(self.job.opening, self.cluster.owner.public, self.job.id)
         self.documents = JobDocuments(
-            self.job.id, self.job.manifest, payload(self.job.manifest), opening, self.cluster.quorum
+            self.job.id, self.job.manifest, payload(self.job.manifest), opening, EpochRules(self.cluster.quorum)
         )
         self.answers = Answers(
             self.documents.binding,

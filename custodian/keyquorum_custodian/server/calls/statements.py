@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.changes.epochs import key_topic
+from keyquorum_core.changes.epochs import Span, key_topic
 from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
 from keyquorum_core.errors import Reason, RefusedError
@@ -53,15 +53,23 @@ def state(node: Node, question: Question) -> Statement:
         subject=question.subject,
         subjects=subjects(node, question.subject),
         waiting=node.waiting.ends(indexes),
-        keys={each: _newest_held(node, each) for each in question.keys if changes.newest(key_topic(each)) is None},
+        keys={each: held for each in question.keys if (held := _held(node, each)) is not None},
     )
 
 
-def _newest_held(node: Node, key_id: str) -> str:
+def _held(node: Node, name: str) -> str | None:
+    """What this custodian has of a key or of ``KEY/EPOCH``. None if only the ledger counts for it."""
+    key_id, _, number = name.partition("/")
+    entered = node.changes.newest(key_topic(key_id))
+    if entered is not None and (not number or int(number) >= Span.parse(entered.means).first):
+        return None
     row = node.keystore.newest_epoch(key_id)
+    if number and row is not None:
+        # An empty text would let an invented later epoch pass.
+        if int(number) > row.epoch and entered is None:
+            return None
+        row = node.keystore.epoch(key_id, int(number))
     if row is None:
         return ""
-    held = node.epochs.newest(key_id)
-    if held is not None and held.epoch == row.epoch:
-        return f"{held.epoch}/{held.certificate_digest}"
-    return f"{row.epoch}/{peek_certificate(row.certificate).digest}"
+    held = next((each for each in node.epochs.of(key_id) if each.epoch == row.epoch), None)
+    return f"{row.epoch}/{peek_certificate(row.certificate).digest if held is None else held.certificate_digest}"

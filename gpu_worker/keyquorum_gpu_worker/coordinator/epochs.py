@@ -1,0 +1,112 @@
+"""The quorum rule and lease terms of a job's epoch. A quorum of the worker's roster is the only source for them."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import time
+from dataclasses import dataclass
+
+from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
+from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.real_epochs import ClaimedEpoch, same_committee
+from keyquorum_core.changes.statement import Question
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.operators.roster import Roster
+from keyquorum_core.operators.succession import MAX_EARLIER, earlier_rosters
+from keyquorum_core.quorum import Quorum
+from keyquorum_core.release.protocol import LeaseTerms
+from keyquorum_gpu_worker.coordinator.connection import Link
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.v1.changes_pb2 import StateRequest
+from keyquorum_runtime.rpc.changes import question_message
+from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+
+__all__ = ["EpochRules", "confirm", "rules_of"]
+
+
+@dataclass(frozen=True, slots=True)
+class EpochRules:
+    """What an epoch's certificate says. ``terms`` is None if there is no certificate.
+
+    ``unconfirmed`` is set if other custodians than the present ones have signed it. Then :func:`confirm` must succeed
+    before any answer is judged by these rules.
+    """
+
+    quorum: Quorum
+    terms: LeaseTerms | None = None
+    unconfirmed: ClaimedEpoch | None = None
+
+
+def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
+    """Read and verify the certificate that came with a job. The worker's roster has the digests of earlier rosters.
+
+    Raises :class:`MalformedError`, :class:`RefusedError` (``ROSTER``, ``SIGNATURE…``, ``CEREMONY``, ``QUORUM_RULE``,
+    ``EPOCH``), and :class:`UnavailableError` if the certificate is missing.
+    """
+    job = to_verify(claimed)
+    if not job.certificate:
+        # The coordinator could hide another rule, so that honest answers look wrong. Only release 0.1 may send none.
+        if roster.cluster_id:
+            message = f"the coordinator sent no certificate for epoch {manifest.epoch} of key {manifest.key_id}"
+            raise UnavailableError(Reason.UNAVAILABLE, message, next_step="If this repeats, tell the operators.")
+        return EpochRules(roster.quorum_of())
+    known = {roster.digest: roster, **earlier_rosters(roster, list(job.rosters)[:MAX_EARLIER])}
+    certificate = peek_certificate(job.certificate)
+    plan, then = certificate.plan, known.get(certificate.plan.roster_digest)
+    # The epoch of a newer roster can be used if it has the same rule.
+    if then is not None or plan.quorum != roster.quorum_of():
+        open_certificate(job.certificate, list(known.values()))
+    elif not roster.cluster_id:
+        return EpochRules(roster.quorum_of())
+    if (plan.key_id, plan.epoch) != (manifest.key_id, manifest.epoch):
+        raise RefusedError(
+            Reason.EPOCH,
+            "the coordinator sent the certificate of another epoch",
+            expected=f"{manifest.key_id} epoch {manifest.epoch}",
+            actual=f"{plan.key_id} epoch {plan.epoch}",
+        )
+    terms = LeaseTerms(plan.policy.lease_seconds, plan.policy.reattest_seconds)
+    # Without a cluster id, custodians may be of release 0.2, which makes no statements.
+    if not roster.cluster_id or (then is not None and same_committee(then, roster)):
+        return EpochRules(plan.quorum, terms)
+    return EpochRules(plan.quorum, terms, ClaimedEpoch(plan.key_id, plan.epoch, certificate.digest))
+
+
+async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: float = 30.0) -> None:
+    """Have the present custodians confirm the certificate, if they have not signed it. They are asked once for each
+    epoch and connection. Raises :class:`UnavailableError` (``NO_QUORUM``) after ``patience`` seconds."""
+    epoch = rules.unconfirmed
+    if epoch is None or link.confirmed.use(epoch.digest):
+        return
+    deadline, pause = time.monotonic() + patience, 0.25
+    while True:
+        question = Question(secrets.token_hex(16), changes=(epoch.digest,), keys=(epoch.name,))
+        answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question_message(question))))
+        found = await asyncio.to_thread(Statements, roster, question, dict(answer.statements), dict(answer.problems))
+        # A quorum of an earlier roster could invent a certificate, with a rule and a lease of its choice.
+        if _is_real(epoch, rules.quorum, found, roster.quorum_of()):
+            link.confirmed[epoch.digest] = True
+            return
+        if time.monotonic() + pause > deadline:
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"no quorum of custodians confirms the certificate of epoch {epoch.epoch} of key {epoch.key_id}",
+                expected=roster.quorum_of().words(),
+                actual=f"statements of {', '.join(found.under_any_roster) or 'no custodian'}",
+                next_step="Bring back missing custodians. If none is missing, tell the operators: the coordinator"
+                " may be hostile.",
+                details=found.problems,
+            )
+        await asyncio.sleep(pause)
+        pause = min(5.0, 2 * pause)
+
+
+def _is_real(epoch: ClaimedEpoch, rule: Quorum, found: Statements, present: Quorum) -> bool:
+    statements = found.under_any_roster  # a worker may be one roster behind, and a real epoch stays real
+    if epoch.is_decided(statements, present):
+        return True
+    # One liar and some new custodians could be a quorum. A release needs these holders anyway.
+    has_holders = rule.is_qualified(epoch.holders(statements) & set(rule.ids))
+    return has_holders and epoch.is_uncontested(statements, present)
