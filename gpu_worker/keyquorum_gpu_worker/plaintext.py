@@ -15,6 +15,7 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, EncryptingWriter
 from keyquorum_core.job.attachments import APART, FOLDER, MAX_FILES, PACKS, SOFTWARE, StoredPart, read_parts
 from keyquorum_core.job.bundle import BundleFile, BundleLimits, FileDigest, read_bundle, write_bundle
+from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure
 from keyquorum_gpu_worker.keys import wipe
@@ -71,7 +72,7 @@ class Unpacking:
 
     def __init__(self, folder: ScratchFolder, manifest: Manifest, user: int | None, *, skip_software: bool) -> None:
         self._folder, self._manifest = folder, manifest
-        subjects = {each.name: each.sha256 for each in manifest.subjects}
+        subjects = {each.name: each.digest for each in manifest.subjects}
         self._skipped = {name for name in subjects if skip_software and name.startswith(SOFTWARE)}
         self._expected = {name: digest for name, digest in subjects.items() if name not in self._skipped}
         self._work, self._beside = FileWriter(folder.work, user), FileWriter(folder.path, user)
@@ -96,7 +97,8 @@ class Unpacking:
                 raise RefusedError(Reason.ARTIFACT, "the end of the bundle is missing")
 
     def _write(self, file: BundleFile) -> None:
-        options, content = self._manifest.options, _HashedSource(file.reader)
+        options = self._manifest.options
+        content = _HashedSource(file.reader, FileHash.like(self._expected.get(file.name, "")))
         attached = options.packed or options.secrets or options.packages or options.image
         if options.packed and file.name.startswith(PACKS):
             for inner in read_bundle(content, BundleLimits(max_files=MAX_FILES - self._work.files)):
@@ -104,7 +106,7 @@ class Unpacking:
         else:
             writer = self._beside if attached and file.name.startswith(FOLDER) else self._work
             writer.write(file.name, _pieces(content, file.size), executable=file.executable)
-        _check_subject(self._expected, file.name, content.digest.hexdigest())
+        _check_subject(self._expected, file.name, content.hash.digest())
         if file.executable:
             self._executable.append(file.name)
 
@@ -149,13 +151,13 @@ def _check_subject(expected: dict[str, str], name: str, digest: str) -> None:
 
 
 class _HashedSource:
-    def __init__(self, source: Source) -> None:
+    def __init__(self, source: Source, file_hash: FileHash) -> None:
         self._source = source
-        self.digest = hashlib.sha256()
+        self.hash = file_hash
 
     def read(self, size: int, /) -> bytes:
         data = self._source.read(size) or b""
-        self.digest.update(data)
+        self.hash.update(data)
         return data
 
 

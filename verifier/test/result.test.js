@@ -11,13 +11,17 @@ import { fromBase64, fromText, load, run } from "./vectors.js";
 
 const identity = (bytes) => parseIdentity(bytes.toString("base64"));
 
+function parse(v, bytes) {
+  const manifest = parseManifest(bytes("payload"));
+  if (v.job_id) assert.deepEqual([manifest.jobId, manifest.digest], [v.job_id, v.subject]);
+}
+
+run(load("manifest-blake3"), { parse });
+
 run(
   load("manifest"),
   {
-    parse(v, bytes) {
-      const manifest = parseManifest(bytes("payload"));
-      if (v.job_id) assert.deepEqual([manifest.jobId, manifest.digest], [v.job_id, v.subject]);
-    },
+    parse,
     open(v, bytes) {
       const manifest = openManifest(bytes("envelope"));
       if (v.now) checkWindow(manifest, v.now);

@@ -67,6 +67,7 @@ class Apart:
         self._notes_folder = state_dir / _NOTES
         self._folder = folder
         self._files = _divide(folder) if allowed else {}
+        self._blake3: set[str] = set()
         self._names: dict[str, str] = {}
         self._notes: dict[str, _Note] = {}
 
@@ -77,8 +78,15 @@ class Apart:
         record: KeyRecord,
         settings: JobSettings,
         progress: ProgressCallback,
+        *,
+        provenance: bool,
     ) -> tuple[tuple[Subject, ...], JobSettings]:
         """The manifest's subjects, and the settings with the option ``apart``."""
+        # Grants, their pins and provenance statements name files by SHA-256, and so do the indexes of packages.
+        if not (settings.options.data or provenance):
+            kinds = ("inputs",) if settings.options.packages else self._files
+            large = (file for kind in kinds for file in self._files.get(kind, ()) if file.size >= LARGE_BYTES)
+            self._blake3 = {file.name for file in large}
         # A worker that one job allows gets the part's key. So all jobs that share it must allow the same workers.
         scope = [owner.owner_identity.fingerprint, record.key_id, record.epoch, settings.classification]
         scope += [settings.export_control, settings.options.worker_images]
@@ -141,20 +149,19 @@ class Apart:
         stamps = {file.name: stamp_of(file) for files in self._files.values() for file in files}
         self._identity = owner.identity
         for kind, files in self._files.items():
-            shape = json.dumps([scope, kind, [(file.name, file.size, file.executable) for file in files]])
+            listed = [(file.name, file.size, file.executable, file.name in self._blake3) for file in files]
+            shape = json.dumps([scope, kind, listed])
             self._names[kind] = hmac.digest(self._key(b"name"), shape.encode(), "sha256").hex()
             self._notes[kind] = note = self._load(self._names[kind])
             known |= {name: note.digests[name] for name, stamp in note.stamps.items() if stamp == stamps[name] != ""}
-        subjects = self._folder.subjects(known, progress)
-        digests = {each.name: each.sha256 for each in subjects}
+        subjects = self._folder.subjects(known, progress, self._blake3)
+        digests = {each.name: each.digest for each in subjects}
         for kind, files in self._files.items():
             present = {file.name: digests[file.name] for file in files}
             if present != self._notes[kind].digests:
                 self._notes[kind] = _Note(digests=present)
             # A digest belongs to a stamp only if the file had that stamp before and after it was read.
-            steady = {name for name in present if known.get(name) == present[name]}
-            if not self._folder.HASHED_EARLIER:
-                steady |= {each.name for each in files if each.name in steady or stamp_of(each) == stamps[each.name]}
+            steady = {each.name for each in files if each.name in known or stamp_of(each) == stamps[each.name]}
             self._notes[kind].stamps = {name: stamps[name] for name in steady}
         return subjects
 

@@ -10,10 +10,10 @@ import asyncio
 import itertools
 import operator
 import re
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import ClassVar, Final
+from typing import Final
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.progress import ProgressCallback, silent
@@ -56,21 +56,21 @@ def _range(text: str) -> range:
 class ArrayFolder(JobFolder):
     """A folder that was read and hashed once for all jobs of an array. ``submit`` takes it in place of a path."""
 
-    hashed: tuple[Subject, ...]
-    HASHED_EARLIER: ClassVar[bool] = True
+    hashed: tuple[Subject, ...] = ()
+    """The subjects of the first job, once there is one."""
 
     @staticmethod
     def read(path: Path) -> ArrayFolder:
         found = read_folder(path)
-        return ArrayFolder(path, found.files, found.settings, found.subjects(), read_at=found.read_at)
+        return ArrayFolder(path, found.files, found.settings, read_at=found.read_at)
 
     def __fspath__(self) -> str:
         return str(self.root)
 
     def subjects(
-        self, known: Mapping[str, str] | None = None, progress: ProgressCallback = silent
+        self, known: Mapping[str, str] | None = None, progress: ProgressCallback = silent, blake3: Container[str] = ()
     ) -> tuple[Subject, ...]:
-        return self.hashed
+        return self.hashed or JobFolder.subjects(self, known, progress, blake3)
 
     def uploaded_by(self, job: OpenedJob, key: DerivedKey) -> ArrayFolder:
         """The folder for further jobs, which refer to the bundle of ``job``."""
@@ -79,7 +79,8 @@ class ArrayFolder(JobFolder):
         apart = {kind: source or job.binding.job_id for kind, source in first.apart.items()}
         options = replace(self.settings.options, executables=first.executables, pins=first.pins, apart=apart)
         settings = replace(self.settings, options=replace(options, folder_of=job.binding.job_id))
-        return replace(self, files=(FolderFile.of(SHARED, shared.encode()),), settings=settings)
+        files = (FolderFile.of(SHARED, shared.encode()),)
+        return replace(self, files=files, settings=settings, hashed=job.manifest.subjects)
 
 
 async def submit_all(

@@ -148,7 +148,9 @@ class JobMethods:
             await self._session.check_usable(record)
             profile, root = self._session.profile, b""
             apart = Apart(profile.state_dir, found, allowed=bool(profile.roster.cluster_id))
-            subjects, settings = await apart.plan(connection, owner, record, settings, report)
+            subjects, settings = await apart.plan(
+                connection, owner, record, settings, report, provenance=bool(statements)
+            )
             if owner.delegate is not None:
                 root, settings = await seal_for_team(self._session, record, settings)
                 owner = await self._session.unlocked("owner")  # with a workload's present token

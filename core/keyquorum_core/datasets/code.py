@@ -114,7 +114,7 @@ def package_name(name: str) -> str:
 
 
 def _files(subjects: Sequence[Subject]) -> list[list[str]]:
-    return [[each.name, each.sha256] for each in sorted(subjects)]
+    return [[each.name, each.digest] for each in sorted(subjects)]
 
 
 def _options(options: JobOptions, data_sha256: str) -> dict[str, object]:
@@ -134,7 +134,7 @@ def _without_pinned(subjects: tuple[Subject, ...], options: JobOptions) -> tuple
         found = re.fullmatch(r"([^/-]+)-[^/]+/[^/]+\.whl", each.name.removeprefix(SOFTWARE))
         allowed = missing.pop(package_name(found[1]), "") if found else ""
         # An added, repeated or exchanged wheel would be code that no one reviewed.
-        if each.sha256 not in allowed.split():
+        if each.digest not in allowed.split():
             raise RefusedError(Reason.GRANT, "the job has a wheel that its pins do not allow", actual=each.name)
     # Without a package, the job would import the worker's version of it, or skip a step.
     if missing:

@@ -2,6 +2,7 @@
 
 - ``manifest``: the signed description of a job
 - ``job_name``: the encrypted name of a job
+- ``file_hash``: the digests of its files
 - ``options``: the optional members of a manifest
 - ``service``: the member that makes a job a long-running service
 - ``bundle``: the files of a job, as one archive

@@ -30,6 +30,7 @@ from keyquorum_core.encoding.members import (
     named,
     nested,
     one_of,
+    optional,
     read_given,
     read_members,
     records,
@@ -44,6 +45,7 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.job.attachments import SOFTWARE, ZSTD_SUFFIX
+from keyquorum_core.job.file_hash import BLAKE3
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance
 from keyquorum_core.job.service import MAX_SERVICE_LIFETIME, Service
@@ -127,14 +129,30 @@ def _bad(what: str, expected: str, actual: object = None) -> MalformedError:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Subject:
-    """A file of the bundle: a relative POSIX path and the lower-case hex SHA-256 of its plaintext."""
+    """A file of the bundle: a relative POSIX path and one digest of its plaintext, in lower-case hex.
+
+    Large files that are stored apart have ``blake3``, and their ``sha256`` is empty."""
 
     name: Annotated[str, _PATH]
-    sha256: Annotated[str, named("digest.sha256", text(SHA256_HEX))]
+    sha256: Annotated[str, named("digest.sha256", optional(text(SHA256_HEX), ""))]
+    blake3: Annotated[str, named("digest.blake3", optional(text(SHA256_HEX), ""))] = ""
 
     def __post_init__(self) -> None:
         check_members(self, "subject")
         _check_path(self.name)
+        # With two digests, a grant could cover one file while the worker checks another.
+        if bool(self.sha256) == bool(self.blake3):
+            raise _bad("a subject must have exactly one digest", "sha256 or blake3", ascii(self.name[:80]))
+
+    @staticmethod
+    def of(name: str, digest: str) -> Subject:
+        """The inverse of :attr:`digest`."""
+        return Subject(name, "", digest.removeprefix(BLAKE3)) if digest.startswith(BLAKE3) else Subject(name, digest)
+
+    @property
+    def digest(self) -> str:
+        """The SHA-256, or ``blake3:`` and the BLAKE3."""
+        return self.sha256 or BLAKE3 + self.blake3
 
 
 def _check_path(name: str) -> None:
@@ -211,6 +229,9 @@ class Manifest:
         for name in _SORTED:  # after the check, because values of mixed types cannot be sorted
             object.__setattr__(self, name, tuple(sorted(getattr(self, name))))
         _check_subjects(self.subjects)
+        # The option keeps the job from workers of earlier releases, which know only SHA-256.
+        if not self.options.apart and any(each.blake3 for each in self.subjects):
+            raise _bad("a subject has a BLAKE3 digest, but no files are stored apart", "the option apart")
         for purpose in self.purposes:
             if purpose in KEY_PURPOSES:
                 raise _bad("this purpose is only for key requests", "another word", purpose)
@@ -256,7 +277,7 @@ class Manifest:
         name = self.options.image or self.options.packages
         if not name:
             return ""
-        files = [[each.name, each.sha256] for each in self.subjects if each.name.startswith(SOFTWARE)]
+        files = [[each.name, each.digest] for each in self.subjects if each.name.startswith(SOFTWARE)]
         # A delegate could get a colleague's software from the cache, only by naming its digests.
         user = self.owner_identity.fingerprint if self.delegate is None else self.delegate.digest(self.owner_identity)
         return subject(jcs.dumps([user, self.key_id, self.epoch, name, files])).hex()

@@ -157,7 +157,7 @@ class _Reader:
         self._bundle, self._at = bundle, 0
 
     def read(self, size: int, /) -> bytes:
-        data = self._bundle.piece(self._at)[:size] if self._at < self._bundle.size else b""
+        data = bytes(self._bundle.piece(self._at)[:size]) if self._at < self._bundle.size else b""
         self._at += len(data)
         return data
 

@@ -35,7 +35,7 @@ class DetourError(Exception):
 async def write_blocks(
     connection: CoordinatorConnection,
     request: pb.PlaceBlocksRequest,
-    block: Callable[[int], Awaitable[list[bytes]]],
+    block: Callable[[int], Awaitable[list[bytes | memoryview]]],
     sha256: Callable[[], bytes],
 ) -> pb.ArtifactState:
     """Begin the artifact again, and store ``request.size`` bytes. ``block(offset)`` gives each block, in order."""

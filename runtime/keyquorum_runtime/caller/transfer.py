@@ -51,7 +51,7 @@ class Pieces(Protocol):
     def sha256(self) -> bytes:
         """The digest, at the latest when the last piece was read."""
 
-    def piece(self, offset: int) -> bytes:
+    def piece(self, offset: int) -> bytes | memoryview:
         """At most 1 MiB from ``offset`` on. It blocks, and is called in a thread."""
 
 
@@ -105,7 +105,7 @@ class Transfer:
         """Send everything from ``offset`` on in one call. Raises :class:`grpc.aio.AioRpcError`, and ``TIMEOUT``."""
         if offset == 0 and self._goes_directly(source.size):
 
-            async def block(at: int) -> list[bytes]:
+            async def block(at: int) -> list[bytes | memoryview]:
                 sending(at)
                 return await _read(_block, source, self._kind, at)
 
@@ -234,7 +234,7 @@ async def _pieces(source: Pieces, kind: str, offset: int) -> AsyncIterator[bytes
     while offset < source.size:
         data = await _read(_piece, source, kind, offset)
         offset += len(data)
-        yield data
+        yield bytes(data)
 
 
 async def _read(read: Callable[[Pieces, str, int], Value], source: Pieces, kind: str, offset: int) -> Value:
@@ -244,7 +244,7 @@ async def _read(read: Callable[[Pieces, str, int], Value], source: Pieces, kind:
         raise _SourceError from error
 
 
-def _piece(source: Pieces, kind: str, offset: int) -> bytes:
+def _piece(source: Pieces, kind: str, offset: int) -> bytes | memoryview:
     if not (data := source.piece(offset)):
         raise UnavailableError(
             Reason.STORAGE, f"the {kind} ended early", expected=f"{source.size} bytes", actual=offset
@@ -252,7 +252,7 @@ def _piece(source: Pieces, kind: str, offset: int) -> bytes:
     return data
 
 
-def _block(source: Pieces, kind: str, offset: int) -> list[bytes]:
+def _block(source: Pieces, kind: str, offset: int) -> list[bytes | memoryview]:
     pieces, end = [], min(source.size, offset + BLOCK_BYTES)
     while offset < end:
         pieces.append(_piece(source, kind, offset)[: end - offset])

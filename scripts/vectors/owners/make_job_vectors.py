@@ -1,5 +1,5 @@
-"""Writes docs/spec/vectors/{manifest,release,key-request,telemetry}.json from fixed seeds. The arguments name the
-files.
+"""Writes docs/spec/vectors/{manifest,manifest-blake3,release,key-request,telemetry}.json from fixed seeds. The
+arguments name the files.
 
 Each vector has an ``operation``, its inputs, and ``expect``: ``ok`` or the reason code. Short values are hex. Blobs are
 base64, or a splice if they repeat most of an earlier vector's blob. Read :mod:`scripts.vectors.vector_files` before you
@@ -19,6 +19,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from keyquorum_core.crypto.signing import Identity, sign
 from keyquorum_core.job import manifest as m
 from keyquorum_core.job import telemetry as t
+from keyquorum_core.job.file_hash import FileHash
+from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import PROVENANCE_TYPE, ProvenanceStatement
 from keyquorum_core.job.statements import OPENING_TYPE_2
 from keyquorum_core.release import key_request as k
@@ -48,6 +50,31 @@ def example_manifest(owner: Identity) -> m.Manifest:
         purposes=("chemistry", "research"),
         provenance=(example_provenance().entry("data/h2.json"),),
     )
+
+
+def manifest_blake3() -> None:
+    digest = FileHash(blake3=True)
+    digest.update(bytes(at % 251 for at in range(102_400)))
+    subjects = m.Subject.of("input", digest.digest()), m.Subject("main.py", hashlib.sha256(b"file").hexdigest())
+    options = JobOptions(apart={"inputs": ""})
+    job = dataclasses.replace(example_manifest(identity("alice")), subjects=subjects, provenance=(), options=options)
+    data = m.payload(job)
+    member = f'"blake3":"{subjects[0].blake3}"'.encode()
+    cases = {
+        "a file with BLAKE3": data,
+        "two digests": data.replace(member, member + b',"sha256":"%s"' % (b"0" * 64)),
+        "no digest": data.replace(member, b""),
+        "an empty digest": data.replace(member, member + b',"sha256":""'),
+        "a short digest": data.replace(member, member[:-3] + b'"'),
+        "an unknown hash": data.replace(b'"blake3"', b'"blake2b"'),
+        "no files are stored apart": data.replace(b'"apart":{"inputs":""},', b""),
+    }
+    vectors: list[Vector] = [
+        {"name": name, "operation": "parse", "payload": b64(each), "expect": "MALFORMED"}
+        for name, each in cases.items()
+    ]
+    vectors[0] |= {"expect": "ok", "job_id": m.job_id(data), "subject": m.subject(data).hex()}
+    write("manifest-blake3", "Subjects with BLAKE3 digests; docs/spec/manifest.md", vectors)
 
 
 def example_provenance() -> ProvenanceStatement:
@@ -507,4 +534,4 @@ def telemetry() -> None:
 
 
 if __name__ == "__main__":
-    make_named(manifest, release, key_request, telemetry)
+    make_named(manifest, manifest_blake3, release, key_request, telemetry)

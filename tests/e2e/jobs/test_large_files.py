@@ -5,10 +5,12 @@ import os
 import shutil
 
 import pytest
+from blake3 import blake3
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from keyquorum.jobs import apart
 from keyquorum.jobs.arrays import ArrayFolder
+from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum_core.crypto.signing import Identity
@@ -113,6 +115,20 @@ def test_an_input_is_sent_again_for_other_workers_or_epochs_and_when_it_is_gone(
 
     client.key_rotate("parts")
     assert source(client, submit()) == ""
+
+
+def test_a_large_input_has_a_blake3_digest_which_the_worker_checks(running, client, folder, monkeypatch):
+    monkeypatch.setattr(EncryptedFolder, "_untouched", lambda *_: True)
+    found = blake3((folder / "input").read_bytes()).hexdigest()
+
+    def change(report):
+        if report.stage == "open":
+            (folder / "input").write_bytes(bytes(SIZE))
+
+    job = client.submit(folder, key=running.key, purposes="changed", progress=change)
+    assert [each.blake3 for each in job.job.manifest.subjects] == [found, ""]
+    with pytest.raises(KeyquorumError, match="has a different digest than in the manifest"):
+        client.result(job, timeout=60)
 
 
 def test_the_jobs_of_an_array_share_the_input(running, client, folder, moved):

@@ -15,8 +15,10 @@ from hypothesis import strategies as st
 
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity, PublicIdentity, sign
+from keyquorum_core.datasets.code import JobCode
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job import manifest as m
+from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.provenance import Provenance, ProvenanceStatement
 from tests.support.samples import signed_vectors
 
@@ -81,7 +83,10 @@ def replay(vector: signed_vectors.Vector) -> object:
     raise AssertionError(vector["operation"])
 
 
-@pytest.mark.parametrize("vector", signed_vectors.load("manifest")["vectors"], ids=lambda v: v["name"])
+VECTORS = [each for name in ("manifest", "manifest-blake3") for each in signed_vectors.load(name)["vectors"]]
+
+
+@pytest.mark.parametrize("vector", VECTORS, ids=lambda v: v["name"])
 def test_vector(vector: signed_vectors.Vector) -> None:
     if vector["expect"] != "ok":
         with pytest.raises(KeyquorumError) as caught:
@@ -93,6 +98,19 @@ def test_vector(vector: signed_vectors.Vector) -> None:
         assert got == (vector["job_id"], vector["subject"])
     elif vector["operation"] in ("open_opening", "open_result", "open_provenance"):
         assert got == vector["payload"]
+
+
+def test_a_blake3_subject_is_pinned_and_never_passes_for_a_sha256() -> None:
+    known = "bc3e3d41a1146b069abffad3c0d44860cf664390afce4d9661f7902e7943e085"  # BLAKE3's own vector of 102,400 bytes
+    digest = FileHash.like(f"blake3:{known}")
+    digest.update(bytes(at % 251 for at in range(102_400)))
+    job = m.parse(signed_vectors.load("manifest-blake3")["vectors"][0]["payload"])
+    assert job.subjects[0] == m.Subject.of("input", digest.digest()) == m.Subject("input", "", known)
+    assert b'{"digest":{"blake3":"%s"},"name":"input"}' % known.encode() in m.payload(job)
+
+    others = [m.Subject("input", known), m.Subject("input", "", "0" * 64), job.subjects[0]]
+    jobs = [dataclasses.replace(job, subjects=(each,)) for each in others]
+    assert len({JobCode.of(each).digest("") for each in jobs}) == 3
 
 
 def test_layout_of_the_manifest_is_pinned() -> None:

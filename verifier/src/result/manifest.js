@@ -64,7 +64,8 @@ function jobIdOf(digest) {
 }
 
 export function parseManifest(payload) {
-  const file = is.object({ name: path, digest: is.object({ sha256: is.digest }) });
+  const digests = [is.object({ sha256: is.digest }), is.object({ blake3: is.digest })];
+  const file = is.object({ name: path, digest: (value) => digests.some((kind) => kind(value)) });
   const { subject, predicate } = is.members("the manifest", canonicalJson(payload, 768 * KiB), {
     _type: is.oneOf("https://in-toto.io/Statement/v1"),
     predicateType: is.oneOf("urn:keyquorum:job-manifest:v1"),
@@ -75,6 +76,7 @@ export function parseManifest(payload) {
   const names = new Set(subject.map((each) => each.name));
   const inFile = (name) => [...name.matchAll(/\//g)].some((slash) => names.has(name.slice(0, slash.index)));
   need(![...names].some(inFile), "MALFORMED", "a name is both a file and a folder");
+  need(predicate.apart || subject.every((each) => each.digest.sha256), "MALFORMED", "BLAKE3 needs the option apart");
   need(predicate.provenance.every((each) => names.has(each.subject)), "MALFORMED", "a prepared file is no subject");
   need(is.integer(1, MONTH)(predicate.not_after - predicate.not_before), "MALFORMED", "the window is empty or too long");
   need(predicate.issued_at < predicate.not_after, "MALFORMED", "the manifest was issued after its end");

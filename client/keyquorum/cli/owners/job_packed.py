@@ -88,7 +88,7 @@ def verify(
     if as_json:
         facts = {each: getattr(manifest, each) for each in ("owner", "entrypoint", "classification", "not_after")}
         output.emit(
-            {"job_id": packed.binding.job_id, **facts, "files": {each.name: each.sha256 for each in manifest.subjects}}
+            {"job_id": packed.binding.job_id, **facts, "files": {each.name: each.digest for each in manifest.subjects}}
         )
     else:
         output.line(f"{manifest.owner} signed job {packed.binding.job_id}: {shlex.join(manifest.entrypoint)}")

@@ -117,7 +117,7 @@ def _job_lines(job: manifests.Manifest, where: str) -> tuple[str, ...]:
     that a long list cannot push the rest off the screen."""
     kind = "job" if job.options.service is None else "service"
     lines = [f"+ one {kind}, {manifests.job_id(manifests.payload(job))}, with {where}"]
-    lines += [f"  file {each.name!r}, SHA-256 {each.sha256}" for each in job.subjects]
+    lines += [f"  file {x.name!r}, {'BLAKE3' if x.blake3 else 'SHA-256'} {x.blake3 or x.sha256}" for x in job.subjects]
     lines += [f"  {name}: {value!r}" for name, value in write_given(job.options).items() if name not in _IN_WORDS]
     lines.append(f"  command: {shlex.join(job.entrypoint)!r}")
     lines.append(f"  {where}, export control {job.export_control or 'none'}")

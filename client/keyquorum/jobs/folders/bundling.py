@@ -23,7 +23,9 @@ from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.artifact import EncryptingWriter, binding, ciphertext_size
 from keyquorum_core.job.attachments import APART_KINDS, NO_DIGEST
 from keyquorum_core.job.bundle import bundle_size, frames
+from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.manifest import Subject
+from keyquorum_runtime.blocks.buffers import Buffers
 
 __all__ = ["EncryptedFolder"]
 
@@ -55,18 +57,19 @@ class EncryptedFolder:
         self._folder = folder
         if folder.settings.options.folder_of:  # the manifest's subjects are in another job's bundle
             subjects = JobFolder.subjects(folder)
-        self._promised = {each.name: each.sha256 for each in subjects}
+        self._promised = {each.name: each.digest for each in subjects}
         self._job, self._key, self._progress = job, key, progress
         self._total = bundle_size((file.name, file.size) for file in folder.files)
         self.size = ciphertext_size(self._total)
         self._lock = threading.Lock()  # the thread of a broken attempt may still be reading
         self._hasher = ThreadPoolExecutor(1, "keyquorum-digest")  # SHA-256 takes longer than all the rest
         self._hashing: deque[Future[None]] = deque()
+        self._buffers, self._room = Buffers(), memoryview(b"")
         self._start()
 
     def _start(self) -> None:
         self._digest = hashlib.sha256()
-        self._kept: deque[tuple[int, bytes]] = deque()
+        self._kept: deque[tuple[int, bytes | memoryview]] = deque()
         self._made = 0
         self._steps = self._encrypt()
 
@@ -90,7 +93,7 @@ class EncryptedFolder:
             self._start()
             return 0
 
-    def piece(self, offset: int) -> bytes:
+    def piece(self, offset: int) -> bytes | memoryview:
         with self._lock:
             while offset == self._made and next(self._steps, False):
                 pass
@@ -104,7 +107,7 @@ class EncryptedFolder:
 
     def write(self, data: memoryview, /) -> int:
         """Takes the next ciphertext from the cipher."""
-        self._kept.append((self._made, bytes(data)))
+        self._kept.append((self._made, self._copy(data)))
         if self._kind not in APART_KINDS:
             self._hashing.append(self._hasher.submit(self._digest.update, self._kept[-1][1]))
             self._hashed(_BEHIND)
@@ -112,6 +115,16 @@ class EncryptedFolder:
         while self._made - self._kept[0][0] > KEPT_BYTES:
             self._kept.popleft()
         return len(data)
+
+    def _copy(self, data: memoryview) -> bytes | memoryview:
+        """A large bundle uses its memory again, once no one has a view of it."""
+        if self.size <= KEPT_BYTES:
+            return bytes(data)
+        if len(self._room) < len(data):
+            self._room = self._buffers.take()
+        copy, self._room = self._room[: len(data)], self._room[len(data) :]
+        copy[:] = data
+        return copy
 
     def _encrypt(self) -> Generator[bool, None, None]:
         """Pauses after each piece of plaintext."""
@@ -133,16 +146,15 @@ class EncryptedFolder:
         """A large file is not hashed a second time if its times show no change. The worker checks every digest."""
         try:
             with file.open() as opened:
-                digest = None if file.size >= LARGE_BYTES and self._untouched(file, opened) else hashlib.sha256()
+                promised = self._promised[file.name]
+                digest = None if file.size >= LARGE_BYTES and self._untouched(file, opened) else FileHash.like(promised)
                 left = file.size
                 while count := fill(opened, buffer[:left]):
                     left -= count
                     if digest is not None:
                         digest.update(buffer[:count])
                     yield buffer[:count]
-                same = (
-                    self._untouched(file, opened) if digest is None else digest.hexdigest() == self._promised[file.name]
-                )
+                same = self._untouched(file, opened) if digest is None else digest.digest() == promised
                 if left or opened.read(1) or not same:
                     raise RefusedError(
                         Reason.BUNDLE,

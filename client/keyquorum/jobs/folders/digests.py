@@ -1,10 +1,9 @@
-"""Computes the SHA-256 of a job's files, the large ones on several cores."""
+"""Computes the digests of a job's files, the large ones on several cores."""
 
 from __future__ import annotations
 
-import hashlib
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle
 from typing import Final
@@ -13,6 +12,7 @@ from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.job.file_hash import FileHash
 
 __all__ = ["LARGE_BYTES", "digests_of"]
 
@@ -21,8 +21,8 @@ _PIECE: Final = 4 << 20
 _FILES: Final = 4
 
 
-def digests_of(files: Sequence[FolderFile], progress: ProgressCallback) -> dict[str, str]:
-    """The digests in hex, by name. Raises :class:`UnavailableError` (``STORAGE``)."""
+def digests_of(files: Sequence[FolderFile], progress: ProgressCallback, blake3: Container[str] = ()) -> dict[str, str]:
+    """The digests by name: SHA-256, unless the name is in ``blake3``. Raises :class:`UnavailableError`."""
     total, done, lock = sum(file.size for file in files), 0, threading.Lock()
 
     def count(size: int) -> None:
@@ -32,21 +32,23 @@ def digests_of(files: Sequence[FolderFile], progress: ProgressCallback) -> dict[
             if total >= LARGE_BYTES:
                 progress(Progress(Stage.READ, done, total))
 
+    def digest(file: FolderFile) -> str:
+        return _digest(file, FileHash(blake3=file.name in blake3), count)
+
     with ThreadPoolExecutor(_FILES) as pool:
-        large = {file.name: pool.submit(_digest, file, count) for file in files if file.size >= LARGE_BYTES}
-        small = {file.name: _digest(file, count) for file in files if file.name not in large}
+        large = {file.name: pool.submit(digest, file) for file in files if file.size >= LARGE_BYTES}
+        small = {file.name: digest(file) for file in files if file.name not in large}
         return small | {name: each.result() for name, each in large.items()}
 
 
-def _digest(file: FolderFile, count: Callable[[int], None]) -> str:
-    digest = hashlib.sha256()
+def _digest(file: FolderFile, digest: FileHash, count: Callable[[int], None]) -> str:
     try:
         with file.open() as opened:
             if file.size < LARGE_BYTES:
                 while data := opened.read(1 << 18):
                     digest.update(data)
                 count(file.size)
-                return digest.hexdigest()
+                return digest.digest()
             buffers = cycle([memoryview(bytearray(_PIECE)) for _ in range(2)])
             with ThreadPoolExecutor(1) as reader:  # it reads the next piece while this thread hashes
                 reading = reader.submit(fill, opened, buffer := next(buffers))
@@ -58,4 +60,4 @@ def _digest(file: FolderFile, count: Callable[[int], None]) -> str:
         raise UnavailableError(
             Reason.STORAGE, f"{error.filename or file.name} can't be read", actual=error.strerror
         ) from None
-    return digest.hexdigest()
+    return digest.digest()

@@ -9,11 +9,11 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, ClassVar
+from typing import BinaryIO
 
 from keyquorum.cluster.files.placing import open_unfollowed
 from keyquorum.cluster.progress import ProgressCallback, silent
@@ -42,16 +42,16 @@ class JobFolder:
     settings: JobSettings
     read_at: float = field(default_factory=time.time, kw_only=True)
     """A time before the digests of the files were computed."""
-    HASHED_EARLIER: ClassVar[bool] = False
-    """Whether :meth:`subjects` gives digests that are older than its call."""
 
     def subjects(
-        self, known: Mapping[str, str] | None = None, progress: ProgressCallback = silent
+        self, known: Mapping[str, str] | None = None, progress: ProgressCallback = silent, blake3: Container[str] = ()
     ) -> tuple[Subject, ...]:
-        """The manifest's subjects: the name and SHA-256 of each file. Reads each file whose digest is not ``known``."""
+        """The manifest's subjects: the name and digest of each file. Reads each file whose digest is not ``known``.
+
+        The digest is SHA-256, unless the name is in ``blake3``."""
         known = known or {}
-        digests = {**known, **digests_of([file for file in self.files if file.name not in known], progress)}
-        return tuple(Subject(file.name, digests[file.name]) for file in self.files)
+        digests = {**known, **digests_of([file for file in self.files if file.name not in known], progress, blake3)}
+        return tuple(Subject.of(file.name, digests[file.name]) for file in self.files)
 
 
 Wheels = Callable[[Path, Target], list[FolderFile]]
