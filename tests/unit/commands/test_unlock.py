@@ -35,6 +35,7 @@ REAL = LoadedKeys("ada", "owner", Identity.generate(), RecipientKey.generate())
 def file(monkeypatch):
     with tempfile.TemporaryDirectory(dir="/tmp") as folder:  # a socket's path must be short
         monkeypatch.setenv("XDG_RUNTIME_DIR", folder)
+        monkeypatch.setattr(wire, "usual_folders", lambda: [Path(folder, "usual")])
         for name in ("KEYQUORUM_PASSPHRASE", "KEYQUORUM_PROFILE"):
             monkeypatch.delenv(name, raising=False)
         Path(folder, "words").write_text(WORDS)
@@ -226,3 +227,15 @@ def test_neither_end_talks_to_another_user(file):
 def asked(connection, *request):
     wire.send(connection, *request)
     return wire.receive(connection)
+
+
+@pytest.mark.parametrize("named", [False, True])
+def test_lock_also_ends_the_keeper_of_a_session_without_a_runtime_folder(file, named, monkeypatch):
+    with monkeypatch.context() as other_session:
+        other_session.delenv("XDG_RUNTIME_DIR")
+        unlocked(file)
+        keeper = keeper_of(file)
+    assert [each.name for each in calls.listed()] == ["ada"]
+    assert run(["lock", *[str(file)] * named]) == 0
+    wait_for_end(keeper)
+    assert calls.listed() == []

@@ -230,7 +230,9 @@ def _unlocked(described: list[bytes]) -> Unlocked:
 
 
 def _places() -> list[Path]:
-    return sorted(wire.folder().glob("*.v1")) if wire.is_private(wire.folder()) else []
+    # A user who locks believes that nothing stays unlocked, also in its other sessions.
+    folders = filter(wire.is_private, {wire.folder(), *wire.usual_folders()})
+    return sorted(place for each in folders for place in each.glob("*.v1"))
 
 
 def listed() -> list[Unlocked]:
@@ -242,7 +244,7 @@ def lock(key_files: list[bytes] | None = None) -> list[Unlocked]:
     """Ends the keepers of the key files with these contents, by default all, and waits for that. Returns them."""
     ended = []
     for place in _places():
-        if key_files is None or place in map(wire.socket_for, key_files):
+        if key_files is None or place.name in (wire.socket_for(each).name for each in key_files):
             line = _Line(place)
             with suppress(UnavailableError):  # a stopped keeper ends as soon as it finds its socket gone
                 if answer := line.ask(b"describe"):

@@ -12,7 +12,18 @@ from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_MESSAGE", "decode", "encode", "folder", "is_own", "is_private", "receive", "send", "socket_for"]
+__all__ = [
+    "MAX_MESSAGE",
+    "decode",
+    "encode",
+    "folder",
+    "is_own",
+    "is_private",
+    "receive",
+    "send",
+    "socket_for",
+    "usual_folders",
+]
 
 MAX_MESSAGE: Final = 64 << 20
 _MAX_FIELDS: Final = 8
@@ -25,7 +36,13 @@ def folder() -> Path:
     # After `su`, the variable may still name the folder of another user.
     if os.path.isabs(base) and os.path.isdir(base) and os.stat(base).st_uid == os.geteuid():
         return Path(base, "keyquorum")
-    return Path(f"/tmp/keyquorum-{os.geteuid()}")  # noqa: S108 - see is_private
+    return usual_folders()[0]
+
+
+def usual_folders() -> list[Path]:
+    """The folder of a session without ``XDG_RUNTIME_DIR``, as under cron, and that of a login with systemd."""
+    user = os.geteuid()
+    return [Path(f"/tmp/keyquorum-{user}"), Path(f"/run/user/{user}/keyquorum")]  # noqa: S108 - see is_private
 
 
 def is_private(place: Path) -> bool:
