@@ -20,13 +20,15 @@ class KeyMethods:
 
     async def keys(self) -> tuple[KeyRecord, ...]:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
-        listed, changes = (
-            await keyring.list_keys(self._session.connection(), self._session.profile),
-            self._session.changes(),
-        )
+        listing, changes = keyring.list_keys(self._session.connection(), self._session.profile), self._session.changes()
         if changes is None:
-            return listed
-        reading = await changes.status((), patient=True)
+            return await listing
+        asking = asyncio.create_task(changes.status((), patient=True, outlook=False))
+        try:
+            listed, reading = await listing, await asking
+        finally:
+            asking.cancel()
+            await asyncio.gather(asking, return_exceptions=True)
         stated = await asyncio.to_thread(
             Stated, self._session.profile.quorum, reading.statements, reading.attachments, {}
         )

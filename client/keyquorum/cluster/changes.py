@@ -102,9 +102,9 @@ class Changes:
         request = pb.StateRequest(question=question_message(question))
         return (await self._reading(question, await self._connection.unary(self._stub.State, request))).statements
 
-    async def status(self, known_lists: Iterable[str], *, patient: bool) -> Reading:
-        """Ask every custodian for its description, its list of epochs and its outlook."""
-        question = replace(self._question((), ()), status=True, outlook=True, known_lists=tuple(sorted(known_lists)))
+    async def status(self, known_lists: Iterable[str], *, patient: bool, outlook: bool = True) -> Reading:
+        """Ask every custodian for its description, its list of epochs and, unless told not to, its outlook."""
+        question = replace(self._question((), ()), status=True, outlook=outlook, known_lists=tuple(sorted(known_lists)))
         request = pb.StateRequest(question=question_message(question))
         return await self._reading(question, await self._connection.unary(self._stub.State, request, patient=patient))
 
