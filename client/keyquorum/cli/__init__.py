@@ -88,6 +88,9 @@ def main() -> None:
             print(PROGRAM.version_line)
         case _:
             gc.set_threshold(_YOUNG_OBJECTS)
+            from keyquorum_runtime.terminal import late_methods
+
+            late_methods.install()
             from keyquorum.cli.ui import output
 
             output.take_process()

@@ -4,4 +4,5 @@
 - ``commands``: the table of a program's commands, and its overview
 - ``command_tree``: makes typer's commands from that table
 - ``plain_line``: reads a plain command line without typer's parser
+- ``late_methods``: compiles the methods of dataclasses when they are first used
 """

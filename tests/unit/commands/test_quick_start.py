@@ -189,3 +189,55 @@ def test_a_simple_table_looks_as_by_rich(columns, rows, terminal, monkeypatch, c
 @pytest.mark.parametrize("cell", ["x" * 157, "宽", "two\nlines"])
 def test_other_tables_are_left_to_rich(cell):
     assert tables.simple("", ["column"], [[cell]]) is None
+
+
+DATACLASSES = """
+import copy, dataclasses, inspect, pickle, sys
+from keyquorum_runtime.terminal import late_methods
+if sys.argv[1] == "late":
+    late_methods.install()
+
+@dataclasses.dataclass(frozen=True, slots=True, order=True)
+class Base:
+    "A base."
+    name: str
+    secret: bytes = dataclasses.field(default=b"hidden", repr=False, kw_only=True)
+
+@dataclasses.dataclass(frozen=True, slots=True)
+class Derived(Base):
+    "Has methods of its own."
+    more: tuple = dataclasses.field(default_factory=tuple)
+
+class Plain(Base):
+    "Inherits them."
+
+@dataclasses.dataclass
+class Open:
+    "Can be changed."
+    items: list
+
+waiting = not inspect.isfunction(vars(Base)["__eq__"])
+assert waiting == (sys.argv[1] == "late" and sys.version_info < (3, 13))
+cycle = Open([])
+cycle.items.append(cycle)
+for each in (
+    "Plain('a') == Plain('a'), Plain('a') == Base('a'), Derived('a') == Derived('a', (1,)), Base('a') < Base('b')",
+    "Derived('a'), Plain('b'), cycle, len({Base('a'), Base('a'), Derived('a')})",
+    "dataclasses.replace(Derived('a'), more=(2,)), pickle.loads(pickle.dumps(Derived('a'))), copy.copy(Base('a'))",
+    "inspect.signature(Derived), Base.__eq__.__qualname__, inspect.isfunction(vars(Base)['__eq__'])",
+    "setattr(Derived('a'), 'name', 'b')", "delattr(Plain('a'), 'name')", "Base()", "hash(cycle)",
+):
+    try:
+        print(eval(each))
+    except (dataclasses.FrozenInstanceError, TypeError) as error:
+        print(repr(error))
+"""
+
+
+def test_dataclasses_behave_the_same_when_their_methods_are_compiled_late():
+    usual, late = (
+        subprocess.check_output([sys.executable, "-c", DATACLASSES, way], text=True) for way in ("-", "late")
+    )
+    assert late == usual
+    assert usual.startswith("(True, False, False, True)\n(Derived(name='a', more=()), Plain(name='b'), ")
+    assert usual.count("FrozenInstanceError") == 2
