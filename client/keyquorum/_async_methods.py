@@ -693,6 +693,14 @@ class AsyncMethods:
         """
         return await self._data.confirm(path, progress=progress)
 
+    async def data_ids(self, path: str | os.PathLike[str], *, ending: bool = False) -> dict[tuple[str, int], list[str]]:
+        """Return the ids of an encrypted file for :meth:`data_register`, by key and epoch.
+
+        With ``ending``, return those for :meth:`data_deregister`. The whole file is then verified, so that it cannot
+        pass for another one. That raises ``UNKNOWN_OWNER``, ``ARTIFACT``, and the errors of :meth:`decrypt`.
+        """
+        return await self._data.data_ids(path, ending=ending)
+
     async def data_push(
         self,
         path: str | os.PathLike[str],
@@ -747,8 +755,8 @@ class AsyncMethods:
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:
         """Tell the custodians that files depend on an epoch. Then only the operators can destroy it.
 
-        ``files`` are the files' ids, or any SHA-256 digests in hex. Raises :class:`UnavailableError` (``NO_QUORUM``) if
-        too few custodians confirm it, and :class:`StateError` (``KEY_STATE``) if it is too late.
+        ``files`` are ids from :meth:`data_ids`, or any SHA-256 digests in hex. Raises :class:`UnavailableError`
+        (``NO_QUORUM``) if too few custodians confirm it, and :class:`StateError` (``KEY_STATE``) if it is too late.
         """
         return await self._storage.data_register(key, epoch, files)
 

@@ -15,6 +15,7 @@
 - ``classifications``: asks whether the cluster knows a classification
 - ``listing``: the owner's changes in the ledger
 - ``notices``: tells the custodians which files depend on an epoch
+- ``file_ids``: under which ids a file is registered, and which of them it may end
 - ``key_requests``: signed requests to the custodians
 - ``mailbox``: the key to which others encrypt their requests
 """

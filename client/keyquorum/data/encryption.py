@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Protocol, cast
 
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading
+from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.keys import KeyRecord
-from keyquorum.cluster.progress import ProgressCallback
+from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats import keyed, sealed
@@ -18,7 +20,7 @@ from keyquorum.data.sealed.file import is_sealed
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 
-__all__ = ["confirm", "decrypt", "encrypt", "read_header", "rewrap"]
+__all__ = ["confirm", "decrypt", "encrypt", "ids_of", "read_header", "rewrap"]
 
 
 class _Format(Protocol):
@@ -87,7 +89,9 @@ async def decrypt(session: Session, source: DataSource, sink: DataSink, progress
 
 
 async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: ProgressCallback) -> DataFile:
-    """Move the file to a later epoch, by default the newest."""
+    """Move the file to a later epoch, by default the newest, and tell the custodians."""
+    from keyquorum.data.notices import tracked
+
     module, found = await _own_file(session, path)
     target = await kept_epoch(session, found.key_id, to_epoch)
     if target.epoch == found.epoch:
@@ -99,28 +103,94 @@ async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: P
             expected=f"an epoch after {found.epoch}",
             actual=target.epoch,
         )
-    return await module.rewrap(session, found, path, target, progress, newest=to_epoch is None)
+    write = partial(module.rewrap, session, found, path, target, progress, newest=to_epoch is None)
+    return await tracked(session, write, path)
 
 
 async def confirm(session: Session, path: Path, progress: ProgressCallback) -> DataFile:
     """Move the file to the confirmed key of its epoch. Only a data key can be unconfirmed."""
+    from keyquorum.data.notices import tracked
+
     _, found = await _own_file(session, path)
     if found.confirmed:
         return found
-    return await keyed.confirm(session, found, path, progress)
+    return await tracked(session, partial(keyed.confirm, session, found, path, progress), path)
+
+
+async def ids_of(session: Session, path: Path, *, ending: bool) -> dict[tuple[str, int], list[str]]:
+    """See the client's ``data_ids``."""
+    from keyquorum.data.age.recipient import SUFFIX, registered_by
+    from keyquorum.data.file_ids import scan
+
+    # A recipient's file is public. Under another name, anyone could pass it off as a data set that is not needed.
+    if path.suffix == SUFFIX:
+        made = await asyncio.to_thread(registered_by, path)
+        if ending:
+            made.require_ended(int(session.clock()))
+        return {(made.key_id, made.epoch): [made.id]}
+    found = await asyncio.to_thread(read_header, path)
+    if ending:
+        found, ids = await _ending_ids(session, path)
+    elif found.sealed is None and session.profile.roster.cluster_id:
+        found = (await scan(path)).found
+        ids = [found.content_id]
+    else:
+        ids = [found.file_id]
+    return {(found.key_id, epoch): list(ids) for epoch in sorted(found.epochs)}
+
+
+async def _ending_ids(session: Session, path: Path) -> tuple[DataFile, list[str]]:
+    from keyquorum.data.file_ids import may_end_header_id, scan
+
+    read = await scan(path)
+    found = read.found
+    _require_own(session, found)
+    if found.sealed is not None:
+        # Anyone can sign a header with the description of another data set.
+        await require_own(session, found.sealed)
+        # Anyone can put a copy of the real header behind other bytes.
+        if not read.is_whole:
+            raise RefusedError(
+                Reason.ARTIFACT,
+                f"the body of {path} is not the one that its header names",
+                next_step="If you need no other copy of this data set, deregister it with --digest.",
+            )
+        return found, [found.file_id]
+    ids = [found.content_id] if session.profile.roster.cluster_id else []
+    if await may_end_header_id(session, found):
+        # Anyone can write an id into a header. Only the key shows who did.
+        opened = await keyed.decrypt(session, found, path, _Nowhere(), silent)
+        if opened.header != found.header:
+            raise RefusedError(Reason.DIGEST, f"{path} was exchanged while it was verified")
+        ids.append(found.file_id)
+    # A notice without files would deregister all of them.
+    if not ids:
+        raise RefusedError(
+            Reason.MALFORMED, f"the id in the header of {path} is not that of a file", actual=found.file_id
+        )
+    return found, ids
+
+
+class _Nowhere:
+    def write(self, data: memoryview, /) -> int:
+        return len(data)
 
 
 async def _own_file(session: Session, source: DataSource, *, granted: bool = False) -> tuple[_Format, DataFile]:
     """Read the header, and check that it names the profile's cluster and owner before any custodian is asked. With
     ``granted``, a sealed data set may be another owner's."""
     module, found = await asyncio.to_thread(_peek, source)
+    _require_own(session, found, granted=granted)
+    return module, found
+
+
+def _require_own(session: Session, found: DataFile, *, granted: bool = False) -> None:
     for what, reason, own, named in (
         ("cluster", Reason.UNKNOWN_KEY, session.profile.cluster, found.cluster),
         ("owner", Reason.UNKNOWN_OWNER, session.profile.principal("owner").name, found.owner),
     ):
         if own != named and not (granted and what == "owner" and found.sealed is not None):
             raise RefusedError(reason, f"the data set belongs to another {what}", expected=own, actual=named)
-    return module, found
 
 
 def _peek(source: DataSource) -> tuple[_Format, DataFile]:

@@ -40,6 +40,9 @@ class DataFile:
     """The reason why the data key could not be confirmed when the file was written. A text for people."""
     missing: tuple[str, ...] = ()
     """Custodians whose answers could have confirmed the key."""
+    content_id: str = field(default="", compare=False)
+    """The id under which the client has registered a file under a data key. It changes with each rewrap. Empty if the
+    file was only read, or is registered under ``file_id``."""
 
     @staticmethod
     def of(sealed: DataSetHeader, rewrap_before: int = 0) -> DataFile:
@@ -118,6 +121,8 @@ class DataFile:
             about = self._stored.description
             facts |= {"digest": self.file_id, "layout": about.layout}
             facts |= {"regions": list(about.regions), "purposes": list(about.purposes)}
+        if self.content_id:
+            facts["content_id"] = self.content_id
         return facts | {
             "key_check": self.header.key_check,
             "size": self.size,

@@ -27,7 +27,7 @@ from keyquorum.data.sealed.opening import open_header, rewrap_header
 from keyquorum_core.datasets.body import MAGIC
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.derivation import Combination, DerivedKey
-from keyquorum_core.encoding.streams import Source, fill, write_all
+from keyquorum_core.encoding.streams import Sink, Source, fill, write_all
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.artifact import KEY_BYTES, decrypt_stream, encrypt_stream, plaintext_size
 from keyquorum_core.job.data_file import (
@@ -39,9 +39,10 @@ from keyquorum_core.job.data_file import (
     read_preamble,
     wrap_key,
 )
+from keyquorum_core.job.data_notice import HEADER_PREFIX, content_file
 from keyquorum_runtime.disk.atomic import atomic_file
 
-__all__ = ["DEFAULT_NAME", "DataKey", "DataSink", "DataSource", "remaining"]
+__all__ = ["DEFAULT_NAME", "DataKey", "DataSink", "DataSource", "encrypt_by_content", "remaining"]
 
 DEFAULT_NAME = "files"
 _COPY_BYTES = 1 << 20
@@ -135,18 +136,21 @@ class DataKey:
         Raises :class:`StateError` (``EXISTS``) if there is a file at the path ``sink``, and :class:`UnavailableError`
         (``NOT_FOUND``, ``STORAGE``) if a file cannot be read or written.
         """
+        return self._encrypt(source, sink, progress, by_content=False)
+
+    def _encrypt(self, source: DataSource, sink: DataSink, progress: ProgressCallback, *, by_content: bool) -> DataFile:
         self._check_open()
-        header = replace(self._header, file_id=secrets.token_hex(32))
+        header = replace(self._header, file_id=(HEADER_PREFIX * by_content + secrets.token_hex(32))[:64])
         file_key = secrets.token_bytes(KEY_BYTES)
         preamble = wrap_key(header, file_key, *self._keys.values())
         with reading(source) as opened, writing(sink) as out:
             total = max(0, remaining(opened))
             write_all(out, memoryview(preamble.to_bytes()))
-            done = encrypt_stream(
-                file_key, opened, out, header.binding(), progress=_counting(progress, Stage.ENCRYPT, total)
-            )
+            hashing, report = _Hashing(out) if by_content else None, _counting(progress, Stage.ENCRYPT, total)
+            done = encrypt_stream(file_key, opened, hashing or out, header.binding(), progress=report)
         self._note(sink)
-        return DataFile.under_data_key(header, done, self.rewrap_before, self.doubt, self.missing)
+        made = DataFile.under_data_key(header, done, self.rewrap_before, self.doubt, self.missing)
+        return replace(made, content_id=content_file(preamble.to_bytes(), hashing.hash.digest())) if hashing else made
 
     def decrypt(self, source: DataSource, sink: DataSink, *, progress: ProgressCallback = silent) -> DataFile:
         """Decrypt the data set ``source`` into ``sink``. If ``sink`` is a path, an error leaves no file there.
@@ -262,6 +266,25 @@ class DataKey:
                     actual=getattr(header, what),
                     next_step="Open the key that the file's header names. `keyquorum data show FILE` prints it.",
                 )
+
+
+def encrypt_by_content(key: DataKey, source: DataSource, sink: DataSink, progress: ProgressCallback) -> DataFile:
+    """As :meth:`DataKey.encrypt`, for a file that will be registered under its :attr:`DataFile.content_id`."""
+    return key._encrypt(source, sink, progress, by_content=True)
+
+
+class _Hashing:
+    """Hashes what it writes, because a stream cannot be read again."""
+
+    def __init__(self, out: Sink) -> None:
+        from blake3 import blake3
+
+        self._out, self.hash = out, blake3()
+
+    def write(self, data: memoryview, /) -> int:
+        self.hash.update(data)
+        write_all(self._out, data)
+        return len(data)
 
 
 def _counting(progress: ProgressCallback, stage: Stage, total: int) -> Callable[[int], None]:

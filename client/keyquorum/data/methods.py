@@ -183,12 +183,7 @@ class DataMethods:
         Do this before the old epoch is destroyed. If the file is under that epoch already, nothing changes. Raises the
         errors of :meth:`data_key` and :meth:`DataKey.rewrap`.
         """
-        from keyquorum.data import notices
-
-        file = Path(path)
-        return await notices.tracked(
-            self._session, lambda: encryption.rewrap(self._session, file, to_epoch, progress or silent), file
-        )
+        return await encryption.rewrap(self._session, Path(path), to_epoch, progress or silent)
 
     async def confirm(self, path: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> DataFile:
         """Move a data set from an unconfirmed key to the confirmed key of the same epoch.
@@ -197,9 +192,12 @@ class DataMethods:
         still cannot be confirmed; the error names the missing custodians. Raises :class:`RefusedError` (``KEY_STATE``)
         if the custodians no longer release the unconfirmed key; then encrypt the data again from the original.
         """
-        from keyquorum.data import notices
+        return await encryption.confirm(self._session, Path(path), progress or silent)
 
-        file = Path(path)
-        return await notices.tracked(
-            self._session, lambda: encryption.confirm(self._session, file, progress or silent), file
-        )
+    async def data_ids(self, path: str | os.PathLike[str], *, ending: bool = False) -> dict[tuple[str, int], list[str]]:
+        """Return the ids of an encrypted file for :meth:`data_register`, by key and epoch.
+
+        With ``ending``, return those for :meth:`data_deregister`. The whole file is then verified, so that it cannot
+        pass for another one. That raises ``UNKNOWN_OWNER``, ``ARTIFACT``, and the errors of :meth:`decrypt`.
+        """
+        return await encryption.ids_of(self._session, Path(path), ending=ending)

@@ -10,15 +10,15 @@ from pathlib import Path
 
 from keyquorum.cluster.changes import Changes, in_words
 from keyquorum.cluster.session import Session
-from keyquorum.data.encryption import read_header
 from keyquorum.data.file import DataFile
+from keyquorum.data.file_ids import may_end_header_id, scan
 from keyquorum.legacy.receipts import record_notice
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.epochs import ERASED, too_late
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.data_notice import DEREGISTER, MAX_FILES, REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 
@@ -51,7 +51,7 @@ async def notify(
         notice = DataNotice(
             profile.cluster, key_id, epoch, owner.name, int(session.clock() * 1000), change, some, until
         )
-        # Whoever writes a file chooses its id. A member could have its owner give up the team's small secrets.
+        # A member could tell its owner that this is the id of a file, and have it give up the team's small secrets.
         if notice.waits and not releases_slots:
             raise MalformedError(
                 Reason.MALFORMED,
@@ -91,26 +91,52 @@ async def _enter(changes: Changes, notice: DataNotice, owner: LoadedKeys, cluste
 async def track(
     session: Session, key_id: str, file_id: str, epochs: Collection[int], before: Collection[int] = ()
 ) -> None:
-    """Report that a file now depends on ``epochs`` instead of ``before``.
+    """Report that a thing now depends on ``epochs`` instead of ``before``. ``file_id`` is no one's choice.
 
-    The file is written already, so a failure is only logged as a warning."""
+    It is written already, so a failure is only logged as a warning."""
+    await _move(session, key_id, {(each, file_id) for each in epochs}, {(each, file_id) for each in before})
+
+
+async def _move(session: Session, key_id: str, now: set[tuple[int, str]], before: set[tuple[int, str]]) -> None:
+    """Both sets have epochs with ids. Nothing is deregistered unless everything was registered."""
     try:
-        for epoch in {*epochs} - {*before}:
-            await notify(session, key_id, epoch, REGISTER, [file_id])
-        for epoch in {*before} - {*epochs}:
-            await notify(session, key_id, epoch, DEREGISTER, [file_id])
+        for change, pairs in ((REGISTER, now - before), (DEREGISTER, before - now)):
+            for epoch in sorted({epoch for epoch, _ in pairs}):
+                await notify(session, key_id, epoch, change, [file_id for of, file_id in pairs if of == epoch])
     except KeyquorumError as error:
         _LOG.warning(
             "The custodians may not know which epoch of key %s file %s needs (%s). See `keyquorum data register`.",
             key_id,
-            file_id,
+            min(now or before)[1],
             error.reason,
         )
 
 
 async def tracked(session: Session, write: Callable[[], Awaitable[DataFile]], changed: Path | None = None) -> DataFile:
-    """Write a data set, and report its epochs. ``changed`` is the file that it replaces."""
-    before = (await asyncio.to_thread(read_header, changed)).epochs if changed else frozenset()
+    """Write a data set, and report its epochs. ``changed`` is the file whose header ``write`` opens and replaces."""
+    if changed is None:
+        made = await write()
+        await track(session, made.key_id, made.content_id or made.file_id, made.epochs)
+        return made
+    old = await scan(changed)
+    found, ending = old.found, list[str]()
+    if found.sealed is None:
+        ending += [found.content_id] if session.profile.roster.cluster_id else []
+        ending += [found.file_id] if await may_end_header_id(session, found) else []
+    elif old.is_whole:
+        ending.append(found.file_id)
+    else:  # anyone could put the header of a registered file behind other bytes
+        _LOG.warning("%s is damaged, so epoch %d stays registered for its other copies.", changed, found.epoch)
     made = await write()
-    await track(session, made.key_id, made.file_id, sorted(made.epochs), sorted(before))
+    # The key has opened another header than the one that was read: someone has exchanged the file.
+    if (made.header.binding(), made.sealed is None) != (found.header.binding(), found.sealed is None):
+        raise RefusedError(
+            Reason.DIGEST,
+            f"{changed} was exchanged while it was rewrapped, so no registration has changed",
+            next_step="Check the file, then run `keyquorum data register` on it.",
+        )
+    if made.sealed is None and session.profile.roster.cluster_id:
+        made = await asyncio.to_thread(old.rewrapped, changed, made)
+    now = {(epoch, made.content_id or made.file_id) for epoch in made.epochs}
+    await _move(session, made.key_id, now, {(epoch, each) for epoch in found.epochs for each in ending})
     return made

@@ -106,8 +106,8 @@ class StorageMethods:
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:
         """Tell the custodians that files depend on an epoch. Then only the operators can destroy it.
 
-        ``files`` are the files' ids, or any SHA-256 digests in hex. Raises :class:`UnavailableError` (``NO_QUORUM``) if
-        too few custodians confirm it, and :class:`StateError` (``KEY_STATE``) if it is too late.
+        ``files`` are ids from :meth:`data_ids`, or any SHA-256 digests in hex. Raises :class:`UnavailableError`
+        (``NO_QUORUM``) if too few custodians confirm it, and :class:`StateError` (``KEY_STATE``) if it is too late.
         """
         await notify(self._session, key, epoch, REGISTER, files)
 

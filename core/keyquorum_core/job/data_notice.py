@@ -27,12 +27,16 @@ from keyquorum_core.times import moment
 
 __all__ = [
     "DEREGISTER",
+    "HEADER_PREFIX",
     "LONGEST_POSTPONEMENT",
     "MAX_FILES",
     "POSTPONE",
     "REGISTER",
     "SLOTS_PREFIX",
     "DataNotice",
+    "content_file",
+    "has_kind",
+    "recipient_file",
     "slots_file",
 ]
 
@@ -44,6 +48,10 @@ LONGEST_POSTPONEMENT: Final = 366 * 86400
 """The most seconds from a notice to the date that it asks for. The owner can ask again; operators can always decide."""
 SLOTS_PREFIX: Final = b"kq-slots".hex()
 """The beginning of each :func:`slots_file`."""
+HEADER_PREFIX: Final = b"kq-nonce".hex()
+"""The beginning of the id in a header, if its file is registered only as :func:`content_file`."""
+_CONTENT_PREFIX: Final = b"kq-bytes".hex()
+_RECIPIENT_PREFIX: Final = b"kq-agerc".hex()
 _SKEW: Final = 300
 
 
@@ -52,13 +60,28 @@ def slots_file(owner: str, name: str) -> str:
     return (SLOTS_PREFIX + H("keyquorum/v1/slots-file", owner.encode(), name.encode()).hex())[:64]
 
 
+def content_file(preamble: bytes, artifact_blake3: bytes) -> str:
+    """The file id of a file under a data key. It covers each of its bytes, so no other file has it."""
+    return (_CONTENT_PREFIX + H("keyquorum/v1/content-file", preamble, artifact_blake3).hex())[:64]
+
+
+def recipient_file(sha256: bytes) -> str:
+    """The file id that stands for all age files of the recipient whose public file has this digest."""
+    return (_RECIPIENT_PREFIX + H("keyquorum/v1/recipient-file", sha256).hex())[:64]
+
+
+def has_kind(file_id: str) -> bool:
+    """Whether the id begins with the prefix of a kind. The ids of release 0.2 have none."""
+    return file_id.startswith((SLOTS_PREFIX, HEADER_PREFIX, _CONTENT_PREFIX, _RECIPIENT_PREFIX))
+
+
 @dataclass(frozen=True, slots=True)
 class DataNotice(JsonRecord):
     """An owner's notice about its data under one epoch. Raises :class:`MalformedError` for invalid values.
 
     ``change`` is one of three words:
 
-    - ``register``: the epoch opens these ``files``. Each is the ``file_id`` in the header of a data file.
+    - ``register``: the epoch opens these ``files``. Each is the id of a file, or of another thing that needs it.
     - ``deregister``: it no longer does. Without ``files``, this is about all files registered before.
     - ``postpone``: the epoch must not be erased before ``until`` (unix seconds). 0 withdraws an earlier date.
     """

@@ -99,6 +99,15 @@ class Control:
         heirs = (step.heir_fingerprint for step, _ in self._steps_of(name))
         return bool(own) and (own[0][0].owner == name or identity.fingerprint in heirs)
 
+    def awaits_file(self, name: str, identity: PublicIdentity) -> bool:
+        """Whether this identity has inherited the name and keeps it, while the file here still has a retired one."""
+        steps = self._steps_of(name)
+        if not steps or (steps[-1][0].heir, steps[-1][0].heir_fingerprint) != (name, identity.fingerprint):
+            return False
+        self._require_decided(steps)
+        known = self._owners.identity(name)
+        return known != identity and self.leads_to(known, identity)
+
     def require_owner(self, name: str, identity: PublicIdentity, revocations: Revocations) -> None:
         """What this identity made under this name still has an owner: the identity itself, or its heir. Raises
         ``UNKNOWN_OWNER``, ``REVOKED`` and ``LEDGER_UNWITNESSED``."""

@@ -46,6 +46,11 @@ _KEEP_UNTIL: Final = (
     " ON CONFLICT DO UPDATE SET number = max(excluded.number, data_notices.number), value = excluded.value"
     " WHERE excluded.value > data_notices.value OR excluded.number > data_notices.number"
 )
+_TAKE_OVER: Final = (
+    "INSERT INTO data_notices SELECT key_id, ?, epoch, subject, number, value FROM data_notices"
+    " WHERE key_id = ? AND owner = ? AND value > 0"
+    " ON CONFLICT DO UPDATE SET number = max(excluded.number, number), value = max(excluded.value, value)"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,14 +127,21 @@ class DataNotices:
         latest = max(1, min(entered.notice.number, 1000 * (int(self._clock()) + PLAN_SKEW)))
         until = min(entered.notice.until, latest // 1000 + LONGEST_POSTPONEMENT)
         notice = replace(entered.notice, number=latest, until=until)
-        apart = replace(notice, owner=f"{notice.owner[:40]}-{entered.identity.fingerprint[:16]}")
         with self._keystore.transaction():
             if not self._is_owner(notice.owner, entered.identity):
-                self._store(apart)
+                self._store(replace(notice, owner=_apart(notice.owner, entered.identity)))
                 return
+            for each in (entered.identity, *self._control.earlier(notice.owner)):
+                self._take_over(notice.key_id, notice.owner, _apart(notice.owner, each))
             self._store(notice)
-            if self._keystore.select(_ANY, apart.key_id, apart.owner):  # from before the owner was known here
-                self._store(apart)
+
+    def _take_over(self, key_id: str, owner: str, apart: str) -> None:
+        """Give an owner what it, or an identity that it is the heir of, has kept while that was unknown here.
+
+        Otherwise a file would count twice, and no heir could end the second count. Releases are not taken over."""
+        if self._keystore.select(_ANY, key_id, apart):
+            self._keystore.change(_TAKE_OVER, owner, key_id, apart)
+            self._keystore.change("DELETE FROM data_notices WHERE key_id = ? AND owner = ?", key_id, apart)
 
     def _is_owner(self, name: str, identity: PublicIdentity) -> bool:
         # The ledger has no valid notice from after an identity's retirement.
@@ -137,7 +149,7 @@ class DataNotices:
             return True
         try:
             self._revocations().require_standing("owner", identity.fingerprint)
-            return self._control.identity(name) == identity
+            return self._control.awaits_file(name, identity) or self._control.identity(name) == identity
         except KeyquorumError:
             return False
 
@@ -229,6 +241,10 @@ class DataNotices:
                 next_step="The epoch stays while any file is registered. To keep it for the others, ask for a date with"
                 " `keyquorum data postpone`.",
             )
+
+
+def _apart(owner: str, identity: PublicIdentity) -> str:
+    return f"{owner[:40]}-{identity.fingerprint[:16]}"
 
 
 def dependents(keystore: Keystore, key_id: str = "", epoch: int = 0) -> tuple[RegisteredOwner, ...]:

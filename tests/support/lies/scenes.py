@@ -827,7 +827,7 @@ NO_SCENE = {
     ),
     "It uses the same calls as a scene.": (
         "age_file_key, secret decrypt, secret release, secret rewrap,"
-        " approvals, approval list,"
+        " approvals, approval list, data_ids,"
         " confirm, team profile, team show, drill_documents, grant_digest, cluster calendar, console,"
         " data confirm, drill prepare, grant digest, job logs,"
         " prepare detokenize, prepare run, revoke hardware, revoke job, revoke measurement, revoke owner,"

@@ -110,7 +110,7 @@ METHODS = [
     "status", "submit", "telemetry", "wait", "watch",
     "data_deregister", "data_postpone", "data_register", "drill_documents", "key_dependents", "order_destruction",
     "order_repair", "order_rotation", "order_send",
-    "data_pull", "data_push", "data_remove", "data_rewrap", "data_set", "data_sets",
+    "data_ids", "data_pull", "data_push", "data_remove", "data_rewrap", "data_set", "data_sets",
     "grant_request", "grant_withdraw", "grant_reviews", "grant_review", "grant_approve", "grant_refuse", "grant_show",
     "grant_uses",
     "key_export", "grant_create", "grant_digest", "grant_revoke", "grants", "submit_packed", "fetch_packed",

@@ -35,7 +35,7 @@ def recipient(
         made = client.age_recipient(key, classification=classification, export_control=export_control, until=until)
     path = made.save(folder)
     if as_json:
-        facts = {each: getattr(made, each) for each in ("key_id", "epoch", "not_after", "digest")}
+        facts = {each: getattr(made, each) for each in ("key_id", "epoch", "not_after", "digest", "id")}
         output.emit({"recipient": made.text, "file": str(path), **facts})
         return
     output.note(f"wrote {path}: key {key} epoch {made.epoch}, ends {output.when(made.not_after)}")

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.durations import duration
 
+if TYPE_CHECKING:
+    from keyquorum.sync import Client
+
 __all__ = ["deregister", "postpone", "register"]
 
-_Files = Annotated[list[Path] | None, typer.Argument(metavar="[FILE]...", help="Encrypted files.", show_default=False)]
+_Files = Annotated[
+    list[Path] | None,
+    typer.Argument(metavar="[FILE]...", help="Encrypted files, or .kqage files of recipients.", show_default=False),
+]
 _Digests = Annotated[
     list[str] | None,
     typer.Option(help="The id or SHA-256 of a file on another machine. Needs --key and --epoch. Repeatable."),
@@ -36,11 +42,12 @@ def register(
     The epoch is then not erased on schedule; only the operators can destroy it. `data encrypt` and `data rewrap`
     register their files themselves.
     """
-    grouped = _by_epoch(files, digest, key, epoch)
+    grouped = _named(files, digest, key, epoch)
     with output.client_of(profile, passphrase_file) as client:
+        counts = _add_files(client, files, grouped, ending=False)
         for where, ids in grouped.items():
             client.data_register(*where, ids)
-    _show("registered", grouped, as_json)
+    _show("registered", grouped, counts, as_json)
 
 
 def deregister(
@@ -55,15 +62,16 @@ def deregister(
 ) -> None:
     """Tell the custodians that you no longer need files.
 
-    Their epoch can then be erased on schedule.
+    Their epoch can then be erased on schedule. Each FILE is verified first. All copies of a file count as one.
     """
     if everything and (files or digest or not (key and epoch)):
         raise typer.BadParameter("--all needs --key and --epoch, and no files")
-    grouped = {(key, epoch): []} if everything else _by_epoch(files, digest, key, epoch)
+    grouped = {(key, epoch): []} if everything else _named(files, digest, key, epoch)
     with output.client_of(profile, passphrase_file) as client:
+        counts = _add_files(client, files, grouped, ending=True)
         for where, ids in grouped.items():
             client.data_deregister(*where, None if everything else ids)
-    _show("deregistered", grouped, as_json)
+    _show("deregistered", grouped, counts, as_json)
 
 
 def postpone(
@@ -89,24 +97,31 @@ def postpone(
         output.line(f"Key {key} epoch {epoch} {said}.")
 
 
-def _by_epoch(
+def _named(
     files: list[Path] | None, digests: list[str] | None, key: str, epoch: int
 ) -> dict[tuple[str, int], list[str]]:
-    from keyquorum.data.encryption import read_header
-
     if not (files or digests) or len({bool(digests), bool(key), bool(epoch)}) > 1:
         raise typer.BadParameter("give files, or --digest with --key and --epoch")
-    grouped = {(key, epoch): [each.removeprefix("sha256:").lower() for each in digests]} if digests else {}
+    return {(key, epoch): [each.removeprefix("sha256:").lower() for each in digests]} if digests else {}
+
+
+def _add_files(
+    client: Client, files: list[Path] | None, grouped: dict[tuple[str, int], list[str]], *, ending: bool
+) -> dict[tuple[str, int], int]:
+    """Returns how many files each epoch has now. A file can have two ids."""
+    counts = {where: len(ids) for where, ids in grouped.items()}
     for path in files or ():
-        found = read_header(path)
-        for number in sorted(found.epochs):
-            grouped.setdefault((found.key_id, number), []).append(found.file_id)
-    return grouped
+        for where, ids in client.data_ids(path, ending=ending).items():
+            grouped.setdefault(where, []).extend(ids)
+            counts[where] = counts.get(where, 0) + 1
+    return counts
 
 
-def _show(done: str, grouped: dict[tuple[str, int], list[str]], as_json: bool) -> None:
+def _show(
+    done: str, grouped: dict[tuple[str, int], list[str]], counts: dict[tuple[str, int], int], as_json: bool
+) -> None:
     if as_json:
         output.emit({done: [{"key_id": key, "epoch": epoch, "files": ids} for (key, epoch), ids in grouped.items()]})
         return
-    for (key, epoch), ids in grouped.items():
-        output.line(f"Key {key} epoch {epoch}: {len(ids) or 'all'} file{'s' if len(ids) != 1 else ''} {done}.")
+    for (key, epoch), count in counts.items():
+        output.line(f"Key {key} epoch {epoch}: {count or 'all'} file{'s' if count != 1 else ''} {done}.")

@@ -46,7 +46,7 @@ async def make_recipient(
     # No one asks the custodians while encrypting. So prove now that they open such files.
     await open_stanza(session, await asyncio.to_thread(Stanza.of, bytes(FILE_KEY_BYTES), file, key), new_data=True)
     made = AgeRecipient(key_id, key.epoch, file.not_after, file.payload())
-    await notify(session, key_id, key.epoch, REGISTER, [made.digest])
+    await notify(session, key_id, key.epoch, REGISTER, [made.id])
     return made
 
 

@@ -11,17 +11,19 @@ from typing import Annotated, ClassVar, Final
 from keyquorum.cluster.files.profiles import default_profile
 from keyquorum.data.age import bech32
 from keyquorum_core.crypto.signing import IDENTITY_MEMBER, PublicIdentity
-from keyquorum_core.datasets.sealing_key import MAX_KEY_FILE
+from keyquorum_core.datasets.sealing_key import MAX_KEY_FILE, SealingKey
 from keyquorum_core.encoding.members import JsonRecord, Time, binary, one_of, text
 from keyquorum_core.encoding.names import PRINCIPAL
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.job.data_notice import recipient_file
 from keyquorum_core.times import moment
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import read_bytes
 
-__all__ = ["FILE_TYPE", "AgeRecipient", "RecipientFile", "find_recipient"]
+__all__ = ["FILE_TYPE", "SUFFIX", "AgeRecipient", "RecipientFile", "find_recipient", "registered_by"]
 
 FILE_TYPE: Final = "keyquorum-age-recipient-v1"
+SUFFIX: Final = ".kqage"
 _PREFIX: Final = "age1keyquorum"
 _VERSION: Final = b"\x01"
 _FOLDERS: Final = "KEYQUORUM_RECIPIENTS"
@@ -65,13 +67,29 @@ class AgeRecipient:
 
     @property
     def digest(self) -> str:
-        """Of the file. The custodians keep the epoch for it, until the owner deregisters this digest."""
+        """The SHA-256 of the file."""
         return hashlib.sha256(self.encoded).hexdigest()
+
+    @property
+    def id(self) -> str:
+        """The custodians keep the epoch until the owner deregisters this id."""
+        return recipient_file(bytes.fromhex(self.digest))
 
     @property
     def text(self) -> str:
         """What ``age -r`` takes."""
         return bech32.encode(_PREFIX, _VERSION + bytes.fromhex(self.digest))
+
+    def require_ended(self, now: int) -> None:
+        """Raises :class:`StateError` (``STATE``) while it still encrypts."""
+        # It would go on encrypting to an erased epoch, and no one could open those files.
+        if now < self.not_after:
+            raise StateError(
+                Reason.STATE,
+                f"this recipient encrypts until {moment(self.not_after)}",
+                next_step=f"Wait until then. If no one uses it any more, deregister it with --digest {self.id}"
+                f" --key {self.key_id} --epoch {self.epoch}.",
+            )
 
     def save(self, folder: str | os.PathLike[str] | None = None) -> Path:
         """Write the file into a folder, by default where the plugin finds it for this user. Returns its path."""
@@ -81,12 +99,20 @@ class AgeRecipient:
         return path
 
 
+def registered_by(path: Path) -> AgeRecipient:
+    """The recipient with this public file. Raises ``MALFORMED`` and the errors of reading a file."""
+    content = read_bytes(path, "the recipient's file", RecipientFile.MAX_BYTES)
+    file = RecipientFile.parse(content)
+    key = SealingKey.open(file.sealing_key)
+    return AgeRecipient(key.key_id, key.epoch, file.not_after, content)
+
+
 def _own_folder() -> Path:
     return default_profile().with_name("recipients")
 
 
 def _name(digest: str) -> str:
-    return f"{digest[:16]}.kqage"
+    return f"{digest[:16]}{SUFFIX}"
 
 
 def find_recipient(recipient: str) -> RecipientFile:

@@ -15,7 +15,7 @@ from keyquorum.data.file import NO_KEY_CHECK, DataFile
 from keyquorum.data.formats.epochs import kept_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
 from keyquorum.data.key_requests import derive, warn_if_recoverable, with_epoch
-from keyquorum.data.keys import DataKey, DataSink, DataSource, remaining
+from keyquorum.data.keys import DataKey, DataSink, DataSource, encrypt_by_content, remaining
 from keyquorum.data.sealed.blocking import BlockingCalls
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
@@ -57,6 +57,8 @@ async def encrypt(
         progress=progress,
         new_data=True,
     ) as key:
+        if session.profile.roster.cluster_id:
+            return await in_thread(partial(encrypt_by_content, key, source, sink), progress)
         return await in_thread(lambda report: key.encrypt(source, sink, progress=report), progress)
 
 

@@ -6,6 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
+from keyquorum.cluster.files.streams import reading
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
@@ -15,6 +16,7 @@ from keyquorum.data.keys import DataSink, DataSource
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed, replace_header
 from keyquorum.data.sealed.opening import fetch_sealing_key, open_header, rewrap_header
 from keyquorum.data.sealed.sealing import Sealer, describe
+from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable
 from keyquorum_core.encoding.streams import Source
@@ -67,7 +69,15 @@ async def rewrap(
     session: Session, found: DataFile, path: Path, target: KeyRecord, progress: ProgressCallback, *, newest: bool
 ) -> DataFile:
     """Seal the body's key to ``target``, and replace the header. ``newest`` has no effect in this format."""
-    moved = await rewrap_header(session, _header_of(found), target.epoch, progress)
+
+    def check_key(key: bytes) -> None:
+        # A former member could sign a header with another key for a copy of the body. The old epoch would be given up
+        # for a file that no one can open.
+        with reading(path) as opened:
+            read_sealed(opened)
+            CommittedBody(key, opened)
+
+    moved = await rewrap_header(session, _header_of(found), target.epoch, progress, check_key)
     await asyncio.to_thread(replace_header, path, moved)
     return DataFile.of(moved, rewrap_before(target))
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 
 from keyquorum.cluster.asking import gather
 from keyquorum.cluster.heirs import require_own, require_sealer
@@ -103,9 +104,15 @@ async def open_header(
 
 
 async def rewrap_header(
-    session: Session, header: DataSetHeader, to_epoch: int | None, progress: ProgressCallback
+    session: Session,
+    header: DataSetHeader,
+    to_epoch: int | None,
+    progress: ProgressCallback,
+    check_key: Callable[[bytes], object] = lambda key: None,
 ) -> DataSetHeader:
-    """A header of the same data set for a later epoch, by default the newest; or ``header`` if it has that epoch."""
+    """A header of the same data set for a later epoch, by default the newest; or ``header`` if it has that epoch.
+
+    ``check_key`` gets the body's key in another thread, and can refuse it."""
     epoch = (await session.key(header.key_id, to_epoch)).epoch
     if epoch == header.epoch:
         return header
@@ -128,4 +135,5 @@ async def rewrap_header(
             next_step="Try again when the other custodians answer.",
         )
     key = await open_header(session, header, progress)
+    await asyncio.to_thread(check_key, key)
     return await asyncio.to_thread(make_header, header.description, key, to, (await session.unlocked("owner")).identity)

@@ -1,0 +1,96 @@
+"""Decides under which ids a file is registered, and which of them it may end (docs/spec/data-notice.md, "Ids").
+
+Whoever writes a file chooses what its header says. So an id ends a registration only if it follows from the file's
+bytes, or if only the owner can have written it.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from keyquorum.cluster.files.streams import reading
+from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum.cluster.session import Session
+from keyquorum.data.file import DataFile
+from keyquorum.data.formats.threads import in_thread
+from keyquorum.data.sealed.file import is_sealed, read_sealed
+from keyquorum_core.changes.delegations import delegations_topic
+from keyquorum_core.changes.transfers import transferred
+from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest
+from keyquorum_core.datasets.header import Description
+from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.job.data_file import read_preamble
+from keyquorum_core.job.data_notice import content_file, has_kind
+
+__all__ = ["Scan", "may_end_header_id", "scan"]
+
+_LOG = logging.getLogger("keyquorum")
+
+
+@dataclass(frozen=True, slots=True)
+class Scan:
+    """A file that was read to its end. Its header is NOT VERIFIED."""
+
+    found: DataFile
+    artifact: bytes = b""
+    """Under a data key: the BLAKE3 digest of everything after the preamble."""
+    is_whole: bool = True
+    """False for a sealed file with another body than the one that its header names."""
+
+    def rewrapped(self, path: Path, made: DataFile) -> DataFile:
+        """``made`` with its id, after this file under a data key has got a new preamble."""
+        with reading(path) as opened:
+            return replace(made, content_id=content_file(read_preamble(opened).to_bytes(), self.artifact))
+
+
+async def scan(path: Path) -> Scan:
+    """Raises :class:`MalformedError` if it is not a data set, and the errors of reading a file."""
+    return await in_thread(lambda report: _scan(path, report), silent)
+
+
+def _scan(path: Path, report: ProgressCallback) -> Scan:
+    from blake3 import blake3
+
+    with reading(path) as opened:
+        if is_sealed(opened):
+            header = read_sealed(opened)
+            return Scan(DataFile.of(header), is_whole=_is_whole(opened, header.description, report))
+        preamble, artifact, buffer = read_preamble(opened), blake3(), memoryview(bytearray(BLOCK_BYTES))
+        while size := fill(opened, buffer):
+            artifact.update(buffer[:size])
+            report(Progress(Stage.REWRAP, 0, 0))
+    content_id = content_file(preamble.to_bytes(), artifact.digest())
+    return Scan(replace(DataFile.under_data_key(preamble.header, 0), content_id=content_id), artifact.digest())
+
+
+def _is_whole(body: Source, about: Description, report: ProgressCallback) -> bool:
+    buffer, digests = memoryview(bytearray(min(BLOCK_BYTES, about.body_size))), []
+    for at in range(0, about.body_size, BLOCK_BYTES):
+        digests.append(block_digest(buffer[: fill(body, buffer[: about.body_size - at])], about.block_hash))
+        report(Progress(Stage.REWRAP, at, about.body_size))
+    return body_digest(digests, about.block_hash) == about.body_sha256
+
+
+async def may_end_header_id(session: Session, found: DataFile) -> bool:
+    """Whether the id in a header under a data key may end a registration, once that key has opened the header.
+
+    Release 0.2 registers files under this id, and so does this one while the roster names no oldest release."""
+    # It could name an age recipient, small secrets, or a file that is registered by its content.
+    if has_kind(found.file_id):
+        return False
+    if (changes := session.changes("owner")) is None:  # without the ledger, an owner shares its keys with no one
+        return True
+    owner = await session.unlocked("owner")
+    topics = delegations_topic(owner.name, owner.owner_identity), transferred(owner.name)
+    statements = (await changes.read(topics)).statements
+    # A delegate or a retired identity has had the data key. It could write the id of any other file into a header.
+    if any(statements.newest(each).digest for each in topics):
+        _LOG.warning(
+            "Others can have written the header of this file of %s. If release 0.2 or your own program has registered"
+            " the id in that header, key %s epoch %d stays registered for it.",
+            *(owner.name, found.key_id, found.epoch),
+        )
+        return False
+    return True

@@ -1,0 +1,222 @@
+"""Someone gives the owner a file that claims the id of another thing. That thing must stay registered."""
+
+import base64
+import io
+import json
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum.cluster.progress import silent
+from keyquorum.data import encryption, notices
+from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile
+from keyquorum.data.file import DataFile
+from keyquorum.data.file_ids import scan
+from keyquorum.data.formats import keyed, sealed
+from keyquorum.data.keys import encrypt_by_content
+from keyquorum.data.sealed.sealing import Sealer
+from keyquorum_core.changes.delegations import Delegations
+from keyquorum_core.datasets.body import MAGIC, trailer
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.job.artifact import encrypt_stream
+from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
+from keyquorum_core.job.data_notice import REGISTER, recipient_file, slots_file
+from tests.adversarial.owners.test_transfers import Scene
+from tests.adversarial.owners.test_unwanted_transfers import session_of
+from tests.support.samples.data_files import data_key
+from tests.support.scenes.changes import enter, owners_change
+
+ROOT = Path(__file__).resolve().parents[3]
+VECTORS = json.loads((ROOT / "docs/spec/vectors/file-ids.json").read_text())
+OLD, NEW = (data_key(epoch, cluster="demo", owner="hospital", key_id="key-1") for epoch in (1, 2))
+OF_RELEASE_2 = "ab" * 32
+
+
+class Owner:
+    """The hospital's client, with real custodians."""
+
+    def __init__(self, folder):
+        self.scene, self.folder = Scene(folder / "cluster"), folder
+        session = self.session = session_of(self.scene, self.scene.hospital, self.scene.header)
+        changes = session.changes("owner")
+        session.changes = lambda role: SimpleNamespace(read=changes.read, enter=lambda it: changes.enter(it, False))
+        session.profile.cluster, session.certified = "demo", AsyncMock()
+        session.profile.principal = lambda role: self.scene.hospital
+
+    def registered(self, epoch=1):
+        self.scene.passes(1)
+        query = "SELECT subject FROM data_notices WHERE epoch = ? AND value = 1"
+        return {row[0] for row in self.scene.node.keystore.select(query, epoch)}
+
+    async def register(self, *ids):
+        await notices.notify(self.session, "key-1", 1, REGISTER, ids)
+        assert self.registered() >= set(ids)
+
+    async def encrypt(self, name):
+        path = self.folder / name
+        made = encrypt_by_content(OLD, io.BytesIO(b"real"), path, silent)
+        await notices.tracked(self.session, AsyncMock(return_value=made))
+        assert made.content_id in self.registered()
+        return path, made
+
+    def written_with(self, file_id, monkeypatch):
+        path = self.folder / f"{file_id}.kqd"
+        with monkeypatch.context() as patched:
+            patched.setattr("secrets.token_hex", lambda size: file_id)
+            assert OLD.encrypt(io.BytesIO(b"bait"), path).file_id == file_id
+        return path
+
+    async def rewrap(self, path):
+        return await notices.tracked(self.session, AsyncMock(side_effect=lambda: OLD.rewrap(path, NEW)), path)
+
+    async def ending(self, path):
+        return set((await encryption.ids_of(self.session, path, ending=True))["key-1", 1])
+
+    def becomes_a_team(self):
+        keys = self.scene.hospital
+        value = Delegations(owner="hospital", identity=keys.identity.public)
+        enter(self.scene.committee, owners_change(self.scene.committee, keys.identity, value, replaces=""))
+
+    def seal(self):
+        path, scene = self.folder / "real.kqs", self.scene
+        return path, Sealer(scene.header.description, scene.to, scene.hospital.identity, silent).seal(
+            io.BytesIO(b"real"), path
+        )
+
+
+@pytest.fixture
+def owner(tmp_path, monkeypatch):
+    async def decrypt(session, found, source, sink, progress):
+        return OLD.decrypt(source, sink)
+
+    monkeypatch.setattr(keyed, "decrypt", decrypt)
+    made = Owner(tmp_path)
+    yield made
+    made.scene.committee.close()
+
+
+async def refusal(call):
+    with pytest.raises(KeyquorumError) as caught:
+        await call
+    return caught.value.reason
+
+
+async def test_vectors(tmp_path):
+    for each in VECTORS["vectors"]:
+        (tmp_path / "file").write_bytes(base64.b64decode(each["file"]))
+        assert (await scan(tmp_path / "file")).found.content_id == each["id"]
+    assert len({each["id"] for each in VECTORS["vectors"]}) == 3
+    assert recipient_file(bytes.fromhex(VECTORS["recipient"]["sha256"])) == VECTORS["recipient"]["id"]
+
+
+def test_the_vectors_are_what_the_script_makes():
+    script = "scripts.vectors.owners.make_file_id_vectors"
+    assert subprocess.run([sys.executable, "-m", script, "--check"], cwd=ROOT, check=False).returncode == 0
+
+
+async def test_a_header_ends_no_id_of_another_kind(owner, monkeypatch):
+    _, real = await owner.encrypt("real")
+    ids = {AgeRecipient("key-1", 1, 0, b"public").id, slots_file("hospital", "secrets"), real.content_id}
+    await owner.register(*ids)
+    for each in ids:
+        bait = owner.written_with(each, monkeypatch)
+        assert ids.isdisjoint(await owner.ending(bait))
+        await owner.rewrap(bait)
+    assert owner.registered() == ids
+
+
+async def test_a_member_who_knows_a_files_key_cannot_borrow_its_id(owner):
+    path, real = await owner.encrypt("real")
+    front, bait = path.read_bytes()[:PREAMBLE_BYTES], owner.folder / "bait"
+    with bait.open("wb") as out:
+        out.write(front)
+        encrypt_stream(OLD._unwrap(Preamble.parse(front))[0], io.BytesIO(b"bait"), out, real.header.binding())
+    assert real.content_id not in await owner.ending(bait)
+    other = await owner.rewrap(bait)
+    assert owner.registered() == await owner.ending(path) == {real.content_id}
+    moved = await owner.rewrap(path)
+    assert (owner.registered(), owner.registered(2)) == (set(), {moved.content_id, other.content_id})
+    assert await encryption.ids_of(owner.session, path, ending=False) == {("key-1", 2): [moved.content_id]}
+
+
+@pytest.mark.parametrize("shared_by", ["no one", "a team", "a transfer"])
+async def test_an_id_of_release_2_ends_only_if_no_one_else_can_have_written_it(owner, monkeypatch, shared_by):
+    await owner.register(OF_RELEASE_2)
+    if shared_by == "a team":
+        owner.becomes_a_team()
+    elif shared_by == "a transfer":
+        owner.scene.transfer()
+        owner.session.unlocked.return_value = owner.scene.heir
+    path = owner.written_with(OF_RELEASE_2, monkeypatch)
+    assert (OF_RELEASE_2 in await owner.ending(path)) == (shared_by == "no one")
+    moved = await owner.rewrap(path)
+    assert (OF_RELEASE_2 not in owner.registered()) == (shared_by == "no one")
+    assert owner.registered(2) == {moved.content_id}
+
+
+async def test_a_stranger_cannot_write_an_id_into_a_header(owner, monkeypatch):
+    path = owner.written_with("cd" * 32, monkeypatch)
+    path.write_bytes(path.read_bytes().replace(b"cd" * 32, OF_RELEASE_2.encode()))
+    assert await refusal(owner.ending(path)) is Reason.UNSEAL
+
+
+async def test_a_file_that_is_exchanged_during_its_rewrap_ends_nothing(owner):
+    path, real = await owner.encrypt("real")
+    bait, other = await owner.encrypt("bait")
+
+    async def write():
+        return OLD.rewrap(bait.replace(path), NEW)
+
+    assert await refusal(notices.tracked(owner.session, write, path)) is Reason.DIGEST
+    assert owner.registered() == {real.content_id, other.content_id}
+
+
+async def test_a_sealed_file_ends_its_id_only_with_its_owners_header_and_its_own_body(owner):
+    path, header = owner.seal()
+    await owner.register(header.digest)
+    scene, about, bait = owner.scene, header.description, owner.folder / "bait"
+    body = path.read_bytes()[: len(MAGIC) + about.body_size]
+    moved = AsyncMock(return_value=DataFile.of(replace(header, epoch=2)))
+
+    forged = make_header(about, bytes(32), scene.to, scene.bob.identity)
+    bait.write_bytes(body + trailer(forged.encoded, about.body_size))
+    assert await refusal(owner.ending(bait)) is Reason.UNKNOWN_OWNER
+
+    bait.write_bytes(body[:-4] + b"bait" + trailer(header.encoded, about.body_size))
+    assert await refusal(owner.ending(bait)) is Reason.ARTIFACT
+    await notices.tracked(owner.session, moved, bait)
+    assert owner.registered() == await owner.ending(path) == {header.digest}
+
+    await notices.tracked(owner.session, moved, path)
+    assert (owner.registered(), owner.registered(2)) == (set(), {header.digest})
+
+
+async def test_a_header_with_another_key_than_its_bodys_is_not_rewrapped(owner, monkeypatch):
+    path, header = owner.seal()
+    before, opening = path.read_bytes(), "keyquorum.data.sealed.opening"
+    owner.session.key = AsyncMock(return_value=SimpleNamespace(epoch=2))
+    monkeypatch.setattr(f"{opening}.warn_if_recoverable", AsyncMock())
+    monkeypatch.setattr(f"{opening}.fetch_sealing_key", AsyncMock(return_value=SimpleNamespace(confirmed=True)))
+    monkeypatch.setattr(f"{opening}.open_header", AsyncMock(return_value=bytes(32)))
+    call = sealed.rewrap(owner.session, DataFile.of(header), path, SimpleNamespace(epoch=2), silent, newest=True)
+    assert await refusal(call) is Reason.ARTIFACT
+    assert path.read_bytes() == before
+
+
+async def test_a_recipient_is_deregistered_only_by_a_file_with_its_suffix_and_after_its_end(owner):
+    scene = owner.scene
+    end, identity = int(scene.committee.clock()) + 10, scene.hospital.identity.public
+    file = RecipientFile(FILE_TYPE, "hospital", identity, "personal", "", end, scene.to.encoded)
+    made = AgeRecipient("key-1", 1, end, file.payload())
+    path = made.save(owner.folder)
+    assert await encryption.ids_of(owner.session, path, ending=False) == {("key-1", 1): [made.id]}
+    assert await refusal(owner.ending(path)) is Reason.STATE
+    scene.passes(10)
+    assert await owner.ending(path) == {made.id}
+    assert await refusal(owner.ending(path.rename(owner.folder / "bait.kqd"))) is Reason.MALFORMED
