@@ -69,20 +69,34 @@ def _column(name: object, schema: Any) -> str:
         raise wrong("a column", "a name without , ; : and without spaces at its ends", name, "Rename the column.")
     if "." in name and schema is None:
         raise wrong("a column", "a name without a dot, unless the schema is given", name, "Add schema=table.schema.")
+    if "." not in name:
+        return name
+    # Names can have dots, so several fields can have one path.
+    nested = {is_nested for each in schema for path, is_nested in _paths(each.name, each.type) if path == name}
     # pyarrow accepts such a name, but then looks for the part before the dot. The column would stay in plaintext.
-    if "." in name and name in _nested_paths(schema):
+    if True in nested:
         raise wrong("a list, map or struct", "a name without a dot", name, "Rename the column.")
+    if not nested:
+        raise wrong("a column", "a path in the schema", name)
     return name
 
 
-def _nested_paths(fields: Any, prefix: str = "") -> Iterator[str]:
-    """The paths of all lists, maps and structs, also of those inside a struct."""
-    for each in fields:
-        kind = _stored(each.type)
-        if kind.num_fields:
-            yield prefix + each.name
-        if pa.types.is_struct(kind):
-            yield from _nested_paths(kind, f"{prefix}{each.name}.")
+def _paths(path: str, of: Any) -> Iterator[tuple[str, bool]]:
+    """Each path that Parquet can give this field or a part of it, and whether it has parts of its own."""
+    kind = _stored(of)
+    yield path, bool(kind.num_fields)
+    if pa.types.is_struct(kind):
+        for each in kind:
+            yield from _paths(f"{path}.{each.name}", each.type)
+    elif pa.types.is_map(kind):
+        yield f"{path}.key_value", True
+        for usual, each in (("key", kind.key_field), ("value", kind.item_field)):
+            for name in {usual, each.name}:
+                yield from _paths(f"{path}.key_value.{name}", each.type)
+    elif kind.num_fields:
+        yield f"{path}.list", True
+        for name in {"element", kind.field(0).name}:  # the writer's use_compliant_nested_type chooses
+            yield from _paths(f"{path}.list.{name}", kind.field(0).type)
 
 
 def _stored(kind: Any) -> Any:

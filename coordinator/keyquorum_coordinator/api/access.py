@@ -219,6 +219,9 @@ class JobRequests:
         job = await self.jobs.get(job_id)
         if job.owner != peer.name:
             raise StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26])
+        # A delegate could cancel or follow jobs beyond its limits. Each call that names a job comes through here.
+        if peer.delegation is not None and not _is_own_job(peer, job):
+            _require_within_limits(peer, facts_of(job).manifest)
         return job
 
     async def delete(self, peer: Peer, job_id: str, order: bytes) -> bool:
@@ -227,9 +230,7 @@ class JobRequests:
             manifest = facts_of(await self.owned(peer, job_id)).manifest
         except StateError:  # the job may be deleted already
             return False
-        if peer.delegation is not None:  # a member could delete results that it may not even read
-            peer.delegation.require_key(manifest.key_id)
-            peer.delegation.require_classification(manifest.classification)
+        _require_within_limits(peer, manifest)  # a member could delete results that it may no longer read
         await self.withdrawals.check_deletion(order, deletion.JOB, job_id, peer, manifest.owner_identity)
         return await self.retention.delete(peer.name, job_id)
 
@@ -587,9 +588,19 @@ def _is_packed(manifest: Manifest) -> bool:
     return manifest.delegate is None and bool(manifest.options.sealed_key)
 
 
+def _require_within_limits(peer: Peer, manifest: Manifest) -> None:
+    if peer.delegation is not None:
+        peer.delegation.require_key(manifest.key_id)
+        peer.delegation.require_classification(manifest.classification)
+
+
+def _is_own_job(peer: Peer, job: StoredJob) -> bool:
+    return getattr(facts_of(job).manifest.delegate, "name", "") == peer.actor
+
+
 def _require_own_job(peer: Peer, job: StoredJob) -> None:
     """If the caller is a delegate, the job is one of its own delegation."""
-    if peer.delegation is not None and getattr(facts_of(job).manifest.delegate, "name", "") != peer.actor:
+    if peer.delegation is not None and not _is_own_job(peer, job):
         raise only_the_teams_key(peer.name)
 
 

@@ -127,8 +127,7 @@ class ChangesService(rpc.ChangesServicer):
             return
         header = await asyncio.to_thread(DataSetHeader.open, stored.header)
         # A member could take the name from data beyond its limits, and so end all its grants for good.
-        delegation.require_key(header.key_id)
-        delegation.require_classification(header.description.classification)
+        delegation.require_data(header)
 
     async def _enter_transfer(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
         change, found = await asyncio.to_thread(transfers.open_transfer, request.content, self._fanout.roster)

@@ -63,7 +63,8 @@ class DataStoreService(rpc.DataStoreServicer):
         ):
             if own != named:
                 raise RefusedError(reason, f"the data set belongs to another {what}", expected=own, actual=named)
-        _check_delegation(header, context)
+        if (delegation := peer_of(context).delegation) is not None:
+            delegation.require_data(header)
         if header.signer != about.owner_identity and await self._withdrawals.teams.is_of_member(header):
             await self._withdrawals.check_owner(about.owner_identity)
         else:
@@ -138,7 +139,6 @@ class DataStoreService(rpc.DataStoreServicer):
         blocks = await self._own(request.name, context)
         header = await self._header(peer_of(context).name, request.name)
         about = header.description
-        _check_delegation(header, context)
         await self._withdrawals.check_deletion(
             request.deletion, DATA_SET, header.digest, peer_of(context), about.owner_identity
         )
@@ -157,7 +157,6 @@ class DataStoreService(rpc.DataStoreServicer):
         stored = await self.Get(pb.DataSetName(name=block.data_set), context)
         header = await asyncio.to_thread(DataSetHeader.open, stored.header)
         about = header.description
-        _check_delegation(header, context)
         await self._withdrawals.check_owner(about.owner_identity)
         if stored.complete:
             # Replacing a block with other bytes would delete the data without the owner's signature.
@@ -168,27 +167,27 @@ class DataStoreService(rpc.DataStoreServicer):
         peer = peer_of(context)
         if peer.role != "owner":
             raise RefusedError(Reason.ROLE, "only its owner may write a data set", expected="owner", actual=peer.role)
-        return Blocks(self._objects, await self._database.read(partial(catalogue.layout_of, peer.name, name)))
+        if peer.delegation is not None:
+            peer.delegation.require_action(STORE)
+        return await self._blocks(peer.name, name, context)
+
+    async def _blocks(self, owner: str | None, name: str, context: Context) -> Blocks:
+        """The only way to a data set's blocks, so that no call can forget a delegate's limits."""
+        layout = await self._database.read(partial(catalogue.layout_of, owner, name))
+        if (delegation := peer_of(context).delegation) is not None:
+            delegation.require_data(await self._database.read(partial(catalogue.header_of, layout.data_set)))
+        return Blocks(self._objects, layout)
 
     async def _readable(self, block: pb.BlockName, context: Context) -> Blocks:
         peer = peer_of(context)
         if peer.role != "worker":
             is_granted = partial(may_decrypt, peer.name, block.data_set, int(self._clock()))
             owner = None if await self._database.read(is_granted) else peer.name
-            return Blocks(self._objects, await self._database.read(partial(catalogue.layout_of, owner, block.data_set)))
+            return await self._blocks(owner, block.data_set, context)
         if await self._database.read(partial(services.exists, block.job_id)):
             job = await self._database.read(partial(services.as_job, block.job_id, peer.name, int(self._clock())))
         else:
             job = await self._jobs.held(block.job_id, peer.name)
         if block.data_set not in facts_of(job).manifest.options.data_sets:
             raise RefusedError(Reason.WRONG_JOB, "the job does not use this data set", actual=block.data_set[:64])
-        return Blocks(self._objects, await self._database.read(partial(catalogue.layout_of, None, block.data_set)))
-
-
-def _check_delegation(header: DataSetHeader, context: Context) -> None:
-    """A delegate may change only the data sets that its delegation covers."""
-    if (delegation := peer_of(context).delegation) is not None:
-        delegation.require_action(STORE)
-        delegation.require_key(header.key_id)
-        delegation.require_classification(header.description.classification)
-        delegation.require_name(header.description.name)
+        return await self._blocks(None, block.data_set, context)

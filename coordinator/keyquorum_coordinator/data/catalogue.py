@@ -22,6 +22,7 @@ __all__ = [
     "announce",
     "find",
     "forget",
+    "header_of",
     "layout_of",
     "mark",
     "named",
@@ -126,6 +127,14 @@ def layout_of(owner: str | None, name: str, session: Session) -> Layout:
     if row is None:
         raise _missing(name)
     return Layout(row.digest, row.size, DataSetHeader.open(row.header).description.block_hash)
+
+
+def header_of(digest: str, session: Session) -> DataSetHeader:
+    """The header of any owner's data set. Raises ``NOT_FOUND``."""
+    header = session.scalar(select(DataSetRow.header).filter_by(digest=digest))
+    if header is None:
+        raise _missing(digest)
+    return DataSetHeader.open(header)
 
 
 def page(owner: str, after: str, session: Session) -> pb.ListDataSetsResponse:

@@ -6,7 +6,7 @@ import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Annotated, ClassVar, Final
+from typing import TYPE_CHECKING, Annotated, ClassVar, Final
 
 from keyquorum_core.attestation.formats.jwt import Token
 from keyquorum_core.changes.owner_value import OwnerValue, ended
@@ -29,6 +29,9 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import Bulletin
+
+if TYPE_CHECKING:
+    from keyquorum_core.datasets.header import DataSetHeader
 
 __all__ = [
     "ACTIONS",
@@ -168,6 +171,12 @@ class Delegation:
 
     def require_name(self, name: str) -> None:
         self._require_among("name", self.names, name)
+
+    def require_data(self, header: DataSetHeader) -> None:
+        """All limits that apply to a data set."""
+        self.require_key(header.key_id)
+        self.require_classification(header.description.classification)
+        self.require_name(header.description.name)
 
     def require_unlabelled(self, name: str) -> None:
         """For a key that is the same under every classification."""

@@ -100,3 +100,30 @@ def test_the_schema_of_a_file_is_refused_because_it_hides_nested_columns(tmp_pat
     schema = pq.read_metadata(tmp_path / "p").schema
     with pytest.raises(MalformedError, match="schema"):
         ParquetKeys(None, "key", {}).encryption("footer", {"pii": ["user.names"]}, schema=schema)
+
+
+@pytest.mark.parametrize(
+    ("values", "path"),
+    [
+        (pa.array([[["Lovelace"]]]), "a.list.element"),
+        (pa.array([[["Lovelace"]]]), "a.list.item"),
+        (pa.array([["Lovelace"]]), "a.list"),
+        (pa.array([[{"b": {"c": "Lovelace"}}]]), "a.list.element.b"),
+        (pa.array([[("k", ["Lovelace"])]], pa.map_(pa.string(), pa.list_(pa.string()))), "a.key_value.value"),
+    ],
+)
+def test_a_nested_part_of_a_list_or_map_is_refused_although_a_plain_column_has_its_path(values, path):
+    schema = pa.table({"a": values, path: ["none"]}).schema
+    with pytest.raises(MalformedError, match="a list, map or struct"):
+        ParquetKeys(None, "key", {}).encryption("footer", {"pii": [path]}, schema=schema)
+
+
+def test_a_path_inside_a_list_is_encrypted_and_an_unknown_one_is_refused(tmp_path):
+    cipher = SimpleNamespace(encrypt=lambda key, associated: key)
+    keys = ParquetKeys(SimpleNamespace(cipher=lambda *_, **__: cipher), "key", BOTH)
+    table, path = pa.table({"a": [["Lovelace"]], "a.list.element": ["Babbage"], "b": ["London"]}), tmp_path / "p"
+    properties = keys.encryption("footer", {"pii": ["a.list.element"]}, schema=table.schema)
+    pq.write_table(table, path, compression="none", encryption_properties=properties)
+    assert [each in path.read_bytes() for each in (b"Lovelace", b"Babbage", b"London")] == [False, False, True]
+    with pytest.raises(MalformedError, match="a path in the schema"):
+        keys.encryption("footer", {"pii": ["b.c"]}, schema=table.schema)

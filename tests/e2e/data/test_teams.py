@@ -14,6 +14,7 @@ from types import SimpleNamespace
 
 import grpc
 import pytest
+from google.protobuf import descriptor_pool, message_factory
 
 import keyquorum
 from keyquorum import Reason
@@ -25,6 +26,7 @@ from keyquorum.jobs import apart
 from keyquorum.jobs.folders.digests import LARGE_BYTES
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.packed.packing import pack
+from keyquorum_coordinator.api.delegates import _NEEDS
 from keyquorum_core.changes.approvals import ApprovalRequest
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
@@ -183,6 +185,47 @@ def test_a_member_deletes_no_job_beyond_its_limits(team, job):
     with team.member() as member:
         member.delete(submitted.id)
     refused(Reason.NOT_FOUND, alice.job, submitted.id)
+
+
+def naming(message, things):
+    """The request, with the job or data set in each field that can name one."""
+    for field in message.DESCRIPTOR.fields:
+        if field.name in ("start", "block"):
+            naming(getattr(message, field.name), things)
+        elif field.name in things:
+            setattr(message, field.name, things[field.name])
+    return message
+
+
+def test_no_call_of_a_member_reaches_a_job_or_data_set_beyond_its_limits(team, job, tmp_path):
+    """It walks over the table of delegates' calls, so a new call must check the limits too."""
+    alice = team.client
+    alice.encrypt(KEY, plain(tmp_path, "a"), tmp_path / "a.kqs", name="walked", **RESEARCH)
+    digest, header = alice.data_push(tmp_path / "a.kqs").digest, read_sealed(tmp_path / "a.kqs").encoded
+    submitted = alice.submit(job, key=KEY, regions=[team.running.region])
+    things = {"job_id": submitted.id, "name": digest, "data_set": digest, "header": header, "kind": "result"}
+    calls = {each for each in _NEEDS if each.startswith(("Jobs/", "Artifacts/", "DataStore/"))}
+    calls -= {"Jobs/Submit", "Jobs/List", "DataStore/List", "DataStore/Get"}  # custodians judge the first one
+
+    async def reason(connection, name):
+        method = descriptor_pool.Default().FindMethodByName(f"keyquorum.v1.{name.replace('/', '.')}")
+        request = naming(message_factory.GetMessageClass(method.input_type)(), things).SerializeToString()
+        call = connection.channel.stream_stream(f"/keyquorum.v1.{name}")([request])
+        try:
+            return [each async for each in call]
+        except grpc.aio.AioRpcError as error:
+            return error.details()
+
+    async def walk(member, names):
+        return {name: await reason(member._session.connection("owner"), name) for name in names}
+
+    for limit, word in (("classifications", "classification research"), ("keys", f"key {KEY}"), ("names", "name")):
+        alice.team_add("hospital", until="1h", **{limit: "other"})
+        with team.member() as member:
+            names = [each for each in calls if limit != "names" or each.startswith("DataStore/")]
+            found = member._run(walk(member._async, names))
+        assert {name: said for name, said in found.items() if f"does not allow the {word}" not in said} == {}
+    assert "4711" in echo(alice, submitted)
 
 
 def test_a_member_cannot_spoil_the_large_files_that_later_jobs_of_its_team_use(team, job, tmp_path, monkeypatch):

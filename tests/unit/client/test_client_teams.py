@@ -1,10 +1,14 @@
 """A delegate's client against a lying coordinator, workloads' profiles and sources, and issuers in cluster.yaml."""
 
 import asyncio
+import importlib
 import json
+import pkgutil
 import secrets
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -13,17 +17,19 @@ from keyquorum.cluster.team import KnownDelegates, team_identity
 from keyquorum.cluster.workloads.settings import WorkloadSettings
 from keyquorum.cluster.workloads.sources import fetch_token
 from keyquorum.cluster.workloads.workload import Workload
-from keyquorum_coordinator.api.delegates import _NEEDS
-from keyquorum_core.changes.delegations import Delegation, Delegations
+from keyquorum_coordinator.api.delegates import _NEEDS, Delegates
+from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grantee import OwnerStatement
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.options import JobOptions
+from keyquorum_protos import v1
 from keyquorum_protos.v1 import changes_pb2, data_notices_pb2, data_store_pb2, sealing_pb2
 from keyquorum_protos.v1.coordinator_pb2 import DESCRIPTOR
 from keyquorum_runtime.rpc.claimed import as_claimed
+from keyquorum_runtime.rpc.guard import Peer
 from tests.support.ceremonies import refused
 from tests.support.fakes.fake_issuer import Issuer
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change
@@ -111,6 +117,25 @@ def test_the_calls_of_delegates_exist():
     files = DESCRIPTOR, *(each.DESCRIPTOR for each in (changes_pb2, data_notices_pb2, data_store_pb2, sealing_pb2))
     services = [service for file in files for service in file.services_by_name.values()]
     assert _NEEDS.keys() <= {f"{service.name}/{method.name}" for service in services for method in service.methods}
+
+
+async def test_each_call_needs_the_teams_key_unless_the_table_gives_it_to_an_action():
+    modules = [each.name for each in pkgutil.iter_modules(v1.__path__) if each.name.endswith("_pb2")]
+    files = [importlib.import_module(f"{v1.__name__}.{each}").DESCRIPTOR for each in modules]
+    calls = {
+        f"{each.name}/{it.name}" for file in files for each in file.services_by_name.values() for it in each.methods
+    }
+    assert calls > _NEEDS.keys()
+    identity, peer = Identity.generate().public, Peer("demo", "owner", "bob")
+    for action in ACTIONS:
+        given = Delegation(name="bob", actions=(action,), not_after=START + 1, nonce="0" * 32, fingerprint="0" * 64)
+        teams = Mock(of=AsyncMock(return_value=Delegations(owner="lab", identity=identity, delegations=(given,))))
+        delegates, allowed = Delegates(teams, Mock(), Mock(), AsyncMock(), lambda: START), set()
+        for call in calls:
+            with suppress(RefusedError):
+                await delegates.acting(peer, "lab", f"/keyquorum.v1.{call}")
+                allowed.add(call)
+        assert allowed == {call for call, actions in _NEEDS.items() if action in actions}
 
 
 def test_a_fetched_token_for_another_audience_is_shown_to_no_one(tmp_path, monkeypatch):
