@@ -207,6 +207,8 @@ class CoordinatorServer:
             clock=clock,
             interval=config.cosign_interval,
         )
+        for link in self.fanout.links.values():  # a new or returning custodian needs the ledger at once
+            link.on_stream = self.witnesses.poke
         self.changes = Changes(self.sequencer, self.witnesses, self.fanout, contents, clock)
         self.confirmation = Confirmation(
             log,

@@ -67,7 +67,7 @@ class Tending:
         self.notices = Notices(database, fanout)
         self._kept: set[tuple[str, int]] = set()
         """Epochs that are kept because owners depend on them. Each was logged."""
-        self._vouching = Vouching(fanout)
+        self._vouching = Vouching(fanout, self._now)
         self._wake = asyncio.Event()
         self._certificates: dict[str, Certified] = {}
         self._active: dict[tuple[str, int], float] = {}
@@ -271,7 +271,7 @@ class Tending:
 
     async def _learn_one(self, key_id: str, number: int) -> None:
         rosters = [self._fanout.roster, *await self._database.read(self._older)]
-        envelope = await fetch_certificate(self._fanout.links, key_id, number, rosters=rosters)
+        envelope = await fetch_certificate(self._fanout.links, rosters, key_id, number)
         plan = peek_certificate(envelope).plan
         now = self._now()
 

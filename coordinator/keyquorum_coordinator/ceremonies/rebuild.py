@@ -29,6 +29,7 @@ from keyquorum_core.ceremony.rebuild import (
 )
 from keyquorum_core.ceremony.states import Step, phase
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
+from keyquorum_core.operators.roster import peek_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 __all__ = ["Rebuilding"]
@@ -133,7 +134,11 @@ class Rebuilding(Driver):
                 select(KeyRow.certificate).where(KeyRow.key_id == plan.key_id, KeyRow.epoch == plan.epoch)
             ).first()
         )
-        return row or await fetch_certificate(self.links, plan.key_id, plan.epoch, plan.certificate)
+        if row:
+            return row
+        older = await self.database.read(lambda session: older_rosters(session, self.roster))
+        rosters = [self.roster, *map(peek_roster, older)]
+        return await fetch_certificate(self.links, rosters, plan.key_id, plan.epoch, plan.certificate)
 
     async def _finish(self, certificate: bytes, envelope: bytes) -> None:
         plan = self.plan

@@ -1,6 +1,6 @@
 """Helps a restored custodian to rejoin: passes its question to the other custodians, and their testimonies back.
 
-The format is in docs/spec/backup.md. The coordinator makes no decision here. The restored custodian judges the
+The format is in docs/spec/backup.md. The coordinator only leaves out invalid answers. The restored custodian judges the
 testimonies and says what it still needs: a newer checkpoint, which the next round of cosigning brings, a document, a
 testimony, or its admin's approval.
 """
@@ -8,17 +8,23 @@ testimony, or its admin's approval.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import time
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import grpc.aio
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.backup.testimony_checks import open_testimony
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.operators.bulletin import peek_bulletin, verify_bulletin
+from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import restoration_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
+from keyquorum_runtime.tls.connections import MAX_MESSAGE
 
 if TYPE_CHECKING:
     from keyquorum_protos.v1.restoration_pb2_grpc import RestorationAsyncStub
@@ -27,7 +33,9 @@ __all__ = ["Vouching"]
 
 T = TypeVar("T")
 _TIMEOUT: Final = 20.0
-_MAX_DOCUMENTS: Final = 40 << 20  # bytes carried at once
+_MAX_CARRIED: Final = MAX_MESSAGE - (1 << 20)
+_MAX_KINDS: Final = 16
+_SKEW: Final = 120  # seconds; a minute less than the restored custodian allows
 _WAITS: Final = frozenset({Reason.APPROVAL, Reason.RESTORED, Reason.STALE})
 """Reasons that can go away later, by themselves or because an operator acts. The next round tries again."""
 
@@ -37,7 +45,8 @@ _log = logger()
 class Vouching:
     """Passes questions and testimonies between custodians."""
 
-    def __init__(self, fanout: Fanout) -> None:
+    def __init__(self, fanout: Fanout, clock: Callable[[], float] = time.time) -> None:
+        self._clock = clock
         self._fanout = fanout
         self._said: dict[str, str] = {}
 
@@ -58,16 +67,7 @@ class Vouching:
             answers = await asyncio.gather(
                 *(self._testimony(other, name, asked) for other in self._fanout.links.values() if other.id != name)
             )
-            documents: dict[bytes, None] = {}
-            for answer in answers:
-                for document in answer.documents if answer is not None else ():
-                    if sum(map(len, documents)) + len(document) <= _MAX_DOCUMENTS:
-                        documents[document] = None
-            request = pb.VouchRequest(
-                nonce=asked.nonce,
-                testimonies=[answer.testimony for answer in answers if answer is not None],
-                documents=list(documents),
-            )
+            request = _carried(asked.nonce, [each for each in answers if each is not None])
             vouched = await _call(link, lambda stub: stub.Vouch(request, timeout=_TIMEOUT))
         except KeyquorumError as error:
             if error.reason not in _WAITS:
@@ -85,7 +85,9 @@ class Vouching:
             subject=subject, nonce=asked.nonce, documents=asked.documents, version=asked.testimony_version
         )
         try:
-            return await _call(link, lambda stub: stub.Testify(request, timeout=_TIMEOUT))
+            answer = await _call(link, lambda stub: stub.Testify(request, timeout=_TIMEOUT))
+            # The restored custodian refuses the whole message if one testimony is invalid.
+            return await asyncio.to_thread(_verified, answer, link.id, request, self._fanout.roster, self._clock())
         except KeyquorumError as error:
             _log.info("custodian.no_testimony", custodian=link.id, subject=subject, reason=str(error.reason))
             return None
@@ -95,6 +97,36 @@ class Vouching:
         if self._said.get(name) != str(error):
             self._said[name] = str(error)
             _log.warning("custodian.not_rejoined", custodian=name, waits_for=error.message, next_step=error.next_step)
+
+
+def _verified(
+    answer: pb.TestifyResponse, author: str, asked: pb.TestifyRequest, roster: Roster, now: float
+) -> pb.TestifyResponse:
+    """The answer with one validly signed document of each kind. Raises an error if the testimony is invalid."""
+    testimony = open_testimony(answer.testimony, asked.subject, asked.nonce, roster)
+    if testimony.custodian != author:
+        raise RefusedError(Reason.UNKNOWN_CUSTODIAN, "the testimony is another custodian's")
+    if abs(testimony.time - now) > _SKEW:
+        raise RefusedError(Reason.STALE, "the date of the testimony is too far from this clock")
+    documents: dict[str, bytes] = {}
+    for envelope in answer.documents[:_MAX_KINDS]:
+        with suppress(KeyquorumError):
+            kind = peek_bulletin(envelope).kind
+            verify_bulletin(envelope, kind, roster.operator_identities(), 1, cluster=roster.cluster)
+            documents[kind] = envelope
+    return pb.TestifyResponse(testimony=answer.testimony, documents=documents.values())
+
+
+def _carried(nonce: bytes, answers: Sequence[pb.TestifyResponse]) -> pb.VouchRequest:
+    """As much as fits into one message. The smallest come first, so that a liar's huge ones displace nothing."""
+    request, room = pb.VouchRequest(nonce=nonce), _MAX_CARRIED
+    parts = [(each.testimony, request.testimonies) for each in answers]
+    parts += [(each, request.documents) for each in {document for answer in answers for document in answer.documents}]
+    for envelope, place in sorted(parts, key=lambda each: len(each[0])):
+        room -= len(envelope)
+        if room >= 0:
+            place.append(envelope)
+    return request
 
 
 async def _call(link: Link, ask: Callable[[RestorationAsyncStub], Awaitable[T]]) -> T:

@@ -144,6 +144,8 @@ class Link:
         self._heard = asyncio.Event()
         self.first_probe = asyncio.Event()
         self.first_stream = asyncio.Event()
+        self.on_stream: Callable[[], None] = lambda: None
+        """Called whenever a stream opens."""
 
     # -- life ---------------------------------------------------------------------------------------------------------
 
@@ -408,6 +410,7 @@ class Link:
             self.connections += 1
             lane = self._primary = Lane(self._channel, self._answer, self._group)
             self.first_stream.set()
+            self.on_stream()
             now = time.monotonic()
             for pending in self._pending.values():
                 pending.sent_at = now  # the wait for a connection does not count for hedging and latency

@@ -6,14 +6,13 @@ A coordinator that is new or lost its database learns about epochs from custodia
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Mapping, Sequence
 
 import grpc.aio
 
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_core.ceremony.certified import open_certificate
-from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE, EpochCertificate
-from keyquorum_core.crypto.signing import peek_payload
+from keyquorum_core.ceremony.certified import open_certificate, peek_certificate
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import Roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -24,25 +23,30 @@ _TIMEOUT = 30.0
 
 
 async def fetch_certificate(
-    links: Mapping[str, Link], key_id: str, epoch: int, digest: str = "", *, rosters: Sequence[Roster] = ()
+    links: Mapping[str, Link], rosters: Sequence[Roster], key_id: str, epoch: int, digest: str = ""
 ) -> bytes:
-    """An epoch's certificate from any custodian that has it. Raises ``UNAVAILABLE``.
+    """An epoch's certificate from any custodian that has it, verified under one of ``rosters``. Raises ``UNAVAILABLE``.
 
-    With ``digest``, only the certificate with this digest is accepted. The signatures are verified only if
-    ``rosters`` are given."""
+    With ``digest``, only the certificate with this digest is accepted. If its roster is lost, it cannot be verified
+    here. The result is then the envelope that most custodians send."""
     request = pb.GetCertificateRequest(key_id=key_id, epoch=epoch)
+    unverified: Counter[bytes] = Counter()
     for link in links.values():
         try:
-            answer = await link.ceremonies.GetCertificate(request, timeout=_TIMEOUT)
-            payload = peek_payload(answer.certificate, CERTIFICATE_TYPE, "epoch certificate", MAX_CERTIFICATE)
-            found = EpochCertificate.parse(payload)
-            if (found.plan.key_id, found.plan.epoch) == (key_id, epoch) and digest in ("", found.digest):
-                # One lying custodian that is asked first could hide the real certificate behind a false one.
-                if rosters:
-                    await asyncio.to_thread(open_certificate, answer.certificate, rosters)
-                return answer.certificate
+            envelope = (await link.ceremonies.GetCertificate(request, timeout=_TIMEOUT)).certificate
+            found = await asyncio.to_thread(peek_certificate, envelope)
+            if (found.plan.key_id, found.plan.epoch) != (key_id, epoch) or digest not in ("", found.digest):
+                continue
+            if digest and all(each.digest != found.plan.roster_digest for each in rosters):
+                unverified[envelope] += 1
+                continue
+            # A lying custodian that is asked first could send the right payload with false signatures.
+            await asyncio.to_thread(open_certificate, envelope, rosters)
         except (grpc.aio.AioRpcError, KeyquorumError):
             continue
+        return envelope
+    if unverified:
+        return unverified.most_common(1)[0][0]
     raise UnavailableError(
         Reason.UNAVAILABLE,
         f"no reachable custodian has a valid certificate of key {key_id} epoch {epoch}",

@@ -28,7 +28,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import moment
 
-__all__ = ["Proof", "UnprovenError", "judge"]
+__all__ = ["Proof", "UnprovenError", "judge", "open_testimony"]
 
 _MAX_TESTIMONIES: Final = 256
 _MAX_ENVELOPE: Final = 2 * MAX_TESTIMONY
@@ -102,21 +102,28 @@ def judge(
     return _epochs(given, tuple(missing), known)
 
 
+def open_testimony(envelope: bytes, subject: str, nonce: bytes, roster: Roster) -> Testimony:
+    """Verifies that a custodian of the roster answers this question. Raises the errors of :func:`judge`."""
+    second = peek_type(envelope, "testimony", _MAX_ENVELOPE) == TESTIMONY_TYPE_2
+    payload_type = TESTIMONY_TYPE_2 if second else TESTIMONY_TYPE
+    unverified = Unverified(envelope, payload_type, "testimony", _MAX_ENVELOPE)
+    testimony = Testimony.parse(unverified.payload, payload_type)
+    name = testimony.custodian
+    unverified.open(roster.custodian(name).identity, f"the testimony of {name}")
+    for what, expected, actual in (
+        ("another custodian", subject, testimony.subject),
+        ("another question", nonce.hex(), testimony.nonce),
+    ):
+        if expected != actual:
+            raise _refused(f"{name} testified to {what}", expected, actual)
+    return testimony
+
+
 def _open(envelopes: Sequence[bytes], subject: str, nonce: bytes, now: int, roster: Roster) -> dict[str, Testimony]:
     given: dict[str, Testimony] = {}
     for envelope in envelopes:
-        second = peek_type(envelope, "testimony", _MAX_ENVELOPE) == TESTIMONY_TYPE_2
-        payload_type = TESTIMONY_TYPE_2 if second else TESTIMONY_TYPE
-        unverified = Unverified(envelope, payload_type, "testimony", _MAX_ENVELOPE)
-        testimony = Testimony.parse(unverified.payload, payload_type)
+        testimony = open_testimony(envelope, subject, nonce, roster)
         name = testimony.custodian
-        unverified.open(roster.custodian(name).identity, f"the testimony of {name}")
-        for what, expected, actual in (
-            ("another custodian", subject, testimony.subject),
-            ("another question", nonce.hex(), testimony.nonce),
-        ):
-            if expected != actual:
-                raise _refused(f"{name} testified to {what}", expected, actual)
         if abs(testimony.time - now) > NONCE_LIFETIME + TESTIMONY_SKEW:
             raise _refused(
                 f"the date of {name}'s testimony is too far from this clock", moment(now), moment(testimony.time)

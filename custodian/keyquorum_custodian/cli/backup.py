@@ -219,7 +219,7 @@ def restore(
     data is up to date.
     """
     from keyquorum_custodian.backup.restore import restore as make
-    from keyquorum_custodian.config import check_module
+    from keyquorum_custodian.config import CONFIG_NAME, check_module
     from keyquorum_custodian.enrolment import CARD
     from keyquorum_custodian.operator.backup_files import load_recipient, opened, verify
     from keyquorum_custodian.trust.owners import load_operators
@@ -271,6 +271,11 @@ def restore(
         except BaseException:
             say_void(sealing)
             raise
+        kept = made.config.listen
+        if address and kept and not listen and address.rpartition(":")[2] != kept.rpartition(":")[2]:
+            said = f"--address has another port than `listen = {json.dumps(kept)}`, which is from the backup"
+            step = f"Unless that port is forwarded, change `listen` in {made.config.path(CONFIG_NAME)}"
+            typer.echo(printable(f"WARNING: {said}. {step}."), err=True)
         fingerprint = made.card.custodian.identity.fingerprint
         card = str(made.config.path(CARD))
         if as_json:

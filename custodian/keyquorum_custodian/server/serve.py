@@ -104,7 +104,7 @@ class CustodianServer:
         self.metrics = Metrics(node.config.id, node.config.jurisdiction)
         self._beside = WorkThread("ceremonies")
         self._documents = WorkThread("documents")  # revocations do not wait for ceremonies
-        self._collateral = CollateralService(node.collateral, self._beside, self.metrics.registry)
+        self._collateral = CollateralService(node.collateral, node.changes, self._beside, self.metrics.registry)
         self._verdicts = Verdicts(node)
         self._copies = LedgerCopiesService(node, self._verdicts)
         self._custodian = CustodianService(node, self.metrics, self._documents)

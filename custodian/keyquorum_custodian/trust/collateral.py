@@ -8,9 +8,10 @@ from pathlib import Path
 
 from keyquorum_core.attestation.formats.collateral_files import Span
 from keyquorum_core.attestation.reference import REFERENCE_VALUES
+from keyquorum_core.changes.state import InForce
 from keyquorum_core.collateral.bundle import CUSTODIANS, MAX_BUNDLE, CollateralBundle, Signers, open_bundle
 from keyquorum_core.collateral.objections import max_ages
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.trust.bulletins import Bulletins, replace_file
 from keyquorum_runtime.disk.files import read_bytes
@@ -39,10 +40,18 @@ class KeptCollateral:
         bundle.check_replaces(CUSTODIANS, self.bundle.rank if self.bundle else (0, 0))
         return bundle
 
-    def take(self, envelope: bytes) -> None:
-        """Verifies and stores a newer bundle, or raises the reason. It may run in another thread, one call at a
-        time."""
+    def take(self, envelope: bytes, in_ledger: InForce | None = None) -> None:
+        """Verifies and stores a newer bundle, or raises the reason. ``in_ledger`` is the ledger's newest appointment.
+        It may run in another thread, one call at a time."""
         bundle = self._open(envelope, int(self._clock()), self.bundle.rank[0] if self.bundle else 0)
+        # The coordinator could withhold the new signer's bundles, and bring those of the thief of the old key.
+        if in_ledger is not None and bundle.rank[0] < int(in_ledger.means):
+            raise RefusedError(
+                Reason.ROLLBACK,
+                "the operators have appointed another collateral signer since",
+                expected=f"an appointment of version {in_ledger.means}",
+                actual=bundle.rank[0],
+            )
         replace_file(self._path, envelope)
         self.bundle, self.digest, self._problem = bundle, hashlib.sha256(envelope).digest(), ""
 

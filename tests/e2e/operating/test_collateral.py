@@ -3,6 +3,7 @@
 import json
 import subprocess
 
+from keyquorum.admin.inbox.custodians import newest_changes
 from keyquorum.cli import run
 from keyquorum.cluster.files.keyfiles import create_keys
 from keyquorum_core.attestation.development import DevelopmentChip, DevelopmentVendor
@@ -53,6 +54,7 @@ def test_collateral_reaches_workers_and_custodians(tmp_path, monkeypatch, capfd,
         eventually(lambda: command("collateral", "deliver", folder) and any(folder.glob("workers/*")), "the needs")
         assert len(command("collateral", "refresh", folder, "--no-deliver")["fetched"]) == 3
         assert command("collateral", "deliver", folder)["delivered"] == 2
+        assert [each.version for each in newest_changes(profile).values() if each.kind == "collateral-signer"] == [1]
         cluster.worker.stop()  # or wait five minutes
         cluster.start([cluster.worker])
         eventually(lambda: f"custodians that require it refuse {WORKER}" in findings(), "the warning")

@@ -365,6 +365,12 @@ def test_a_custodian_takes_no_older_or_foreign_bundle_also_after_a_restart(scene
     # A new appointment overrules any version that the earlier key signed.
     started().take(scene.signed(CUSTODIANS, {}, 1, SIGNER, appoint(SIGNER, [OPERATOR], scene.now, version=2)))
     assert started().bundle.rank == (2, 1)
+    # The ledger's appointment counts before a bundle of its signer has come, and after the file is lost.
+    (scene.path / "kept.json").unlink()
+    second = scene.signed(CUSTODIANS, {}, 2, SIGNER, appoint(SIGNER, [OPERATOR], scene.now, version=2))
+    with pytest.raises(KeyquorumError, match="appointed another collateral signer"):
+        started().take(second, SimpleNamespace(means="3"))
+    started().take(second, SimpleNamespace(means="2"))
 
 
 def test_metrics_show_the_first_end(scene):
@@ -373,7 +379,7 @@ def test_metrics_show_the_first_end(scene):
     span, registry = scene.bundle().spans["amd-crl.Milan.vcek"], CollectorRegistry()
     bulletins = SimpleNamespace(accepted=lambda kind: SimpleNamespace(value=scene.reference))
     kept = KeptCollateral(scene.path / "bundles/custodians.json", BY, bulletins, scene.clock)
-    at_custodian.CollateralService(kept, None, registry)
+    at_custodian.CollateralService(kept, None, None, registry)
     too_old = span.issued_at + scene.reference.section("sev-snp").max_revocation_age
     assert registry.get_sample_value("keyquorum_custodian_collateral_expires") == too_old
 

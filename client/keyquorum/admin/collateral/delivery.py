@@ -6,10 +6,12 @@ import time
 from typing import Final
 
 from keyquorum.admin.collateral.folder import Folder
+from keyquorum.cluster.changes import Changes, in_words
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
-from keyquorum_core.errors import MalformedError, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralStub
 from keyquorum_runtime.disk.atomic import replace_file
@@ -23,7 +25,7 @@ _FORGET_AFTER: Final = 30 * 86400
 
 
 async def exchange(profile: Profile, folder: Folder, *, publish: bool) -> dict[str, str]:
-    """Returns why bundles were refused, by file. Raises :class:`KeyquorumError` if the coordinator cannot be used."""
+    """Returns why files were refused. Raises :class:`KeyquorumError` if the coordinator cannot be used."""
     connection = Connection(profile, profile.principal("operator").tls)
     stub, after, count, refused = CollateralStub(connection.channel), "", 0, {}
     try:
@@ -38,6 +40,8 @@ async def exchange(profile: Profile, folder: Folder, *, publish: bool) -> dict[s
             if time.time() - path.stat().st_mtime > _FORGET_AFTER:
                 (folder.bundles / f"worker.{path.stem}.json").unlink(missing_ok=True)
                 path.unlink()
+        if publish and profile.roster.cluster_id and (why := await _enter(connection, profile, folder.appointment)):
+            refused["signer.json"] = why
         for path in sorted(folder.bundles.glob("*.json")) if publish else ():
             try:
                 ignored(
@@ -48,3 +52,22 @@ async def exchange(profile: Profile, folder: Folder, *, publish: bool) -> dict[s
     finally:
         await connection.close()
     return refused
+
+
+async def _enter(connection: Connection, profile: Profile, appointment: bytes) -> str:
+    """Put the appointment into the ledger, so that custodians refuse earlier signers. Returns the problem, if any."""
+    change, changes = peek_bulletin(appointment), Changes(connection, profile)
+    if not change.cluster_id:  # it is from before the upgrade
+        return ""
+    try:
+        found = (await changes.ask(changes=[change.digest])).statements.confirmation(change.digest, restricts=True)
+        if not found.applied:
+            found = await changes.enter(appointment, restricts=True)
+    except KeyquorumError as error:
+        return f"custodians may still accept an earlier signer: {error}"
+    if found.applied:
+        return ""
+    return (
+        f"custodians may still accept an earlier signer, because the appointment {in_words(found)}."
+        " It must name the one before it: see --replaces of `keyquorum bulletin create`"
+    )

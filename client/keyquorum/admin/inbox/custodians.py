@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import atexit
+import os
 import time
-from collections.abc import Awaitable, Callable, Iterable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final, TypeVar
@@ -23,6 +26,7 @@ __all__ = ["as_operator", "newest_changes", "outcomes"]
 T = TypeVar("T")
 _TOPICS: Final = (*map(Topic, KINDS), Topic(MEMBERS), Topic("policy", "coordinator"))
 _PAUSE_SECONDS: Final = 0.25
+_idle_loops: Final[dict[int, list[asyncio.AbstractEventLoop]]] = defaultdict(list)  # by process
 
 
 def newest_changes(profile: Path) -> dict[str, Document] | None:
@@ -84,4 +88,24 @@ def as_operator(path: Path, work: Callable[[Connection, Profile], Awaitable[T]])
             await connection.close()
 
     with ThreadPoolExecutor(1) as thread:
-        return thread.submit(lambda: asyncio.run(run())).result()
+        return thread.submit(_run, run()).result()
+
+
+def _run(work: Coroutine[None, None, T]) -> T:
+    """Like ``asyncio.run``, but the loop stays open for the next call. gRPC prints an error if a late event comes for
+    a closed loop while another one runs."""
+    idle = _idle_loops[os.getpid()]
+    try:
+        loop = idle.pop()
+    except IndexError:
+        loop = asyncio.new_event_loop()
+    try:
+        return loop.run_until_complete(work)
+    finally:
+        idle.append(loop)
+
+
+@atexit.register
+def _close_loops() -> None:
+    for loop in _idle_loops[os.getpid()]:
+        loop.close()

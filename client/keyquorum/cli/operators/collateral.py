@@ -119,7 +119,7 @@ def deliver(folder: FolderArgument, profile: output.ProfileOption = None, as_jso
 
     opened = Folder(folder)
     refused = asyncio.run(exchange(load_profile(output.needs_profile(profile)), opened, publish=True))
-    count = len(list(opened.bundles.glob("*.json"))) - len(refused)
+    count = sum(each.name not in refused for each in opened.bundles.glob("*.json"))
     if as_json:
         output.emit({"delivered": count, "problems": refused})
     else:

@@ -7,6 +7,9 @@ from typing import Any
 
 from prometheus_client import CollectorRegistry, Gauge
 
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.collateral.bundle import SIGNER
+from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.offload import Work
 from keyquorum_custodian.trust.collateral import KeptCollateral
 from keyquorum_protos.v1 import collateral_pb2 as pb
@@ -19,8 +22,8 @@ __all__ = ["CollateralService"]
 class CollateralService(CollateralKeeperServicer):
     """``work`` verifies one bundle at a time, in another thread."""
 
-    def __init__(self, kept: KeptCollateral, work: Work, registry: CollectorRegistry) -> None:
-        self._kept, self._work = kept, work
+    def __init__(self, kept: KeptCollateral, changes: Changes, work: Work, registry: CollectorRegistry) -> None:
+        self._kept, self._changes, self._work = kept, changes, work
         text = "When the first file of this custodian's collateral expires, unix seconds."
         gauge = Gauge("keyquorum_custodian_collateral_expires", text, registry=registry)
         gauge.set_function(lambda: next((each.expires_at for each in kept.spans()), math.inf))
@@ -28,6 +31,6 @@ class CollateralService(CollateralKeeperServicer):
     async def Keep(self, request: pb.CollateralBundle, context: Any) -> pb.KeptCollateral:
         kept = self._kept
         if request.envelope:
-            await self._work(kept.take, request.envelope)
+            await self._work(kept.take, request.envelope, self._changes.newest(Topic(SIGNER.name)))
             logger().info("collateral accepted", digest=kept.digest.hex())
         return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=kept.warnings())

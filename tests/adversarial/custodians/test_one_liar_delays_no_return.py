@@ -1,0 +1,110 @@
+"""One lying custodian keeps no other one from its restore or repair, and a custodian that connects gets the ledger."""
+
+import asyncio
+import dataclasses
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import pytest
+
+from keyquorum_coordinator.ceremonies import rejoin
+from keyquorum_coordinator.keys.certificates import fetch_certificate
+from keyquorum_core.backup.testimony import sign_testimony
+from keyquorum_core.backup.testimony_checks import open_testimony
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
+from keyquorum_core.crypto.signing import Identity, sign_many
+from keyquorum_protos.v1 import custodian_pb2, restoration_pb2
+from tests.support.custodian import build_committee
+from tests.support.scenes.ceremony_scene import open_scene
+from tests.support.scenes.restoring import approve, wreck_and_restore
+
+
+@pytest.fixture(scope="module")
+def original(tmp_path_factory):
+    made = build_committee(tmp_path_factory.mktemp("liar"))
+    made.open_all()
+    made.generate()
+    made.close()
+    return made
+
+
+@pytest.fixture
+def committee(original, tmp_path):
+    made = original.copy(tmp_path / "all")
+    yield made
+    made.close()
+
+
+@pytest.mark.parametrize("lie", ["rubbish", "another date", "another author", "too large"])
+async def test_a_bad_testimony_only_makes_its_author_missing(committee, monkeypatch, lie):
+    wreck_and_restore(committee, "ch-1")
+    nodes = {name: committee.open(name) for name in committee.ids}
+    restored, carried = nodes["ch-1"], []
+    approve(restored)
+    nonce, _ = restored.restoration.challenge()
+    honest, own = (nodes[name].restoration.testify("ch-1", nonce, {})[0] for name in ("is-1", "no-1"))
+    said = open_testimony(own, "ch-1", nonce, committee.roster)
+    false = {
+        "rubbish": b"rubbish",
+        "another date": sign_testimony(dataclasses.replace(said, time=1), nodes["no-1"].keystore.identity()),
+        "another author": honest,
+        "too large": own + b" " * len(honest),
+    }[lie]
+    monkeypatch.setattr(rejoin, "_MAX_CARRIED", 5 * len(honest) // 2)
+
+    async def vouch(request, **_):
+        carried.append(request)
+        restored.restoration.vouch(request.nonce, list(request.testimonies), list(request.documents))
+        return restoration_pb2.VouchResponse()
+
+    def link(name, **calls):
+        return SimpleNamespace(id=name, restoration=SimpleNamespace(**calls))
+
+    def testify(testimony):
+        return AsyncMock(return_value=restoration_pb2.TestifyResponse(testimony=testimony, documents=[b"rubbish"]))
+
+    challenge = AsyncMock(return_value=restoration_pb2.ChallengeResponse(nonce=nonce))
+    links = [
+        link("ch-1", Challenge=challenge, Vouch=vouch),
+        link("no-1", Testify=testify(false)),
+        link("is-1", Testify=testify(honest)),
+    ]
+    fanout = SimpleNamespace(roster=committee.roster, links={each.id: each for each in links})
+    vouching = rejoin.Vouching(fanout, committee.clock)
+    await vouching.vouch("ch-1")
+    assert (carried[0].testimonies, carried[0].documents) == ([honest], [])
+    assert "the testimony of no-1 is missing" in restored.restoration.waits_for
+    (row,) = restored.ceremonies.approvals.pending()
+    restored.ceremonies.approvals.decide(row.request_id, row.subject, approve=True)
+    await vouching.vouch("ch-1")
+    assert not restored.restore_state.restored
+
+
+@pytest.mark.parametrize("knows_roster", [True, False])
+async def test_the_right_payload_with_false_signatures_is_not_used_for_a_repair(committee, knows_roster):
+    real = committee.open("ch-1").keystore.epoch("key-1", 1).certificate
+    found = peek_certificate(real)
+    false = sign_many([Identity.generate()], CERTIFICATE_TYPE, found.to_payload())
+    answers = (AsyncMock(return_value=custodian_pb2.GetCertificateResponse(certificate=c)) for c in (false, real, real))
+    links = {n: SimpleNamespace(ceremonies=SimpleNamespace(GetCertificate=each)) for n, each in enumerate(answers)}
+    assert await fetch_certificate(links, [committee.roster] * knows_roster, "key-1", 1, found.digest) == real
+
+
+async def test_a_custodian_that_connects_is_asked_to_cosign_without_a_new_leaf(tmp_path):
+    async with open_scene(build_committee(tmp_path / "custodians"), tmp_path / "coordinator") as scene:
+        witnesses = scene.running.server.witnesses
+        witnesses._interval = 3600
+
+        async def cosigners_are(*names):
+            while witnesses._cosigned_last != set(names):  # noqa: ASYNC110 - there is no event for it
+                await asyncio.sleep(0.05)
+
+        async with asyncio.timeout(50):
+            await scene.down("no-1")
+            while scene.running.server.fanout.links["no-1"].connected:  # noqa: ASYNC110
+                await asyncio.sleep(0.05)
+            witnesses.poke()
+            await cosigners_are("ch-1", "is-1")
+            await scene.up("no-1")
+            await cosigners_are("ch-1", "is-1", "no-1")
