@@ -25,7 +25,7 @@ from contextlib import ExitStack
 
 from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.derivation import Combination, DerivedKey
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.manifest import ArtifactDigest
 from keyquorum_core.job.ranks import kind_of
 from keyquorum_core.operators.roster import Roster
@@ -40,20 +40,23 @@ from keyquorum_gpu_worker.coordinator.documents import JobDocuments, open_docume
 from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
 from keyquorum_gpu_worker.coordinator.key_release import obtain_key
 from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
-from keyquorum_gpu_worker.coordinator.transfer import patient, upload
+from keyquorum_gpu_worker.coordinator.transfer import CHUNK_BYTES, patient, upload
 from keyquorum_gpu_worker.job_end import LAPSED, NOT_RUN, Ending, JobEnd
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, keep, with_lasting_cause
 from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, shown
+from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored, shown, to_verify
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.retry import insist
 
 __all__ = ["JobLostError", "Surroundings", "run_one"]
 
 _RELEASE_REPEATS = 2
+_STORING_SECONDS = 120.0
+_FRESH_SECONDS = 1.0
+"""For so long, the window statements that came with the job are as good as new ones."""
 _TOLD = frozenset({"seconds", "renewals", "reason"})
 """The values of a lease renewal that telemetry contains."""
 _NOT_ON_RECORD = frozenset({Reason.STATE, Reason.SIGNATURE, Reason.SIGNATURE_MISSING, Reason.SIGNATURE_EXTRA})
@@ -146,6 +149,8 @@ class _Work:
         self._job = job
         self._job_id = hint(job).job_id  # open_documents compares it with the manifest
         self._seat = hint(job).seat
+        self._small_bytes = 0 if self._seat else min(hint(job).small_bytes, CHUNK_BYTES)
+        self._windows = () if self._seat or surroundings.beside_others else tuple(to_verify(job).window_statements)
         self._meeting: Meeting | None = None
         self._stop = stop
         self._lost = lost
@@ -163,8 +168,15 @@ class _Work:
 
     async def _run(self) -> JobEnd:
         around = self._with
+        gather = around.gather_seconds if self._small_bytes else 0.0
         beat = Heartbeat(
-            around.link, self._job_id, self._lost, self._stop.set, every=around.heartbeat_seconds, seat=self._seat
+            around.link,
+            self._job_id,
+            self._lost,
+            self._stop.set,
+            every=around.heartbeat_seconds,
+            seat=self._seat,
+            gather=gather,
         )
         async with beat:
             try:
@@ -276,6 +288,7 @@ class _Work:
     ) -> tuple[Combination, QuorumLease]:
         around, parts = self._with, await self._data.parts(documents)
         self._data.require_jail()
+        windows, self._windows = self._windows if time.monotonic() - self._started < _FRESH_SECONDS else (), ()
         return await obtain_key(
             around.link,
             documents,
@@ -286,6 +299,7 @@ class _Work:
             lease_clock=around.lease_clock,
             patience=around.release_patience,
             parts=parts,
+            windows=windows,
             ranks=self._meeting.ranks if self._meeting else (),
             attempt_keys=self._meeting.take_keys if self._meeting else lambda keys: None,
             said=around.said,
@@ -297,6 +311,14 @@ class _Work:
         """Upload the artifacts and send the signed statement. This waits as long as the job's time window lasts."""
         around, until = self._with, documents.manifest.not_after
         waits = around.waits(beat, "uploading")
+        if all(each.size <= self._small_bytes for each in sealed.values()):
+            try:
+                await self._deliver_at_once(end, beat, sealed, until)
+            except (RefusedError, StateError) as error:  # each of the steps below knows what to do about its refusal
+                around.said("the result is delivered step by step", error.as_dict())
+                end.statement, end.artifacts = b"", {}
+            else:
+                return
         for kind, data in sealed.items():
             try:
                 name = kind_of(kind, self._meeting.rank if self._meeting else 0)
@@ -312,6 +334,28 @@ class _Work:
         end.sign(int(around.clock()))
         await self._telemetry.drain(around.telling_seconds)
         await insist(lambda: self._complete(documents, keys, end), patient(until), waits)
+
+    async def _deliver_at_once(self, end: Ending, beat: Heartbeat, sealed: dict[str, Sealed], until: int) -> None:
+        """Send small artifacts, the last telemetry and the statement in one call."""
+        around, link = self._with, self._with.link
+        request = pb.CompleteRequest(job_id=self._job_id)
+        for kind, data in sealed.items():
+            data.file.seek(0)
+            request.artifacts[kind] = data.file.read(data.size)
+            end.artifacts[kind] = ArtifactDigest(data.sha256.hex(), data.size)
+        end.sign(int(around.clock()))
+        request.statement = end.statement
+        if len(self._telemetry.waiting) == 1:
+            request.telemetry.CopyFrom(self._telemetry.waiting[0])
+        else:
+            await self._telemetry.drain(around.telling_seconds)
+
+        async def send() -> None:
+            async with beat.ending() as passed:
+                request.passed[:] = passed
+                ignored(await link.once(link.workers.Complete, request, timeout=_STORING_SECONDS))
+
+        await insist(send, patient(until), around.waits(beat, "uploading"))
 
     async def _complete(self, documents: JobDocuments, keys: JobKeys, end: Ending) -> None:
         """Send the statement to the coordinator.

@@ -17,6 +17,7 @@ from keyquorum_gpu_worker.config import WorkerConfig, load_sources, load_tls
 from keyquorum_gpu_worker.coordinator.collateral import DeliveredCollateral
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.data_download import cache_of
+from keyquorum_gpu_worker.coordinator.heartbeat import GATHER_SECONDS
 from keyquorum_gpu_worker.coordinator.key_release import too_slow
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_gpu_worker.environment.checks import Check, check_gpu, check_installers, check_jail, check_network
@@ -87,6 +88,7 @@ class Worker:
         self._job_id = ""
         self._gathers = False  # it was started for a job on several machines, and waits for an absent coordinator
         self._draining = False
+        self._has_run = False
         self._telling: asyncio.Task[None] | None = None
 
     def prepare(self) -> dict[str, object]:
@@ -256,6 +258,8 @@ class Worker:
             sources=self._sources,
             scratch=self._scratch,
             provider=self._provider,
+            # A job that kills this process before its first report would come back for ever, and use no attempt.
+            gather_seconds=GATHER_SECONDS if self._has_run else 0.0,
             gpus=self.share.gpus,
             beside_others=beside_others,
             draining=lambda: self._draining,
@@ -270,6 +274,7 @@ class Worker:
             raise
         finally:
             self._job_id = ""
+        self._has_run = True
         log.info("job done", **{name: value for name, value in end.as_dict().items() if name != "job_id"})
         return end
 

@@ -36,6 +36,7 @@ __all__ = [
     "fetch_epochs",
     "fetch_key",
     "get_key",
+    "if_still_newest",
     "list_epochs",
     "list_keys",
     "open_certificate",
@@ -295,6 +296,16 @@ def _not_newest(found: KeyRecord, statements: Statements) -> KeyquorumError:
         f"the coordinator calls epoch {found.epoch} of key {found.key_id} the newest, but custodians have a later one",
         next_step="Try again. If this repeats, tell the cluster's operators: the coordinator may be hostile.",
     )
+
+
+async def if_still_newest(connection: Connection, profile: Profile, known: KeyRecord) -> KeyRecord | None:
+    """As :func:`get_key`, if the newest epoch is ``known``, whose certificate was verified. Otherwise None."""
+    statements = await _ask(connection, profile, [known])
+    try:
+        found, is_newest = _as_stated(known, statements, profile)
+    except KeyquorumError:
+        return None
+    return found if is_newest else None
 
 
 async def fetch_key(connection: Connection, profile: Profile, key_id: str, epoch: int | None = None) -> KeyRecord:

@@ -152,6 +152,16 @@ class Session:
         self.certificates[record.certificate_sha256] = record
         return record
 
+    async def for_new_job(self, connection: Connection, key_id: str) -> KeyRecord:
+        """As :meth:`newest`. If this session knows the epoch already, only the custodians are asked."""
+        records = (each for each in self.certificates.values() if each.key_id == key_id)
+        known = max(records, key=lambda each: each.epoch, default=None)
+        if known is not None and known.state == "active" and self.profile.roster.cluster_id:
+            known = await keyring.if_still_newest(connection, self.profile, known)
+            if known is not None:
+                return known
+        return await self.newest(connection, key_id)
+
     async def certified(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord:
         """One epoch with its verified certificate, which never changes and is cached. Raises :class:`StateError`
         (``EPOCH``) if there is no such epoch."""

@@ -142,7 +142,7 @@ class JobMethods:
             owner = await self._session.unlocked("owner")
             connection = self._session.connection("owner")
             with connection.waiting(end or time.time() + DEFAULT_WINDOW):
-                record = await self._session.newest(connection, key)
+                record = await self._session.for_new_job(connection, key)
                 settings = replace(settings, regions=await self._regions.spell(connection, settings.regions))
                 settings = await GrantMethods(self._session).for_grants(found, await resolve(self._session, settings))
             await self._session.check_usable(record)
@@ -228,14 +228,14 @@ class JobMethods:
         job_from_wire(accepted, owner.owner_identity, job.job_id)
         await require_priority(connection, accepted, request.priority)
         await require_name(connection, accepted, request.sealed_name)
-        recipient = owner.recipient_for(record.suite)
+        recipient, small = owner.recipient_for(record.suite), hint(accepted).small_bytes
         answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
         if root:
             if self._session.reason:  # only a release shows whether approvals are needed. Its key is not used
                 await gather(connection, answers, job.job_id, grace=0.0, progress=report, total=len(answers.committee))
             key = job.key_from(root)
             await asyncio.to_thread(self._cache.store, job, key, owner.recipient)
-            state = await send(connection, owner, prepared, apart, key, report, True)
+            state = await send(connection, owner, prepared, apart, key, report, True, (), small)
             return SubmittedJob(
                 job=state, custodians=(), blamed=(), suspected=(), refused={}, confirmed=True, doubt="", missing=()
             )
@@ -245,7 +245,7 @@ class JobMethods:
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
         others = candidates_of(opened) if self._session.profile.roster.cluster_id else ()  # 0.2 cannot read them
-        state = await send(connection, owner, prepared, apart, opened.key, report, opened.confirmed, others)
+        state = await send(connection, owner, prepared, apart, opened.key, report, opened.confirmed, others, small)
         return SubmittedJob(
             job=state,
             custodians=tuple(sorted(answers.answered)),
@@ -397,7 +397,7 @@ class JobMethods:
         """As :meth:`result`, for a job that has ended. With ``only_log``, the output files are not fetched."""
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
-        message = await self._outcome(connection, job_id)
+        message = await self._outcome(connection, job_id, ["log"] if only_log else ["log", "result"])
         job = job_from_wire(part(message, lambda each: each.job), owner.owner_identity, job_id)
         if not hint(message).statement:
             raise no_statement(job)
@@ -419,7 +419,8 @@ class JobMethods:
                 actual=job.state,
                 details={"job": job_id},
             )
-        copy = partial(download, connection, job_id, progress=report, until=manifest.not_after)
+        at_hand = to_verify(message).artifacts
+        copy = partial(download, connection, job_id, progress=report, until=manifest.not_after, at_hand=at_hand)
         if is_held(outcome.statement) and not only_log:
             async with self._downloads:
                 result = await fetch_held(copy, outcome, to_verify(message).decisions, owner)
@@ -480,12 +481,15 @@ class JobMethods:
             await asyncio.sleep(pause)
             pause = min(1.0, 2 * pause)
 
-    async def _outcome(self, connection: Connection, job_id: str) -> Claimed[pb.Outcome]:
-        """The job's outcome. Waits up to :data:`COSIGNED_SECONDS` for the release's proof from the ledger."""
+    async def _outcome(self, connection: Connection, job_id: str, small: Sequence[str] = ()) -> Claimed[pb.Outcome]:
+        """The job's outcome, with the artifacts of the kinds in ``small`` if they are small. Waits up to
+        :data:`COSIGNED_SECONDS` for the release's proof from the ledger."""
         until = time.monotonic() + COSIGNED_SECONDS
         pause = 0.05
         while True:
-            message = await connection.unary(connection.jobs.GetOutcome, pb.GetOutcomeRequest(job_id=job_id))
+            message = await connection.unary(
+                connection.jobs.GetOutcome, pb.GetOutcomeRequest(job_id=job_id, small=small)
+            )
             if hint(message).leaf_proof or not hint(message).statement or time.monotonic() + pause > until:
                 return message
             await asyncio.sleep(pause)

@@ -16,7 +16,7 @@ from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.asking import CLOCK_SKEW
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord
-from keyquorum.cluster.progress import ProgressCallback, Stage
+from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.cluster.session import Session
 from keyquorum.data.sealed.opening import fetch_sealing_key
 from keyquorum.data.sealed.sealing import describe
@@ -28,7 +28,7 @@ from keyquorum.jobs.transfer import upload, waiting
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.derivation import DerivedKey
-from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.job.candidates import Candidate
 from keyquorum_core.job.manifest import (
     MAX_LIFETIME,
@@ -45,6 +45,7 @@ from keyquorum_core.job.provenance import Provenance, ProvenanceStatement
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.files import read_bytes
+from keyquorum_runtime.rpc.claimed import Claimed
 from keyquorum_runtime.timestamps import between, moment
 
 __all__ = [
@@ -58,6 +59,7 @@ __all__ = [
 ]
 
 DEFAULT_WINDOW = 24 * 3600
+_MOST_ENCLOSED = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,26 +168,48 @@ async def send(
     progress: ProgressCallback,
     confirmed: bool,
     candidates: tuple[Candidate, ...] = (),
+    small_bytes: int = 0,
 ) -> Job:
-    """Encrypt and upload the folder, then sign the opening, which lets the job run."""
+    """Encrypt and upload the folder, then sign the opening, which lets the job run.
+
+    A bundle of at most ``small_bytes`` goes with the opening."""
     job, until = prepared.binding.job_id, prepared.manifest.not_after
     folder, subjects = await apart.send(connection, job, prepared.manifest, progress)
+
+    async def commit(bundle: EncryptedFolder, enclosed: bytes = b"") -> Claimed[pb.Job]:
+        opening = Opening(
+            job_id=job,
+            key_check=key.key_check.hex(),
+            bundle_sha256=bundle.sha256.hex(),
+            bundle_size=bundle.size,
+            confirmed=confirmed,
+            candidates=candidates,
+        )
+        request = pb.CommitRequest(job_id=job, opening=opening.sign(owner.identity), bundle=enclosed)
+        waits = waiting(Stage.UPLOAD, bundle.size, progress)
+        return await connection.unary(connection.jobs.Commit, request, waits=waits)
+
     with contextlib.closing(EncryptedFolder(folder, subjects, job, key.purpose_key("bundle"), progress)) as bundle:
-        await upload(connection, job, "bundle", bundle, progress, until=until)
-    opening = Opening(
-        job_id=job,
-        key_check=key.key_check.hex(),
-        bundle_sha256=bundle.sha256.hex(),
-        bundle_size=bundle.size,
-        confirmed=confirmed,
-        candidates=candidates,
-    )
-    commit = pb.CommitRequest(job_id=job, opening=opening.sign(owner.identity))
-    committed = await connection.unary(
-        connection.jobs.Commit, commit, waits=waiting(Stage.UPLOAD, bundle.size, progress)
-    )
+        committed = None
+        if bundle.size <= min(small_bytes, _MOST_ENCLOSED):
+            try:
+                committed = await commit(bundle, await asyncio.to_thread(_whole, bundle))
+                progress(Progress(Stage.UPLOAD, bundle.size, bundle.size))
+            except StateError as error:  # a coordinator of an earlier release has taken the call, and misses the bundle
+                if error.reason is not Reason.STATE:
+                    raise
+        if committed is None:
+            await upload(connection, job, "bundle", bundle, progress, until=until)
+            committed = await commit(bundle)
     await apart.remember(job)
     return job_from_wire(committed, owner.owner_identity, job, reader=owner.identity)
+
+
+def _whole(bundle: EncryptedFolder) -> bytes:
+    data = b""
+    while piece := bundle.piece(len(data)):
+        data += piece
+    return data
 
 
 def read_statements(paths: Sequence[Path], owner: LoadedKeys, subjects: Sequence[Subject]) -> tuple[Provenance, ...]:

@@ -10,7 +10,8 @@ download must have the size and the digest that the worker signed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import hashlib
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Protocol
 
 import grpc
@@ -123,8 +124,11 @@ async def download(
     progress: ProgressCallback,
     *,
     until: float = 0.0,
+    at_hand: Mapping[str, bytes] | None = None,
 ) -> None:
     """Download exactly ``size`` bytes, and pass them to ``write``. They are verified only when this returns.
+
+    ``at_hand`` has artifacts that came with an earlier answer. Such a one is used if it has this size and digest.
 
     Raises :class:`RefusedError`: ``ARTIFACT`` for another length, ``DIGEST`` for other bytes. Raises the last error if
     the attempts do not succeed by the unix time ``until``.
@@ -139,5 +143,9 @@ async def download(
         got += len(data)
         progress(Progress(Stage.DOWNLOAD, got, size))
 
+    small = (at_hand or {}).get(kind, b"")
+    if 0 < len(small) == size and hashlib.sha256(small).digest() == sha256:
+        await take(small)
+        return
     transfer = Transfer(connection, job_id, kind, backoff=backoff, waits=waits, stall_seconds=STALL_SECONDS)
     await transfer.download(size, sha256, "the worker", take)

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, TypeVar
 
@@ -36,15 +36,17 @@ from keyquorum_coordinator.jobs.dispatching.queue import check_priority
 from keyquorum_coordinator.jobs.policy import CoordinatorPolicy
 from keyquorum_coordinator.jobs.ranks import Ranks
 from keyquorum_coordinator.jobs.releasing.denials import Denials
-from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, Releases
+from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf, ReleaseRecord, Releases, load_release
 from keyquorum_coordinator.jobs.retention import Retention
 from keyquorum_coordinator.jobs.revocations import Withdrawals
-from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore, WriteRight
-from keyquorum_coordinator.jobs.stored.held import note_held
-from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, pieces_after
-from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent
-from keyquorum_coordinator.jobs.stored.states import FINAL, JobState
-from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, JobStore
+from keyquorum_coordinator.jobs.stored.artifacts import ArtifactState, ArtifactStore, WriteRight
+from keyquorum_coordinator.jobs.stored.held import decisions_for, note_held
+from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, checkpoints_of, pieces_after
+from keyquorum_coordinator.jobs.stored.moves import not_held, row_of
+from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, job_of
+from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, storing
+from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, JobState
+from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
@@ -67,17 +69,28 @@ from keyquorum_core.release.key_request import KeyRequest, peek_request
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import Peer
 
-__all__ = ["JobRequests"]
+__all__ = ["Enclosed", "JobRequests"]
 
 _MAX_CLAIM_WAIT = 300
 _POLL = 5.0  # seconds; another coordinator on the same database can't wake the callers that wait here
 _MIB = 1 << 20
+_OUTPUT = ("result", "log")
 
 
 _Outcome = tuple[StoredJob, ReleaseRecord | None, bytes, list[tuple[ReleaseRecord, bytes]]]
 Admitted = TypeVar("Admitted")
 _Decide = Callable[[JobFacts], Decision]
 _Admission = Callable[[bytes, str, int, Epochs, _Decide], Admitted]
+
+
+@dataclass(frozen=True, slots=True)
+class Enclosed:
+    """What a worker sends with its statement: small artifacts by kind, the statement and the content of its last batch
+    of telemetry, and the states that it has not reported."""
+
+    artifacts: Mapping[str, bytes] = field(default_factory=dict)
+    batch: tuple[bytes, bytes] | None = None
+    passed: Sequence[str] = ()
 
 
 class JobRequests:
@@ -138,16 +151,23 @@ class JobRequests:
             raise MalformedError(
                 Reason.MALFORMED, "bad size of the job's name", expected=SEALED_SIZE, actual=len(sealed_name)
             )
+        is_new = False
+
+        def stands(session: Session) -> None:
+            nonlocal is_new
+            self.withdrawals.require_asker(session, owner=new.owner_fingerprint, leaf=new.leaf)
+            is_new = True
+
         try:
             new = replace(await self._admit(peer, manifest, admit), priority=priority, sealed_name=sealed_name)
             await self.retention.refuse_deleted(new.job_id)
             await self.require_releasable(manifest)
-            stands = partial(self.withdrawals.require_asker, owner=new.owner_fingerprint, leaf=new.leaf)
             job = await self.jobs.submit(new, stands)
         except RefusedError as error:
             await self.denials.of_submission(manifest, peer.name, error)
             raise
-        await self.outbox.settle(request_id(JobSubmitted.TYPE, job.job_id))
+        name = request_id(JobSubmitted.TYPE, job.job_id)
+        await (self.outbox.advance(name, new.leaf.to_bytes()) if is_new else self.outbox.settle(name))
         return job
 
     async def require_releasable(self, envelope: bytes) -> None:
@@ -216,13 +236,7 @@ class JobRequests:
 
     async def owned(self, peer: Peer, job_id: str) -> StoredJob:
         """The caller's job. Raises ``NOT_FOUND`` for a missing job and for another owner's."""
-        job = await self.jobs.get(job_id)
-        if job.owner != peer.name:
-            raise StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26])
-        # A delegate could cancel or follow jobs beyond its limits. Each call that names a job comes through here.
-        if peer.delegation is not None and not _is_own_job(peer, job):
-            _require_within_limits(peer, facts_of(job).manifest)
-        return job
+        return _owned(peer, await self.jobs.get(job_id))
 
     async def delete(self, peer: Peer, job_id: str, order: bytes) -> bool:
         """As :meth:`Retention.delete`. Also raises the errors of :meth:`Withdrawals.check_deletion`."""
@@ -267,24 +281,28 @@ class JobRequests:
         if decisive is not None:
             await self.jobs.refuse(job.job_id, decisive)
 
-    async def commit(self, peer: Peer, job_id: str, opening: bytes) -> StoredJob:
+    async def commit(self, peer: Peer, job_id: str, opening: bytes, bundle: bytes = b"") -> StoredJob:
+        """Make the job ready. ``bundle`` is a small one that was not uploaded."""
         job = await self.owned(peer, job_id)
-        if job.opening != opening:
-            bundle = await self.artifacts.state(job_id, "bundle")
-            await asyncio.to_thread(check_opening, job, opening, bundle)
-            if source := facts_of(job).manifest.options.folder_of:
-                await self.artifacts.share(job_id, peer.name, source)
-            for kind, source in facts_of(job).manifest.options.apart.items():
-                await self.artifacts.reuse(job_id, peer.name, kind, source)
-        return await self.jobs.commit(job_id, opening)
+        if job.opening == opening:
+            return await self.jobs.commit(job_id, opening)
+        small = {"bundle": bundle} if bundle else {}
+        right = self._write_right(peer, job, "bundle") if bundle else None
+        state = states_of(job_id, small).get("bundle") or await self.artifacts.state(job_id, "bundle")
+        await asyncio.to_thread(check_opening, job, opening, state)
+        if source := facts_of(job).manifest.options.folder_of:
+            await self.artifacts.share(job_id, peer.name, source)
+        for kind, source in facts_of(job).manifest.options.apart.items():
+            await self.artifacts.reuse(job_id, peer.name, kind, source)
+        async with storing(self.artifacts, job_id, small) as record:
+            return await self.jobs.commit(job_id, opening, _all_of(right and right.check, record))
 
     async def watch(self, peer: Peer, job_id: str, after: int) -> AsyncGenerator[StoredJobEvent]:
         """Events after number ``after`` until the job has ended. Raises ``UNAVAILABLE`` when the coordinator stops."""
         while True:
             changed = self.jobs.changes(job_id)
-            # Read the state before the events: then the last event of an ended job is among them.
-            over = (await self.owned(peer, job_id)).state in FINAL
-            events = await self.jobs.events(job_id, after)
+            job, events = await self.jobs.with_events(job_id, after)
+            over = _owned(peer, job).state in FINAL
             for event in events:
                 yield event
                 after = event.sequence
@@ -294,11 +312,21 @@ class JobRequests:
                 return
             await self._wait(changed, _POLL)
 
-    async def outcome(self, peer: Peer, job_id: str) -> _Outcome:
-        """The ended job, the release to its worker, the ledger's proof of it, and the same for its other ranks.
+    async def outcome(
+        self, peer: Peer, job_id: str, small: Collection[str] = ()
+    ) -> tuple[_Outcome, list[bytes], dict[str, bytes]]:
+        """The ended job, the release to its worker, the ledger's proof of it, and the same for its other ranks. Also
+        the reviewers' decisions, and those artifacts of the kinds in ``small`` that are small.
 
         The proof is empty until a quorum of witnesses has cosigned a checkpoint that contains the release."""
-        job = await self.owned(peer, job_id)
+
+        def read(session: Session) -> tuple[StoredJob, ReleaseRecord | None, list[bytes], Places]:
+            job = _owned(peer, job_of(row_of(session, job_id)))
+            places = places_of(session, job_id, set(small) & set(_OUTPUT))
+            return job, load_release(session, job_id), decisions_for(session, job_id, peer.name), places
+
+        await self.releases.written(job_id)
+        job, record, decisions, places = await self.jobs.database.read(read)
         if job.state not in FINAL:
             raise StateError(
                 Reason.STATE,
@@ -307,13 +335,15 @@ class JobRequests:
                 actual=job.state,
                 next_step="Watch the job until it has ended",
             )
-        return await self.release_of(peer, job_id)
+        proven, artifacts = await asyncio.gather(self._proven(job, record), read_small(self.artifacts, places))
+        return proven, decisions, artifacts
 
     async def release_of(self, peer: Peer, job_id: str) -> _Outcome:
-        """As :meth:`outcome`, but also while the job runs."""
-        job = await self.owned(peer, job_id)
-        record = await self.releases.recorded(job_id)
-        others = await self.ranks.others(job_id) if facts_of(job).manifest.options.nodes > 1 else []
+        """The first part of :meth:`outcome`, also while the job runs."""
+        return await self._proven(await self.owned(peer, job_id), await self.releases.recorded(job_id))
+
+    async def _proven(self, job: StoredJob, record: ReleaseRecord | None) -> _Outcome:
+        others = await self.ranks.others(job.job_id) if facts_of(job).manifest.options.nodes > 1 else []
         proven = record is not None and all(proof for _, proof in others)  # callers ask again while this one is empty
         return job, record, await self.releases.proof(record) if record is not None and proven else b"", others
 
@@ -355,8 +385,11 @@ class JobRequests:
 
         The returned right is checked again in every transaction that changes the artifact, because an upload can take
         longer than the worker holds the job."""
-        job = await self.may_stat(peer, job_id, kind)
-        allowed = ("result", "log", *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
+        return self._write_right(peer, await self.may_stat(peer, job_id, kind), kind)
+
+    def _write_right(self, peer: Peer, job: StoredJob, kind: str) -> WriteRight:
+        job_id = job.job_id
+        allowed = (*_OUTPUT, *CHECKPOINT_KINDS) if peer.role == "worker" else ("bundle", *APART_KINDS)
         self._check_kind(kind, allowed, peer, "write", job)
         # No digest is checked here: parts have none, and that of a bundle in blocks is only claimed. So a delegate
         # could spoil the files of its team or a colleague, and with them all later jobs that share these files.
@@ -371,9 +404,7 @@ class JobRequests:
 
     async def may_download(self, peer: Peer, job_id: str, kind: str) -> None:
         job = await self.may_stat(peer, job_id, kind)
-        allowed = (
-            ("bundle", SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else ("result", "log")
-        )
+        allowed = ("bundle", SHARED_KIND, *APART_KINDS, *CHECKPOINT_KINDS) if peer.role == "worker" else _OUTPUT
         self._check_kind(kind, allowed, peer, "read", job)
 
     @staticmethod
@@ -439,6 +470,18 @@ class JobRequests:
         self.dispatcher.workers.begin_named(worker, job_id, machine)
         return job
 
+    async def inputs(self, job: StoredJob) -> tuple[list[ArtifactState], bytes]:
+        """The checkpoints for the job's worker, and the job's bundle if it is small."""
+        checkpoints, places = await self.jobs.database.read(
+            lambda session: (checkpoints_of(session, job.job_id, job.rank), places_of(session, job.job_id, ["bundle"]))
+        )
+        return checkpoints, (await read_small(self.artifacts, places)).get("bundle", b"")
+
+    def challenge_at_hand(self) -> list[bytes]:
+        """The answer of :meth:`challenge`, if no custodian must be asked for it. Otherwise nothing."""
+        statements = [link.window_statement() or b"" for _, link in sorted(self.fanout.links.items())]
+        return statements if all(statements) else []
+
     async def handed(self, job: StoredJob, *, always: bool) -> Handed | None:
         """The certificate of the job's epoch for a worker. None if the epoch's quorum rule is the roster's, unless
         ``always`` is set."""
@@ -503,15 +546,27 @@ class JobRequests:
             self.quarantine.judge(verdicts)
 
     async def complete(
-        self, peer: Peer, job_id: str, statement: bytes, error: KeyquorumError | None, seat: str = ""
+        self,
+        peer: Peer,
+        job_id: str,
+        statement: bytes,
+        error: KeyquorumError | None,
+        seat: str = "",
+        enclosed: Enclosed | None = None,
     ) -> StoredJob:
-        job = await self.jobs.get(job_id)
+        """End the job, or the worker's rank, with a statement. Without one, the job may go to another worker."""
+        await self.releases.written(job_id)
+        job, record = await self.jobs.database.read(
+            lambda session: (job_of(row_of(session, job_id)), load_release(session, job_id))
+        )
         if job.worker == peer.name and job.state in FINAL and job.statement == statement:
             return job
         if not statement and job.worker != peer.name and self.dispatcher.workers.hear(peer.name).returned == job_id:
             return job
         if facts_of(job).manifest.options.nodes == 1:
-            job = await self.jobs.held(job_id, peer.name)
+            if job.worker != peer.name or job.state not in HELD:
+                raise not_held(job_id, job.state, job.worker, peer.name)
+            self.jobs.touch(job_id, peer.name)
         elif (seated := await self.ranks.seated(job_id, peer.name, seat)) is not None:
             job = seated
         elif statement and job.state not in FINAL:
@@ -530,20 +585,48 @@ class JobRequests:
                 )
             reachable = [link.id for link in self.fanout.links.values() if link.connected]
             return await self.dispatcher.turned_down(job, error, reachable)
-        record = await self.releases.recorded(job_id)
-        artifacts = {kind: await self.artifacts.state(job_id, kind) for kind in ("result", "log")}
         evidence = record.evidence if record is not None and record.worker == peer.name else None
-        state, failure = await asyncio.to_thread(check_statement, job, statement, evidence, artifacts)
-        said = ResultStatement.peek(statement)
-        if is_held(said):
-            await note_held(self.artifacts, job_id)
-        detail = "" if failure else said.reason  # what a completed job's result lacks
-        ended = await self.jobs.finish(job_id, peer.name, state, statement, failure or error, said.worker, detail)
+        ended = await self._finish(job, statement, error, evidence, enclosed or Enclosed())
         self.dispatcher.workers.prove(peer.name, job_id)
         return ended
 
+    async def _finish(
+        self, job: StoredJob, statement: bytes, error: KeyquorumError | None, evidence: bytes | None, more: Enclosed
+    ) -> StoredJob:
+        job_id, worker = job.job_id, job.worker
+        if not more.artifacts.keys() <= set(_OUTPUT):
+            raise RefusedError(Reason.ROLE, "the statement cannot bring this artifact", expected=" or ".join(_OUTPUT))
+        artifacts = states_of(job_id, more.artifacts)
+        artifacts |= {kind: await self.artifacts.state(job_id, kind) for kind in _OUTPUT if kind not in artifacts}
+
+        def check() -> tuple[JobState, KeyquorumError | None, Also | None]:
+            state, failure = check_statement(job, statement, evidence, artifacts)
+            return state, failure, more.batch and self.telemetry.checked(worker, job_id, *more.batch, evidence or b"")
+
+        state, failure, batch = await asyncio.to_thread(check)
+        said = ResultStatement.peek(statement)
+        if is_held(said) and more.artifacts:  # its reviewers are read from the store
+            raise RefusedError(Reason.ARTIFACT, "a result that is held for review must be uploaded")
+        if is_held(said):
+            await note_held(self.artifacts, job_id)
+        detail = "" if failure else said.reason  # what a completed job's result lacks
+        async with storing(self.artifacts, job_id, more.artifacts) as record:
+            also = _all_of(record, batch)
+            return await self.jobs.finish(
+                job_id, worker, state, statement, failure or error, said.worker, detail, more.passed, also
+            )
+
     async def report(
-        self, peer: Peer, job_id: str, state: str, detail: str, *, draining: bool, keeps_output: bool, seat: str = ""
+        self,
+        peer: Peer,
+        job_id: str,
+        state: str,
+        detail: str,
+        *,
+        draining: bool,
+        keeps_output: bool,
+        seat: str = "",
+        passed: Sequence[str] = (),
     ) -> tuple[bool, bool]:
         """Store a worker's report. Returns whether the worker still has the job, and whether it is being cancelled."""
         workers = self.dispatcher.workers
@@ -557,7 +640,7 @@ class JobRequests:
         held, cancelling = True, seated is not None and seated.cancelling
         first = seated is None or seated.rank == 0  # the first rank's state is that of the job
         if first and not await self.jobs.repeats(job_id, peer.name, state, detail, keeps_output):
-            job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output)
+            job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output, passed)
             held, cancelling = job is not None, job is not None and job.cancelling
         if not held:
             workers.end(peer.name, job_id)
@@ -581,6 +664,23 @@ class JobRequests:
                 "the coordinator is stopping",
                 next_step="Ask again when it has restarted. Stored data is kept",
             )
+
+
+def _all_of(*works: Also | None) -> Also:
+    def work(session: Session) -> None:
+        for each in filter(None, works):
+            each(session)
+
+    return work
+
+
+def _owned(peer: Peer, job: StoredJob) -> StoredJob:
+    if job.owner != peer.name:
+        raise StateError(Reason.NOT_FOUND, "no such job", actual=job.job_id[:26])
+    # A delegate could cancel or follow jobs beyond its limits. Each call that names a job comes through here.
+    if peer.delegation is not None and not _is_own_job(peer, job):
+        _require_within_limits(peer, facts_of(job).manifest)
+    return job
 
 
 def _is_packed(manifest: Manifest) -> bool:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum_coordinator import __version__
-from keyquorum_coordinator.api.access import JobRequests
+from keyquorum_coordinator.api.access import Enclosed, JobRequests
 from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.messages import (
@@ -33,10 +33,10 @@ from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.jobs.releasing.evidence import find as find_evidence
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf
 from keyquorum_coordinator.jobs.stored.artifacts import CHUNK, PART, Upload
-from keyquorum_coordinator.jobs.stored.held import decisions_for
-from keyquorum_coordinator.jobs.stored.interim import LogPiece, checkpoints_of
+from keyquorum_coordinator.jobs.stored.interim import LogPiece
 from keyquorum_coordinator.jobs.stored.places import locate, place
 from keyquorum_coordinator.jobs.stored.records import StoredJob
+from keyquorum_coordinator.jobs.stored.small import SMALL_BYTES
 from keyquorum_coordinator.jobs.subjects import find_subject
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX, check
@@ -234,9 +234,11 @@ class JobsService(rpc.JobsServicer):
 
     async def Submit(self, request: pb.SubmitRequest, context: Context) -> pb.Job:
         peer = peer_of(context)
-        return job_message(
+        job = job_message(
             await self._job_requests.submit(peer, request.manifest, request.priority, request.sealed_name)
         )
+        job.small_bytes = SMALL_BYTES
+        return job
 
     async def Open(self, request: pb.OpenRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
         async with aclosing(self._job_requests.open(peer_of(context), request.job_id)) as answers:
@@ -244,7 +246,9 @@ class JobsService(rpc.JobsServicer):
                 yield event
 
     async def Commit(self, request: pb.CommitRequest, context: Context) -> pb.Job:
-        return job_message(await self._job_requests.commit(peer_of(context), request.job_id, request.opening))
+        return job_message(
+            await self._job_requests.commit(peer_of(context), request.job_id, request.opening, request.bundle)
+        )
 
     async def Get(self, request: pb.GetJobRequest, context: Context) -> pb.Job:
         return self._explained([await self._job_requests.owned(peer_of(context), request.job_id)])[0]
@@ -281,9 +285,10 @@ class JobsService(rpc.JobsServicer):
         )
 
     async def GetOutcome(self, request: pb.GetOutcomeRequest, context: Context) -> pb.Outcome:
-        peer = peer_of(context)
-        outcome = outcome_message(*await self._job_requests.outcome(peer, request.job_id))
-        outcome.decisions.extend(await decisions_for(self._job_requests.jobs.database, request.job_id, peer.name))
+        proven, decisions, artifacts = await self._job_requests.outcome(peer_of(context), request.job_id, request.small)
+        outcome = outcome_message(*proven)
+        outcome.decisions.extend(decisions)
+        outcome.artifacts.update(artifacts)
         return outcome
 
     async def GetRelease(self, request: pb.GetOutcomeRequest, context: Context) -> pb.Outcome:
@@ -379,9 +384,9 @@ class WorkersService(rpc.WorkersServicer):
         machine, room = machine_from(request), room_from(request)
         job = await self._job_requests.claim(peer_of(context), request.job_id, request.wait_seconds, machine, room)
         message = job_message(job)
-        stored = await self._job_requests.jobs.database.read(
-            lambda session: checkpoints_of(session, job.job_id, job.rank)
-        )
+        stored, message.bundle = await self._job_requests.inputs(job)
+        message.small_bytes = SMALL_BYTES
+        message.window_statements.extend(self._job_requests.challenge_at_hand())
         message.checkpoints.CopyFrom(pb.Checkpoints(stored=map(artifact_message, stored)))
         handed = await self._job_requests.handed(job, always=request.certificate)
         if handed is not None:
@@ -411,6 +416,7 @@ class WorkersService(rpc.WorkersServicer):
             draining=request.draining,
             keeps_output=request.keeps_output,
             seat=request.seat,
+            passed=request.passed,
         )
         return pb.ReportResponse(proceed=proceed, cancelled=cancelled)
 
@@ -434,8 +440,12 @@ class WorkersService(rpc.WorkersServicer):
 
     async def Complete(self, request: pb.CompleteRequest, context: Context) -> pb.Job:
         error = from_status(request.error) if request.HasField("error") else None
+        batch = (request.telemetry.statement, request.telemetry.content) if request.HasField("telemetry") else None
+        enclosed = Enclosed(dict(request.artifacts), batch, request.passed)
         return job_message(
-            await self._job_requests.complete(peer_of(context), request.job_id, request.statement, error, request.seat)
+            await self._job_requests.complete(
+                peer_of(context), request.job_id, request.statement, error, request.seat, enclosed
+            )
         )
 
 

@@ -13,12 +13,12 @@ import time
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 
-from sqlalchemy import func, select
+from sqlalchemy import bindparam, func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.admission import facts_of
 from keyquorum_coordinator.jobs.releasing.releases import Releases
-from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_coordinator.ledger.outbox import enter, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database, TelemetryRow
@@ -36,6 +36,13 @@ __all__ = ["StoredBatch", "TelemetryStore"]
 MAX_JOB_BYTES = 64 << 20
 """Limit for the encrypted records of one job, from all its workers together."""
 _READ = 32
+_NEWEST = (
+    select(TelemetryRow)
+    .filter_by(job_id=bindparam("job"), worker_sha256=bindparam("worker"))
+    .order_by(TelemetryRow.sequence.desc())
+    .limit(1)
+)
+_KEPT = select(func.sum(TelemetryRow.size)).where(TelemetryRow.job_id == bindparam("job"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,17 +83,18 @@ class TelemetryStore:
         worker's job), ``DIGEST`` (not the next batch, or the records don't match), ``QUOTA``, and as
         :func:`open_batch`.
         """
-        if len(content) > MAX_CONTENT:
-            raise MalformedError(
-                Reason.TOO_LARGE, "a telemetry batch is too large", expected=MAX_CONTENT, actual=len(content)
-            )
+        _check_size(content)
         evidence = await self._evidence(peer, job_id, statement)
-        signer = PublicIdentity.from_bytes(EvidenceDocument.parse(evidence).signing_key)
-        batch = await asyncio.to_thread(open_batch, statement, signer, job_id)
+        await self._database.write(await asyncio.to_thread(self.checked, peer, job_id, statement, content, evidence))
+        self._on_leaf()
+
+    def checked(self, peer: str, job_id: str, statement: bytes, content: bytes, evidence: bytes) -> Also:
+        """Verify a batch of the worker with this evidence. Returns the work that stores it. Blocking."""
+        _check_size(content)
+        batch = open_batch(statement, PublicIdentity.from_bytes(EvidenceDocument.parse(evidence).signing_key), job_id)
         check_content(content, batch)
         now = int(self._clock())
-        await self._database.write(lambda s: _store(s, peer, batch, statement, content, evidence, now))
-        self._on_leaf()
+        return lambda session: _store(session, peer, batch, statement, content, evidence, now)
 
     async def batches(self, job_id: str) -> AsyncGenerator[StoredBatch]:
         """All batches of a job: by worker in the order in which they began, and each worker's in the chain's order."""
@@ -147,14 +155,21 @@ class TelemetryStore:
         raise StateError(Reason.STATE, message, next_step="Try again later")
 
 
+def _check_size(content: bytes) -> None:
+    if len(content) > MAX_CONTENT:
+        raise MalformedError(
+            Reason.TOO_LARGE, "a telemetry batch is too large", expected=MAX_CONTENT, actual=len(content)
+        )
+
+
 def _store(
     session: Session, peer: str, batch: Batch, statement: bytes, content: bytes, evidence: bytes, now: int
 ) -> None:
-    chain = (TelemetryRow.job_id == batch.job_id) & (TelemetryRow.worker_sha256 == batch.worker)
     digest = hashlib.sha256(statement).hexdigest()
-    newest = session.scalars(select(TelemetryRow).where(chain).order_by(TelemetryRow.sequence.desc()).limit(1)).first()
+    newest = session.scalars(_NEWEST, {"job": batch.job_id, "worker": batch.worker}).first()
     if newest is not None and batch.sequence <= newest.sequence:
-        same = session.scalar(select(TelemetryRow.statement).where(chain, TelemetryRow.sequence == batch.sequence))
+        numbered = {"job_id": batch.job_id, "worker_sha256": batch.worker, "sequence": batch.sequence}
+        same = session.scalar(select(TelemetryRow.statement).filter_by(**numbered))
         if same == statement:
             return
         raise RefusedError(
@@ -168,9 +183,7 @@ def _store(
             expected=f"batch {expected[0]} after {expected[1]}",
             actual=f"batch {batch.sequence} after {batch.previous_sha256}",
         )
-    kept = session.scalar(
-        select(func.coalesce(func.sum(TelemetryRow.size), 0)).where(TelemetryRow.job_id == batch.job_id)
-    )
+    kept = session.scalar(_KEPT, {"job": batch.job_id})
     if (kept or 0) + len(content) > MAX_JOB_BYTES:
         raise RefusedError(
             Reason.QUOTA, "the job has too much telemetry", expected=f"at most {MAX_JOB_BYTES} bytes", actual=kept

@@ -10,7 +10,7 @@ import asyncio
 import hashlib
 from collections.abc import Sequence
 
-from sqlalchemy import delete, select
+from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.sequencer import Sequencer
@@ -25,6 +25,9 @@ __all__ = ["Outbox", "enter", "find_request_ids", "release_id", "request_id"]
 
 _AT_ONCE = 256
 _RETRY_SECONDS = 1.0
+_TIDY_SECONDS = 1.0
+_NAMED = select(OutboxRow.leaf).where(OutboxRow.request_id == bindparam("name"))
+_OLDEST = select(OutboxRow.request_id, OutboxRow.leaf).order_by(OutboxRow.number).limit(_AT_ONCE)
 
 _log = logger()
 
@@ -43,7 +46,7 @@ def enter(session: Session, leaf: LedgerLeaf, *subject: str) -> bytes:
     """Put a leaf into the outbox, once for its type and subject. Call this inside a transaction. Returns the request
     id."""
     name = request_id(leaf.TYPE, *subject)
-    if session.scalar(select(OutboxRow.number).where(OutboxRow.request_id == name)) is None:
+    if session.scalar(_NAMED, {"name": name}) is None:
         session.add(OutboxRow(request_id=name, leaf=leaf.to_bytes()))
     return name
 
@@ -87,6 +90,7 @@ class Outbox:
         self._database = database
         self._sequencer = sequencer
         self._waking = asyncio.Event()
+        self._tidying: asyncio.TimerHandle | None = None
 
     def wake(self) -> None:
         """Continue now, because a leaf was added."""
@@ -101,17 +105,26 @@ class Outbox:
         """Move the leaf with this request id to the ledger now, if it is in the outbox.
 
         Raises as :meth:`Sequencer.append`. The leaf then stays in the outbox."""
-        query = select(OutboxRow.leaf).where(OutboxRow.request_id == name)
-        leaf = await self._database.read(lambda session: session.scalar(query))
+        leaf = await self._database.read(lambda session: session.scalar(_NAMED, {"name": name}))
         if leaf is not None:
             await self.append(name, leaf)
             await self._forget([name])
+
+    async def advance(self, name: bytes, leaf: bytes) -> None:
+        """As :meth:`settle`, for a leaf that the caller has just put into the outbox. It leaves the outbox with the
+        next ones, which saves two transactions."""
+        if self._tidying is None:
+            self._tidying = asyncio.get_running_loop().call_later(_TIDY_SECONDS, self.wake)
+        await self.append(name, leaf)
 
     async def run(self) -> None:
         """Move all leaves, first those from before a restart. Runs until it is cancelled."""
         while True:
             await self._sequencer.writable()
             self._waking.clear()
+            if self._tidying is not None:
+                self._tidying.cancel()
+                self._tidying = None
             try:
                 more = await self._some()
             except KeyquorumError as error:
@@ -123,8 +136,7 @@ class Outbox:
 
     async def _some(self) -> bool:
         """Move the oldest leaves. Returns whether there may be more."""
-        query = select(OutboxRow.request_id, OutboxRow.leaf).order_by(OutboxRow.number).limit(_AT_ONCE)
-        rows = await self._database.read(lambda session: session.execute(query).all())
+        rows = await self._database.read(lambda session: session.execute(_OLDEST).all())
         await asyncio.gather(*(self.append(bytes(name), bytes(leaf)) for name, leaf in rows))
         if rows:
             await self._forget([name for name, _ in rows])

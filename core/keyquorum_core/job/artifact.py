@@ -54,6 +54,7 @@ _PREFIX_BYTES = 7
 HEADER_BYTES = 1 + _SALT_BYTES + _PREFIX_BYTES
 _MAX_SEGMENTS = 2**32 - 1  # Tink stops before the counter 2³²-1
 
+_SMALL = 16 << 10  # buffers begin with this size: for a small artifact, full ones would cost more than all the rest
 _FIRST = SEGMENT_BYTES - HEADER_BYTES - _TAG_BYTES  # plaintext bytes in a full first segment
 _FULL = SEGMENT_BYTES - _TAG_BYTES  # and in every other full one
 
@@ -175,8 +176,8 @@ class EncryptingWriter:
         self._segments = Segments(key, header, associated_data)
         self._sink = sink
         self._progress = progress
-        self._plain = memoryview(bytearray(_FULL + 1))
-        self._cipher = memoryview(bytearray(SEGMENT_BYTES))
+        self._plain = memoryview(bytearray(_SMALL))
+        self._cipher = memoryview(bytearray(_SMALL + _TAG_BYTES))
         self._held = 0
         self._usable = True
         self._closed = False
@@ -189,6 +190,8 @@ class EncryptingWriter:
         self._check_usable()
         view = memoryview(data).cast("B")
         size = len(view)
+        if self._held + size > len(self._plain):
+            self._grow()
         # A segment is sealed only when the next byte is known, because the last segment has another nonce.
         while self._held + len(view) > (room := self._room()):
             if self._held == 0:
@@ -207,6 +210,7 @@ class EncryptingWriter:
     def copy_from(self, source: Source) -> int:
         """Reads all of ``source`` directly into the cipher's buffer. Returns the number of bytes."""
         self._check_usable()
+        self._grow()
         before = self.plaintext_bytes + self._held
         while True:
             room = self._room()
@@ -241,6 +245,13 @@ class EncryptingWriter:
             self.close()
         else:
             self.abort()
+
+    def _grow(self) -> None:
+        if len(self._plain) < _FULL:
+            small, self._plain = self._plain, memoryview(bytearray(_FULL + 1))
+            self._plain[: len(small)] = small
+            small[:] = bytes(len(small))
+            self._cipher = memoryview(bytearray(SEGMENT_BYTES))
 
     def _room(self) -> int:
         return _FULL if self._segments.count else _FIRST
@@ -287,8 +298,8 @@ class DecryptingReader(io.RawIOBase):
         self._segments = Segments(key, header, associated_data)
         self._source = source
         self._progress = progress
-        self._cipher = memoryview(bytearray(SEGMENT_BYTES + 1))
-        self._plain = memoryview(bytearray(_FULL))
+        self._cipher = memoryview(bytearray(_SMALL))
+        self._plain = memoryview(bytearray(_SMALL))
         self._held = 0
         self._ready = self._plain[:0]  # verified, but not returned yet
         self._usable = True
@@ -332,6 +343,10 @@ class DecryptingReader(io.RawIOBase):
         index = self._segments.count
         limit = SEGMENT_BYTES if index else SEGMENT_BYTES - HEADER_BYTES
         got = self._held + fill(self._source, self._cipher[self._held : limit + 1])
+        if got == len(self._cipher) == _SMALL:
+            small, self._cipher = self._cipher, memoryview(bytearray(SEGMENT_BYTES + 1))
+            self._cipher[:got], self._plain = small, memoryview(bytearray(_FULL))
+            got += fill(self._source, self._cipher[got : limit + 1])
         last = got <= limit
         sealed = self._cipher[: min(got, limit)]
         # Only an empty artifact has an empty last segment, so that each plaintext is divided in only one way.

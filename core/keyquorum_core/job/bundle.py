@@ -132,7 +132,7 @@ def write_bundle(
         guard.admit(name, size)
         sources[name] = size, source
     out: list[FileDigest] = []
-    buffer = memoryview(bytearray(_COPY_BYTES))
+    buffer = memoryview(bytearray(min(_COPY_BYTES, 1 + sum(size for size, _ in sources.values()))))
     for frame, name in frames((name, size, name in executable) for name, (size, _) in sources.items()):
         write_all(sink, memoryview(frame))
         if name:
@@ -161,7 +161,6 @@ def read_bundle(source: Source, limits: BundleLimits | None = None) -> Iterator[
     """
     guard = _Guard(limits or BundleLimits())
     block = memoryview(bytearray(BLOCK_BYTES))
-    skipped = memoryview(bytearray(_COPY_BYTES))
     previous = b""
     while True:
         _read_block(source, block)
@@ -180,7 +179,7 @@ def read_bundle(source: Source, limits: BundleLimits | None = None) -> Iterator[
         guard.admit(name, size)
         reader = _FileReader(source, size, name)
         yield BundleFile(name, size, executable, reader)
-        reader.finish(skipped)
+        reader.finish()
         padding = block[: _padding(size)]
         _read_exactly(source, padding, "in a file's padding")
         if any(padding):
@@ -249,9 +248,10 @@ class _FileReader(io.RawIOBase):
             raise StateError(Reason.BUNDLE, "the bundle's reader is already after this file", actual=self._name)
         return self._next(memoryview(buffer).cast("B"))
 
-    def finish(self, scratch: memoryview) -> None:
+    def finish(self) -> None:
         """Skips the bytes that were not read."""
         self.close()
+        scratch = memoryview(bytearray(min(self._left, _COPY_BYTES)))
         while self._next(scratch):
             pass
 

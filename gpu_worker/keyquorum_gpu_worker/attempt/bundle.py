@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import io
 from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import Final, TypeVar
 
@@ -36,6 +39,10 @@ class StoredBundle:
 
     async def read(self, link: Link, consume: Callable[[bytes, Source, bytes], T], waits: Waits) -> T:
         """Run ``consume(key, ciphertext, bound)`` during the download. Raises as :func:`download_through`."""
+        if self.kind == "bundle" and 0 < len(self.documents.bundle) == self.size:
+            with ThreadPoolExecutor(1) as thread:  # even if this is cancelled, the thread ends before the job's folder
+                reading = thread.submit(consume, self.key, io.BytesIO(self.documents.bundle), self.bound)
+                return await asyncio.wrap_future(reading)
         return await download_through(
             link,
             self.documents.job_id,

@@ -44,6 +44,8 @@ class Surroundings:
     clock: Callable[[], float] = time.time
     lease_clock: Callable[[], float] = boottime
     heartbeat_seconds: float = HEARTBEAT_SECONDS
+    gather_seconds: float = 0.0
+    """As ``gather`` of :class:`Heartbeat`."""
     release_patience: float = 30.0
     telemetry_seconds: float = TELEMETRY_SECONDS
     telling_seconds: float = 30.0

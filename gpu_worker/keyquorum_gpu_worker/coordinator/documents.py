@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import hashlib
+from dataclasses import dataclass, field
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import (
@@ -33,6 +34,8 @@ class JobDocuments:
     payload: bytes
     opening: Opening
     rules: EpochRules
+    bundle: bytes = field(default=b"", repr=False)
+    """The encrypted bundle, if it came with the job and is the one that the opening names."""
 
     @property
     def binding(self) -> JobBinding:
@@ -59,4 +62,5 @@ def open_documents(claimed: Claimed[pb.Job], roster: Roster, now: int) -> JobDoc
         )
     opening = open_opening(job.opening, manifest.signer, job.job_id)
     check_window(manifest, now)
-    return JobDocuments(job.job_id, manifest, payload, opening, rules_of(claimed, manifest, roster))
+    bundle = job.bundle if hashlib.sha256(job.bundle).hexdigest() == opening.bundle_sha256 else b""
+    return JobDocuments(job.job_id, manifest, payload, opening, rules_of(claimed, manifest, roster), bundle)

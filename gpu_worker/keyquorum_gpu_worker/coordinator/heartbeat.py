@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
 from types import TracebackType
 from typing import Self
 
@@ -15,9 +16,10 @@ from keyquorum_runtime.rpc.claimed import hint
 from keyquorum_runtime.rpc.retry import may_pass
 from keyquorum_runtime.tracing import Span
 
-__all__ = ["HEARTBEAT_SECONDS", "Heartbeat"]
+__all__ = ["GATHER_SECONDS", "HEARTBEAT_SECONDS", "Heartbeat"]
 
 HEARTBEAT_SECONDS = 5.0
+GATHER_SECONDS = 0.25
 
 
 class Heartbeat:
@@ -26,6 +28,9 @@ class Heartbeat:
 
     If the coordinator cannot be reached, the reports continue: it may be restarting, and still knows the job then.
     The block and each step are also spans in the job's trace.
+
+    A step that ends within ``gather`` seconds gets no report of its own: the next call names it. The start of the
+    program is always reported at once, because it decides whether the attempt counts.
     """
 
     def __init__(
@@ -37,6 +42,7 @@ class Heartbeat:
         *,
         every: float = HEARTBEAT_SECONDS,
         seat: str = "",
+        gather: float = 0.0,
     ) -> None:
         self._link = link
         self._job_id = job_id
@@ -48,19 +54,38 @@ class Heartbeat:
         self._every = every
         self._state = "attesting"
         self._detail = ""
+        self._gather = gather
+        self._unreported = [self._state]
         self._changed = asyncio.Event()
+        self._urgent = asyncio.Event()
+        self._reporting = asyncio.Lock()
+        self._ending = False
         self._task: asyncio.Task[None] | None = None
         self._label = secrets.token_hex(8)
         self._attempt = Span("worker", "attempt", job_id, label=self._label)
         self._step = Span("worker", self._state, job_id, parent=self._label)
 
     def enter(self, state: str, detail: str = "") -> None:
-        """Report at once that the job enters another step: attesting, downloading, running or uploading."""
+        """Report that the job enters another step: attesting, downloading, running or uploading."""
         if state != self._state:
             self._step.end()
             self._step = Span("worker", state, self._job_id, parent=self._label)
+            self._unreported = [*(each for each in self._unreported if each != state), state]
         self._state, self._detail = state, detail
         self._changed.set()
+        if detail or state == "running":
+            self._urgent.set()
+
+    @asynccontextmanager
+    async def ending(self) -> AsyncIterator[list[str]]:
+        """For the call that ends the job. Yields the steps that were not reported. Within the block, a job that the
+        worker no longer holds is not lost: the call may just have ended it."""
+        async with self._reporting:
+            self._ending = True
+        try:
+            yield self._unreported
+        finally:
+            self._ending = False
 
     async def __aenter__(self) -> Self:
         self._task = asyncio.create_task(self._beat())
@@ -77,19 +102,18 @@ class Heartbeat:
 
     async def _beat(self) -> None:
         while True:
-            self._changed.clear()
-            request = pb.ReportRequest(
-                job_id=self._job_id, state=self._state, detail=self._detail, keeps_output=True, seat=self._seat
-            )
+            if self._gather and self._unreported:
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._urgent.wait(), self._gather)
             try:
-                response = hint(await self._link.once(self._link.workers.Report, request, timeout=self._every))
+                response = await self._report()
             except KeyquorumError as error:
                 # It may be restarting, or its database may be away: the next report tries again.
                 if not (isinstance(error, UnavailableError) or may_pass(error)):
                     self._lost(f"the coordinator no longer accepts reports about this job: {error.message}")
                     return
             else:
-                if not response.proceed:
+                if not (response.proceed or self._ending):
                     self._lost("the job was cancelled or given to another worker")
                     return
                 if response.cancelled:
@@ -99,3 +123,14 @@ class Heartbeat:
                 await asyncio.wait_for(self._changed.wait(), self._every)
             except TimeoutError:
                 continue
+
+    async def _report(self) -> pb.ReportResponse:
+        async with self._reporting:
+            self._changed.clear()
+            self._urgent.clear()
+            passed, self._unreported = self._unreported[:-1], []
+            request = pb.ReportRequest(
+                job_id=self._job_id, state=self._state, detail=self._detail, keeps_output=True, seat=self._seat
+            )
+            request.passed.extend(passed)
+            return hint(await self._link.once(self._link.workers.Report, request, timeout=self._every))

@@ -121,13 +121,14 @@ async def obtain_key(
     patience: float = 30.0,
     parts: Parts | None = None,
     ranks: tuple[str, ...] = (),
+    windows: Sequence[bytes] = (),
     attempt_keys: Callable[[Sequence[DerivedKey]], None] = lambda keys: None,
     said: Callable[[str, dict[str, object]], None] = lambda event, values: None,
 ) -> tuple[Combination, QuorumLease]:
     """Ask the custodians for the job's key until a quorum has answered. Returns the key and its lease.
 
     ``parts`` collects the parts of the job's data sets from the same answers. ``attempt_keys`` gets the possible keys
-    of the attempt that has these ``ranks``.
+    of the attempt that has these ``ranks``. ``windows`` are statements that the coordinator has just sent.
 
     The worker tries again for up to ``patience`` seconds. The lease starts when this function is called.
     ``said(event, values)`` writes to the log and never gets a secret. Raises the error of :meth:`Answers.failure`, and
@@ -150,7 +151,16 @@ async def obtain_key(
     )
     asked_at = lease_clock()
     found = await gather(
-        link, answers, documents.job_id, roster, keys, sources, clock=clock, patience=patience, said=said
+        link,
+        answers,
+        documents.job_id,
+        roster,
+        keys,
+        sources,
+        clock=clock,
+        patience=patience,
+        said=said,
+        windows=windows,
     )
     attempt_keys(answers.attempt_keys)
     return found, QuorumLease(asked_at, answers.lease())
@@ -165,6 +175,7 @@ async def gather(
     sources: Collection,
     *,
     send: Callable[[pb.WorkerReleaseRequest], _Events] | None = None,
+    windows: Sequence[bytes] = (),
     clock: Callable[[], float] = time.time,
     patience: float = 30.0,
     said: Callable[[str, dict[str, object]], None] = lambda event, values: None,
@@ -173,10 +184,10 @@ async def gather(
     deadline = time.monotonic() + patience
     pause = 0.25
     while True:
-        response = to_verify(
-            await link.unary(link.workers.GetChallenge, pb.GetChallengeRequest(job_id="" if send else job_id))
-        )
-        challenge = await asyncio.to_thread(read_windows, response.window_statements, roster, int(clock()))
+        if not windows:
+            asking = pb.GetChallengeRequest(job_id="" if send else job_id)
+            windows = to_verify(await link.unary(link.workers.GetChallenge, asking)).window_statements
+        challenge, windows = await asyncio.to_thread(read_windows, windows, roster, int(clock())), ()
         began = clock()
         evidence = await asyncio.to_thread(make_evidence, challenge, keys, sources)
         slow = too_slow(clock() - began)

@@ -108,6 +108,11 @@ class TelemetrySender:
                 self._make()
             await self._hand_over()
 
+    @property
+    def waiting(self) -> tuple[pb.TelemetryRequest, ...]:
+        """The batches that the coordinator does not have yet."""
+        return tuple(self._waiting)
+
     async def drain(self, seconds: float) -> None:
         """Try to send all waiting batches for at most ``seconds``."""
         try:

@@ -4,7 +4,7 @@
 - ``limits``: measures a running job
 - ``specification``: chooses a job's user, command, variables and files
 - ``launcher``: the child process that confines itself and becomes the job
-- ``spare``: starts a launcher ahead of its job
+- ``spare``: starts launchers, as copies of one that waits
 - ``fuse``: mounts for data sets that are streamed
 - ``namespaces``: the job's own processes, network and mounts
 - ``own_root``: a root folder with only what the job may see

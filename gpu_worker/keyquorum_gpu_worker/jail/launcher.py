@@ -38,9 +38,11 @@ from keyquorum_gpu_worker.jail import kernel, landlock, namespaces, notification
 from keyquorum_gpu_worker.jail.served_files import ServedFiles, ThreadNames, stand_ins
 from keyquorum_gpu_worker.jail.served_sockets import Loopback, ServedSockets
 
-__all__ = ["OWN_FOLDERS", "REFUSED_STATUS", "JailSpec", "find_program", "main"]
+__all__ = ["OWN_FOLDERS", "REFUSED_STATUS", "TEMPLATE", "JailSpec", "find_program", "main"]
 
 REFUSED_STATUS = 125
+TEMPLATE = "template"
+"""With this argument after FD, the process gets no job, but makes a launcher for each request on FD."""
 _MAX_SPEC = 16 << 20
 OWN_FOLDERS = "/keyquorum"
 """Where a job in an image has its own folders."""
@@ -402,11 +404,41 @@ def _processes_of(user: int) -> int:
     return count
 
 
+def _copy_on_request(control: socket.socket) -> int:
+    """Be the template. This returns only in a copy, with the descriptor for its reports."""
+    while ends := socket.recv_fds(control, 1, 3)[1]:
+        between = os.fork()
+        if between == 0:
+            if os.fork():  # its orphan goes to the worker, which is a subreaper
+                os._exit(0)
+            os.setsid()
+            with control:  # with it, a job could ask for a launcher that is not confined
+                control.send(b"%d" % os.getpid())
+            stdin, stdout, report = ends
+            for end, place in ((stdin, 0), (stdout, 1), (stdout, 2)):
+                os.dup2(end, place)
+            os.close(stdin)
+            os.close(stdout)
+            return report
+        for end in ends:
+            os.close(end)
+        if os.waitpid(between, 0)[1]:
+            break
+        control.send(b"0")
+    sys.exit(REFUSED_STATUS)
+
+
 def main() -> NoReturn:
     report = int(sys.argv[1])
+    is_template = sys.argv[2:] == [TEMPLATE]
+    if is_template:
+        namespaces.usable()  # so that its copies need not try
     # It may wait for days. Another process of the worker's user could attach meanwhile, and later read the job.
     kernel.clear_dumpable()
-    given = sys.stdin.buffer.read(_MAX_SPEC)
+    if is_template:
+        report = _copy_on_request(socket.socket(fileno=report))
+    with open(0, "rb", closefd=False) as stdin:
+        given = stdin.read(_MAX_SPEC)
     if not given:  # the worker has ended
         sys.exit(REFUSED_STATUS)
     kernel.prctl(kernel.PR_SET_DUMPABLE, 1)  # to write its own files in /proc, until "protect memory"

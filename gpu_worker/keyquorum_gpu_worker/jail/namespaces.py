@@ -35,12 +35,14 @@ __all__ = [
     "private_bytes_used",
     "start_loopback",
     "unshare",
+    "usable",
 ]
 
 HOST_NAME = "job"
 _SIOCSIFFLAGS, _SIOCSIFADDR, _IFF_UP = 0x8914, 0x8916, 1
 _INODE_BYTES = 1024
 FLAGS = kernel.CLONE_NEWNS | kernel.CLONE_NEWNET | kernel.CLONE_NEWPID | kernel.CLONE_NEWIPC | kernel.CLONE_NEWUTS
+_usable = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +60,20 @@ def enter() -> Namespaces:
 
     Raises :class:`OSError` if it fails in the middle. The job must then not run.
     """
-    # AppArmor, in Docker and in Ubuntu 24.04, lets a process create namespaces but not use them. A child tries first.
+    if not usable():
+        return Namespaces(False, False)
+    made = unshare(FLAGS)
+    if made.entered:
+        socket.sethostname(HOST_NAME)
+    return made
+
+
+def usable() -> bool:
+    """Let a child try namespaces, unless one has succeeded before. Call this only in a process without threads."""
+    global _usable
+    if _usable:
+        return True
+    # AppArmor, in Docker and in Ubuntu 24.04, lets a process create namespaces but not use them.
     child = os.fork()
     if child == 0:
         try:
@@ -69,12 +84,8 @@ def enter() -> Namespaces:
                 os._exit(0)
         finally:
             os._exit(1)
-    if os.waitpid(child, 0)[1] != 0:
-        return Namespaces(False, False)
-    made = unshare(FLAGS)
-    if made.entered:
-        socket.sethostname(HOST_NAME)
-    return made
+    _usable = os.waitpid(child, 0)[1] == 0
+    return _usable
 
 
 def enter_with_network(user: int | None, network: int, host_name: str) -> Namespaces:

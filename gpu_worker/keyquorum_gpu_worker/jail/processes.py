@@ -18,6 +18,7 @@ from pathlib import Path
 
 __all__ = ["Usage", "children_of", "descendants", "end_all", "exact_memory", "usage_of"]
 
+_LOOKS = 4
 _TOTAL = re.compile(rb"\nPss_(Anon|Shmem): +(\d+)")
 _NAMELESS = re.compile(
     rb"^[0-9a-f-]+ \S+ \S+ (\S+) (\d+) +(?:\[anon_shmem:.*|.* \(deleted\))\n(?:.*\n)*?Pss: +(\d+)", re.MULTILINE
@@ -162,9 +163,14 @@ def end_all(spare: Collection[int], *, patience: float = 10.0) -> list[int]:
                 os.kill(pid, signal.SIGKILL)
             except (ProcessLookupError, PermissionError):
                 continue  # the process has ended
-        for child in children:
-            try:
-                os.waitpid(child, os.WNOHANG)
-            except ChildProcessError:
-                continue  # collected elsewhere
-        time.sleep(0.002)
+        for _ in range(_LOOKS):
+            if not (children := [child for child in children if not _collected(child)]):
+                break
+            time.sleep(0.0005)
+
+
+def _collected(child: int) -> bool:
+    try:
+        return os.waitpid(child, os.WNOHANG)[0] != 0
+    except ChildProcessError:  # collected elsewhere
+        return True

@@ -8,13 +8,11 @@ import os
 import selectors
 import signal
 import socket
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, cast
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
@@ -96,32 +94,31 @@ def run_job(
     """
     setup = setup or Setup()
     spec = specify(entrypoint, folder, resources, user, setup)
-    launcher, report_end = spare.take(setup.network.descriptors if setup.network else ())
-    spared = set(children_of(os.getpid())) - {launcher.pid}
-    try:
-        kernel.set_subreaper(True)  # the launcher forks only when it has its job
+    with contextlib.ExitStack() as stack:
+        spared = set(children_of(os.getpid()))
+        kernel.set_subreaper(True)
+        stack.callback(kernel.set_subreaper, False)
+        launcher = spare.take(setup.network.descriptors if setup.network else ())
+        stack.enter_context(launcher.report)
         output = _Output(log_bytes, printed)
         watch = Watch(folder, resources, setup.most_files, cancelled, using)
         events = _Events(confined, setup.egress.values())
-        to_launcher, log = cast(IO[bytes], launcher.stdin), cast(IO[bytes], launcher.stdout)
+        to_launcher, log = launcher.spec, launcher.log
         try:
             with (
                 contextlib.suppress(BrokenPipeError),
                 to_launcher,
             ):  # the launcher has already ended; its report says why
                 to_launcher.write(spec.to_json())
-            _follow(launcher, log.fileno(), report_end, output, events, watch)
+            _follow(launcher.pid, log.fileno(), launcher.report, output, events, watch)
         finally:
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.killpg(launcher.pid, signal.SIGKILL)  # at once, so that no member of the group can fork meanwhile
             survivors = end_all(spared)
             _drain(log.fileno(), output)
             log.close()
-            launcher.poll()
+            launcher.ended()
         seconds = time.monotonic() - watch.started
-    finally:
-        kernel.set_subreaper(False)
-        report_end.close()
     return _conclude(output, events, watch, seconds, survivors)
 
 
@@ -161,9 +158,7 @@ class _Events:
         return bool(data)
 
 
-def _follow(
-    launcher: subprocess.Popen[bytes], log: int, report: socket.socket, output: _Output, events: _Events, watch: Watch
-) -> None:
+def _follow(launcher: int, log: int, report: socket.socket, output: _Output, events: _Events, watch: Watch) -> None:
     """Read the job's output and check its limits, until it ends or exceeds a limit."""
     os.set_blocking(log, False)
     next_look = time.monotonic()
@@ -178,7 +173,7 @@ def _follow(
             if events.ended is not None or events.refused or report not in selector.get_map():
                 return  # the launcher closed its report, so it has ended
             if time.monotonic() >= next_look:
-                watch.look(descendants(launcher.pid, watch.most_processes))
+                watch.look(descendants(launcher, watch.most_processes))
                 next_look = time.monotonic() + LOOK_SECONDS
             if watch.verdict is not None:
                 return

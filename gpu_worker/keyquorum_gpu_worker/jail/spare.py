@@ -1,62 +1,114 @@
-"""Starts launchers. A worker starts one while it waits for a job, because Python needs a tenth of a second for that.
+"""Starts launchers. Python needs a tenth of a second for that, so a worker that runs many jobs keeps a *template*.
 
-A launcher knows nothing until it gets its job, and is used only once. It ends when the worker does.
+The template is a launcher that never gets a job. It forks a copy of itself for each job, which becomes a child of the
+worker. So it holds nothing of any job, and nothing of one job reaches the next. It ends when the worker does.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import IO
 
+from keyquorum_gpu_worker.jail.launcher import TEMPLATE
 from keyquorum_gpu_worker.jail.specification import PATH
 
-__all__ = ["discard", "prepare", "take"]
+__all__ = ["Launcher", "discard", "prepare", "take"]
 
-Started = tuple[subprocess.Popen[bytes], socket.socket]
-"""A launcher, and the socket for its reports."""
-
-_waiting: list[Started] = []
+_ANSWER_SECONDS = 5.0
 
 
-def _start(descriptors: Sequence[int] = ()) -> Started:
-    report_end, report_start = socket.socketpair()
-    with report_start, contextlib.ExitStack() as on_error:
-        on_error.callback(report_end.close)
-        launcher = subprocess.Popen(
-            [sys.executable, "-I", "-m", "keyquorum_gpu_worker.jail.launcher", str(report_start.fileno())],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            env={"PATH": PATH, "LANG": "C.UTF-8"},
-            cwd="/",
-            pass_fds=(report_start.fileno(), *descriptors),
-            start_new_session=True,
-        )
-        on_error.pop_all()
-    return launcher, report_end
+@dataclass(frozen=True, slots=True)
+class Launcher:
+    """A child of this process that waits for its job. Close its three ends, and call ``ended`` when it is gone."""
+
+    pid: int
+    spec: IO[bytes]
+    log: IO[bytes]
+    report: socket.socket
+    ended: Callable[[], object] = lambda: None
+
+
+_templates: list[tuple[subprocess.Popen[bytes], socket.socket]] = []
+
+
+def _start(arguments: Sequence[object], stdin: int, stdout: int, kept: Sequence[int]) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(
+        [sys.executable, "-I", "-m", "keyquorum_gpu_worker.jail.launcher", *map(str, arguments)],
+        stdin=stdin,
+        stdout=stdout,
+        stderr=subprocess.STDOUT,
+        env={"PATH": PATH, "LANG": "C.UTF-8"},
+        cwd="/",
+        pass_fds=kept,
+        start_new_session=True,
+    )
 
 
 def prepare() -> None:
-    """Start a launcher for the next job, unless one waits. Call this from a thread that lives as long as the worker."""
-    if not _waiting:
-        with contextlib.suppress(OSError):  # the job tries again, and reports the error
-            _waiting.append(_start())
-
-
-def take(descriptors: Sequence[int] = ()) -> Started:
-    """A launcher that has these descriptors."""
-    if _waiting and not descriptors and _waiting[0][0].poll() is None:
-        return _waiting.pop()
+    """Start the template, unless it runs. Call this only between jobs."""
+    if _templates and _templates[0][0].poll() is None:
+        return
     discard()
-    return _start(descriptors)
+    with contextlib.suppress(OSError), contextlib.ExitStack() as on_error:  # the job tries again, and reports the error
+        here, there = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        on_error.callback(here.close)
+        with there:
+            template = _start([there.fileno(), TEMPLATE], subprocess.DEVNULL, subprocess.DEVNULL, [there.fileno()])
+        _templates.append((template, here))
+        on_error.pop_all()
+
+
+def take(descriptors: Sequence[int] = ()) -> Launcher:
+    """A launcher that has these descriptors. This process must be a subreaper. Raises :class:`OSError`."""
+    if _templates and not descriptors:
+        try:
+            return _launcher(_copy)
+        except (OSError, ValueError):  # it was stopped or killed
+            discard()
+
+    def start(stdin: int, stdout: int, report: int) -> tuple[int, Callable[[], object]]:
+        process = _start([report], stdin, stdout, [report, *descriptors])
+        return process.pid, process.poll
+
+    return _launcher(start)
+
+
+def _launcher(start: Callable[[int, int, int], tuple[int, Callable[[], object]]]) -> Launcher:
+    with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
+        stdin, spec = _pipe(theirs, ours)
+        log, stdout = _pipe(ours, theirs)
+        report, reporting = socket.socketpair()
+        ours.enter_context(report)
+        pid, ended = start(stdin.fileno(), stdout.fileno(), theirs.enter_context(reporting).fileno())
+        ours.pop_all()
+    return Launcher(pid, spec, log, report, ended)
+
+
+def _pipe(reader: contextlib.ExitStack, writer: contextlib.ExitStack) -> tuple[IO[bytes], IO[bytes]]:
+    out, into = os.pipe()
+    return reader.enter_context(os.fdopen(out, "rb")), writer.enter_context(os.fdopen(into, "wb"))
+
+
+def _copy(*ends: int) -> tuple[int, Callable[[], object]]:
+    control = _templates[0][1]
+    control.settimeout(_ANSWER_SECONDS)
+    socket.send_fds(control, [b"."], ends)
+    # In any order: the copy's process ID, and a 0 from the template when the copy has become a child of this process.
+    done, pid = sorted(int(control.recv(16)) for _ in range(2))
+    if done or pid <= 0:
+        raise ValueError(pid)
+    return pid, lambda: None
 
 
 def discard() -> None:
-    """End the launcher that waits."""
-    while _waiting:
-        launcher, report = _waiting.pop()
-        with launcher, report:
-            launcher.kill()
+    """End the template."""
+    while _templates:
+        template, control = _templates.pop()
+        with template, control:
+            template.kill()

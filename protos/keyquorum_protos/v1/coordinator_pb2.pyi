@@ -1089,6 +1089,9 @@ class Job(_message.Message):
     SEALED_NAME_FIELD_NUMBER: _builtins.int
     RANK_FIELD_NUMBER: _builtins.int
     SEAT_FIELD_NUMBER: _builtins.int
+    SMALL_BYTES_FIELD_NUMBER: _builtins.int
+    BUNDLE_FIELD_NUMBER: _builtins.int
+    WINDOW_STATEMENTS_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     state: _builtins.str
     owner: _builtins.str
@@ -1114,6 +1117,12 @@ class Job(_message.Message):
     this attempt in the worker's later calls.
     """
     seat: _builtins.str
+    small_bytes: _builtins.int
+    """In the answers to Submit and Claim: the size up to which an artifact can be a part of Commit or Complete. If it is
+    0, the coordinator is of an earlier release, and reads neither these fields nor `passed`.
+    """
+    bundle: _builtins.bytes
+    """Only for workers, to save calls: the bundle if it is small, and the answer to GetChallenge if it is at hand."""
     @_builtins.property
     def error(self) -> _status_pb2.Status: ...
     @_builtins.property
@@ -1124,6 +1133,8 @@ class Job(_message.Message):
         logs, and gives a worker one job at a time.
         """
 
+    @_builtins.property
+    def window_statements(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     def __init__(
         self,
         *,
@@ -1146,10 +1157,13 @@ class Job(_message.Message):
         sealed_name: _builtins.bytes = ...,
         rank: _builtins.int = ...,
         seat: _builtins.str = ...,
+        small_bytes: _builtins.int = ...,
+        bundle: _builtins.bytes = ...,
+        window_statements: _abc.Iterable[_builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["checkpoints", b"checkpoints", "error", b"error"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["certificate", b"certificate", "checkpoints", b"checkpoints", "created_at", b"created_at", "epoch", b"epoch", "error", b"error", "job_id", b"job_id", "key_id", b"key_id", "manifest", b"manifest", "opening", b"opening", "owner", b"owner", "priority", b"priority", "rank", b"rank", "rosters", b"rosters", "sealed_name", b"sealed_name", "seat", b"seat", "state", b"state", "updated_at", b"updated_at", "waits_for", b"waits_for", "worker", b"worker"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bundle", b"bundle", "certificate", b"certificate", "checkpoints", b"checkpoints", "created_at", b"created_at", "epoch", b"epoch", "error", b"error", "job_id", b"job_id", "key_id", b"key_id", "manifest", b"manifest", "opening", b"opening", "owner", b"owner", "priority", b"priority", "rank", b"rank", "rosters", b"rosters", "sealed_name", b"sealed_name", "seat", b"seat", "small_bytes", b"small_bytes", "state", b"state", "updated_at", b"updated_at", "waits_for", b"waits_for", "window_statements", b"window_statements", "worker", b"worker"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1448,18 +1462,22 @@ class CommitRequest(_message.Message):
 
     JOB_ID_FIELD_NUMBER: _builtins.int
     OPENING_FIELD_NUMBER: _builtins.int
+    BUNDLE_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     opening: _builtins.bytes
     """DSSE envelope of the opening."""
+    bundle: _builtins.bytes
+    """The whole bundle, in place of an upload. See Job.small_bytes."""
     def __init__(
         self,
         *,
         job_id: _builtins.str = ...,
         opening: _builtins.bytes = ...,
+        bundle: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "opening", b"opening"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["bundle", b"bundle", "job_id", b"job_id", "opening", b"opening"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1805,15 +1823,21 @@ class GetOutcomeRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     JOB_ID_FIELD_NUMBER: _builtins.int
+    SMALL_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
+    @_builtins.property
+    def small(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """For GetOutcome: the kinds of artifacts that the answer should contain if they are small."""
+
     def __init__(
         self,
         *,
         job_id: _builtins.str = ...,
+        small: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "small", b"small"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1823,6 +1847,26 @@ Global___GetOutcomeRequest: _TypeAlias = GetOutcomeRequest  # noqa: Y015
 class Outcome(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ArtifactsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     JOB_FIELD_NUMBER: _builtins.int
     LEAF_FIELD_NUMBER: _builtins.int
     EVIDENCE_FIELD_NUMBER: _builtins.int
@@ -1831,6 +1875,7 @@ class Outcome(_message.Message):
     LEAF_PROOF_FIELD_NUMBER: _builtins.int
     DECISIONS_FIELD_NUMBER: _builtins.int
     RANKS_FIELD_NUMBER: _builtins.int
+    ARTIFACTS_FIELD_NUMBER: _builtins.int
     leaf: _builtins.bytes
     """The release to the worker that signed the statement."""
     evidence: _builtins.bytes
@@ -1851,6 +1896,10 @@ class Outcome(_message.Message):
     def ranks(self) -> _containers.RepeatedCompositeFieldContainer[Global___Outcome]:
         """For a job on several machines: the releases to the ranks from 1 on, without `job` and `statement`."""
 
+    @_builtins.property
+    def artifacts(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
+        """By kind. The caller downloads those that are missing."""
+
     def __init__(
         self,
         *,
@@ -1862,10 +1911,11 @@ class Outcome(_message.Message):
         leaf_proof: _builtins.bytes = ...,
         decisions: _abc.Iterable[_builtins.bytes] | None = ...,
         ranks: _abc.Iterable[Global___Outcome] | None = ...,
+        artifacts: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["job", b"job"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["decisions", b"decisions", "evidence", b"evidence", "job", b"job", "leaf", b"leaf", "leaf_proof", b"leaf_proof", "ranks", b"ranks", "receipts", b"receipts", "statement", b"statement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["artifacts", b"artifacts", "decisions", b"decisions", "evidence", b"evidence", "job", b"job", "leaf", b"leaf", "leaf_proof", b"leaf_proof", "ranks", b"ranks", "receipts", b"receipts", "statement", b"statement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2463,6 +2513,7 @@ class ReportRequest(_message.Message):
     DRAINING_FIELD_NUMBER: _builtins.int
     KEEPS_OUTPUT_FIELD_NUMBER: _builtins.int
     SEAT_FIELD_NUMBER: _builtins.int
+    PASSED_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     state: _builtins.str
     """attesting, downloading, running, uploading; or returned: the worker stops before the job has ended, and has deleted
@@ -2475,6 +2526,10 @@ class ReportRequest(_message.Message):
     """Whether the worker understands ReportResponse.cancelled."""
     seat: _builtins.str
     """As in Job."""
+    @_builtins.property
+    def passed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """The states that the worker has entered since its last report, and has left again. At most 4."""
+
     def __init__(
         self,
         *,
@@ -2484,10 +2539,11 @@ class ReportRequest(_message.Message):
         draining: _builtins.bool = ...,
         keeps_output: _builtins.bool = ...,
         seat: _builtins.str = ...,
+        passed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "draining", b"draining", "job_id", b"job_id", "keeps_output", b"keeps_output", "seat", b"seat", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["detail", b"detail", "draining", b"draining", "job_id", b"job_id", "keeps_output", b"keeps_output", "passed", b"passed", "seat", b"seat", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2521,10 +2577,33 @@ Global___ReportResponse: _TypeAlias = ReportResponse  # noqa: Y015
 class CompleteRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class ArtifactsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     JOB_ID_FIELD_NUMBER: _builtins.int
     STATEMENT_FIELD_NUMBER: _builtins.int
     ERROR_FIELD_NUMBER: _builtins.int
     SEAT_FIELD_NUMBER: _builtins.int
+    ARTIFACTS_FIELD_NUMBER: _builtins.int
+    TELEMETRY_FIELD_NUMBER: _builtins.int
+    PASSED_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     statement: _builtins.bytes
     """DSSE envelope of the result statement, signed with the worker's attested signing key."""
@@ -2536,6 +2615,16 @@ class CompleteRequest(_message.Message):
         ready again.
         """
 
+    @_builtins.property
+    def artifacts(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
+        """Only with the statement of a job on one machine, to save calls (see Job.small_bytes): the artifacts by kind, the
+        last batch of telemetry, and the states that the worker has not reported. All of this is stored, or nothing.
+        """
+
+    @_builtins.property
+    def telemetry(self) -> Global___TelemetryRequest: ...
+    @_builtins.property
+    def passed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -2543,10 +2632,13 @@ class CompleteRequest(_message.Message):
         statement: _builtins.bytes = ...,
         error: _status_pb2.Status | None = ...,
         seat: _builtins.str = ...,
+        artifacts: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
+        telemetry: Global___TelemetryRequest | None = ...,
+        passed: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "telemetry", b"telemetry"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["error", b"error", "job_id", b"job_id", "seat", b"seat", "statement", b"statement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["artifacts", b"artifacts", "error", b"error", "job_id", b"job_id", "passed", b"passed", "seat", b"seat", "statement", b"statement", "telemetry", b"telemetry"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -249,3 +249,40 @@ async def test_progress_of_a_wait_names_the_states(coordinator: FakeCoordinator,
         job = await client.submit(job_folder(tmp_path / "job"), key="demo")
         assert await asyncio.wait_for(client.wait(job.id, progress=seen.append), 10) == "completed"
     assert [each.detail for each in seen] == ["submitted", "opened", "ready", "claimed w-1", "completed"]
+
+
+@pytest.mark.parametrize("way", ["honest", "spoiling", "of an earlier release"])
+async def test_small_artifacts_need_no_calls_of_their_own(world: World, tmp_path: Path, way: str) -> None:
+    downloads = []
+
+    class Enclosing(FakeCoordinator):
+        async def Submit(self, request, context):
+            answer = await super().Submit(request, context)
+            answer.small_bytes = 65536
+            return answer
+
+        async def Commit(self, request, context):
+            job = self.jobs[request.job_id]
+            if way != "of an earlier release":
+                job.artifacts["bundle"] = bytearray(request.bundle)
+            elif "bundle" not in job.complete:
+                raise StateError(Reason.STATE, "the bundle is not complete")
+            return await super().Commit(request, context)
+
+        async def GetOutcome(self, request, context):
+            answer = await super().GetOutcome(request, context)
+            for kind in request.small if way != "of an earlier release" else ():
+                data = bytes(self.artifact(self.jobs[request.job_id], kind))
+                answer.artifacts[kind] = data[::-1] if way == "spoiling" else data
+            return answer
+
+        async def Download(self, request, context):
+            downloads.append(request.kind)
+            async for chunk in super().Download(request, context):
+                yield chunk
+
+    async with connected(Enclosing(world), tmp_path) as client:
+        job = await client.submit(job_folder(tmp_path / "job"), key="demo")
+        with await client.result(job.id) as result:
+            assert (result.files["result.json"], result.log) == (b'{"files": 2}', b"ran\n")
+    assert downloads == ([] if way == "honest" else ["log", "result"])

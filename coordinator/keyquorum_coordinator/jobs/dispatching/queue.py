@@ -12,10 +12,10 @@ import itertools
 from collections import Counter
 from collections.abc import AsyncGenerator, Iterable
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cache, lru_cache, partial
 from typing import Final
 
-from sqlalchemy import func, select, tuple_
+from sqlalchemy import Select, bindparam, func, select, tuple_
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.dispatching.matching import Needs
@@ -31,7 +31,17 @@ _PAGE: Final = 32
 _MAX_CACHED: Final = 100_000
 _MAX_PARSED: Final = 1000
 _ORDER: Final = (JobRow.niceness, JobRow.ready_at, JobRow.job_id)
+_START: Final = (-MAX_PRIORITY, 0, "")
 _READY: Final = JobRow.state == JobState.READY
+_MANIFEST: Final = select(JobRow.manifest).where(JobRow.job_id == bindparam("job"))
+_PLACE: Final = "niceness", "ready_at", "job_id"
+_NEXT: Final = (
+    select(*_ORDER, JobRow.owner)
+    .where(_READY, JobRow.owner == bindparam("owner"), JobRow.not_after > bindparam("now"))
+    .where(tuple_(*_ORDER) > tuple_(*(bindparam(each.key, type_=each.type) for each in _ORDER)))
+    .order_by(*_ORDER)
+    .limit(_PAGE)
+)
 
 
 def check_priority(priority: int) -> None:
@@ -53,6 +63,10 @@ class Queued:
     needs: Needs
 
 
+_Page = tuple[list[Queued], tuple[int, int, str] | None]
+"""An owner's next jobs, and where the next page begins, if there is one."""
+
+
 class Queue:
     """Reads the ready jobs. Only one caller at a time may use :meth:`in_turn`."""
 
@@ -65,17 +79,24 @@ class Queue:
 
     async def in_turn(self, now: int) -> AsyncGenerator[Queued]:
         """The ready jobs in their order. Call :meth:`served` for each one that gets a worker."""
-        owners, self._used = await self._database.read(self._owners)
+
+        def begin(session: Session) -> tuple[list[str], Counter[str], _Page | None]:
+            owners, used = self._owners(session)
+            return owners, used, self._page(owners[0], _START, now, session) if len(owners) == 1 else None
+
+        owners, self._used, only = await self._database.read(begin)
         heap = sorted(self._place(owner) for owner in owners)
         pages: dict[str, list[Queued]] = {}
-        after: dict[str, tuple[int, int, str] | None] = dict.fromkeys(owners, (-MAX_PRIORITY, 0, ""))
+        after: dict[str, tuple[int, int, str] | None] = dict.fromkeys(owners, _START)
+        if only is not None:
+            pages[owners[0]], after[owners[0]] = only
         while heap:
             owner = heap[0][-1]
             if pages.get(owner):
                 yield pages[owner].pop(0)
                 heapq.heapreplace(heap, self._place(owner))
             elif (last := after[owner]) is not None:
-                pages[owner], after[owner] = await self._page(owner, last, now)
+                pages[owner], after[owner] = await self._database.read(partial(self._page, owner, last, now))
             else:
                 heapq.heappop(heap)
 
@@ -98,12 +119,7 @@ class Queue:
 
     def _owners(self, session: Session) -> tuple[list[str], Counter[str]]:
         """The owners who have ready jobs, and what each owner uses."""
-        # This jumps from owner to owner in the index. DISTINCT would read an entry for every job.
-        first = select(func.min(JobRow.owner).label("owner")).where(_READY)
-        found = first.cte(recursive=True)
-        following = first.where(JobRow.owner > found.c.owner).scalar_subquery()
-        found = found.union_all(select(following).where(found.c.owner.is_not(None)))
-        owners = [owner for owner in session.scalars(select(found.c.owner)) if owner is not None]
+        owners = [owner for owner in session.scalars(_ready_owners()) if owner is not None]
         used: Counter[str] = Counter()
         if len(owners) > 1:
             held = select(*_ORDER, JobRow.owner).where(JobRow.state.in_(HELD))
@@ -111,20 +127,10 @@ class Queue:
                 used[job.owner] += _weight(job.needs)
         return owners, used
 
-    async def _page(
-        self, owner: str, after: tuple[int, int, str], now: int
-    ) -> tuple[list[Queued], tuple[int, int, str] | None]:
-        """The owner's next jobs, and where the next page begins, if there is one."""
-        query = select(*_ORDER, JobRow.owner).where(
-            _READY, JobRow.owner == owner, tuple_(*_ORDER) > after, JobRow.not_after > now
-        )
-
-        def read(session: Session) -> tuple[list[Queued], tuple[int, int, str] | None]:
-            rows = session.execute(query.order_by(*_ORDER).limit(_PAGE)).all()
-            last = (rows[-1][0], rows[-1][1] or 0, rows[-1][2]) if len(rows) == _PAGE else None
-            return self._queued(session, rows), last
-
-        return await self._database.read(read)
+    def _page(self, owner: str, after: tuple[int, int, str], now: int, session: Session) -> _Page:
+        rows = session.execute(_NEXT, {"owner": owner, "now": now, **dict(zip(_PLACE, after, strict=True))}).all()
+        last = (rows[-1][0], rows[-1][1] or 0, rows[-1][2]) if len(rows) == _PAGE else None
+        return self._queued(session, rows), last
 
     def _queued(self, session: Session, rows: Iterable[tuple[int, int | None, str, str]]) -> list[Queued]:
         if len(self._needs) > _MAX_CACHED:
@@ -138,9 +144,19 @@ class Queue:
         return out
 
 
+@cache
+def _ready_owners() -> Select[str]:
+    """This jumps from owner to owner in the index. DISTINCT would read an entry for every job."""
+    first = select(func.min(JobRow.owner).label("owner")).where(_READY)
+    found = first.cte(recursive=True)
+    following = first.where(JobRow.owner > found.c.owner).scalar_subquery()
+    found = found.union_all(select(following).where(found.c.owner.is_not(None)))
+    return select(found.c.owner)
+
+
 def _read_needs(session: Session, job_id: str) -> Needs | None:
     """None for a job that a coordinator of a later release admitted. It must not block the others."""
-    envelope = session.scalar(select(JobRow.manifest).where(JobRow.job_id == job_id)) or b""
+    envelope = session.scalar(_MANIFEST, {"job": job_id}) or b""
     try:
         return _shared(Needs.of(peek_manifest(envelope)))
     except MalformedError:

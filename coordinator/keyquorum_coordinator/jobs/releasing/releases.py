@@ -16,7 +16,7 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any
 
-from sqlalchemy import delete, select
+from sqlalchemy import bindparam, delete, insert, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
@@ -50,7 +50,10 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import Outcome, Receipt
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["ProvenLeaf", "ReceiptRecord", "ReleaseRecord", "Releases"]
+__all__ = ["ProvenLeaf", "ReceiptRecord", "ReleaseRecord", "Releases", "load_release"]
+
+_RECEIPTS = select(ReceiptRow).where(ReceiptRow.job_id == bindparam("job")).order_by(ReceiptRow.custodian)
+_FORGET_RECEIPTS = delete(ReceiptRow).where(ReceiptRow.job_id == bindparam("job"))
 
 _log = logger()
 
@@ -218,38 +221,42 @@ class Releases:
             if self._qualified(record):
                 release.close()
                 self._write_soon(record)
+                if job.state in (JobState.CLAIMED, JobState.ATTESTING) and self._jobs.is_watched(job.job_id):
+                    self._witnesses.hurry()  # the owner needs the proof as soon as the job ends
             else:
                 # The worker may have answers from an earlier attempt. It then disconnects before this release has a
                 # quorum, but the owner needs a recorded quorum: keep reading the answers.
                 self._write_soon(record, release)
-        pending = self._recording.get(job.job_id)
-        if pending is not None:  # a caller that reads to the end may rely on the record
-            await asyncio.wait([pending])
+        await self.written(job.job_id)  # a caller that reads to the end may rely on the record
         release.conclude()
+
+    async def written(self, job_id: str) -> None:
+        """Wait for a record of this job that is being written."""
+        pending = self._recording.get(job_id)
+        if pending is not None:
+            await asyncio.wait([pending])
 
     async def recorded(self, job_id: str) -> ReleaseRecord | None:
         """The latest recorded release to a worker. Waits for a record that is being written."""
-        pending = self._recording.get(job_id)
-        if pending is not None:
-            await asyncio.wait([pending])
-        return await self._database.read(lambda session: _load(session, job_id))
+        await self.written(job_id)
+        return await self._database.read(lambda session: load_release(session, job_id))
 
     async def of_ranks(self, job_id: str) -> dict[int, ReleaseRecord]:
         """As :meth:`recorded`, for each rank of the latest attempt."""
-        pending = self._recording.get(job_id)
-        if pending is not None:
-            await asyncio.wait([pending])
+        await self.written(job_id)
         return await self._database.read(lambda session: _load_ranks(session, job_id))
 
     async def proof(self, record: ReleaseRecord) -> bytes:
         """The release's inclusion proof (C2SP tlog-proof) in the newest checkpoint that a quorum of witnesses cosigned.
-        Empty while that checkpoint is older than the leaf."""
+        If that checkpoint is older than the leaf, this asks for a newer one, and is empty unless it comes soon."""
         vouched = self._sequencer.witnessed
         if vouched is None or vouched.checkpoint.size <= record.leaf_index:
             await self._sequencer.published()  # the coordinator that made the release may have had it cosigned
             vouched = self._sequencer.witnessed
         if vouched is None or vouched.checkpoint.size <= record.leaf_index:
-            self._witnesses.poke()  # that coordinator may be gone
+            await self._witnesses.cosigned(record.leaf_index + 1)
+            vouched = self._sequencer.witnessed
+        if vouched is None or vouched.checkpoint.size <= record.leaf_index:
             return b""
         path = await self._sequencer.inclusion(record.leaf_index, vouched.checkpoint.size)
         return TlogProof(record.leaf_index, path, vouched.encode()).encode()
@@ -410,7 +417,7 @@ def _store(session: Session, record: _Record, receipts: Sequence[ReceiptRecord],
     present = session.get(JobRow, job.job_id)
     if present is None or present.worker != job.worker:
         return  # the job was taken from this worker meanwhile, so another worker's release will count
-    session.execute(delete(ReceiptRow).where(ReceiptRow.job_id == job.job_id))
+    session.connection().execute(_FORGET_RECEIPTS, {"job": job.job_id})
     session.merge(
         ReleaseRow(
             job_id=job.job_id,
@@ -422,19 +429,7 @@ def _store(session: Session, record: _Record, receipts: Sequence[ReceiptRecord],
         )
     )
     session.flush()
-    for receipt in receipts:
-        session.add(
-            ReceiptRow(
-                job_id=job.job_id,
-                custodian=receipt.custodian,
-                key_id=receipt.key_id,
-                epoch=receipt.epoch,
-                window=receipt.window,
-                sealed_sha256=receipt.sealed_sha256,
-                signature=receipt.signature,
-                window_statement=receipt.window_statement,
-            )
-        )
+    session.connection().execute(insert(ReceiptRow), [{"job_id": job.job_id, **asdict(each)} for each in receipts])
 
 
 def _store_rank(session: Session, record: _Record, receipts: Sequence[ReceiptRecord]) -> bool:
@@ -463,7 +458,8 @@ def _load_ranks(session: Session, job_id: str) -> dict[int, ReleaseRecord]:
     }
 
 
-def _load(session: Session, job_id: str) -> ReleaseRecord | None:
+def load_release(session: Session, job_id: str) -> ReleaseRecord | None:
+    """The latest recorded release to a worker."""
     row = session.get(ReleaseRow, job_id)
     if row is None:
         return None
@@ -471,10 +467,9 @@ def _load(session: Session, job_id: str) -> ReleaseRecord | None:
 
 
 def _load_receipts(session: Session, job_id: str) -> list[ReceiptRecord]:
-    query = select(ReceiptRow).where(ReceiptRow.job_id == job_id).order_by(ReceiptRow.custodian)
     return [
         ReceiptRecord(
             row.custodian, row.key_id, row.epoch, row.window, row.sealed_sha256, row.signature, row.window_statement
         )
-        for row in session.scalars(query)
+        for row in session.scalars(_RECEIPTS, {"job": job_id})
     ]

@@ -10,6 +10,7 @@
 - ``leaves``: the ledger's leaves about jobs
 - ``artifacts``: encrypted uploads and results
 - ``uploads``: an upload in progress
+- ``small``: artifacts that travel inside other calls
 - ``places``: signed URLs for the blocks of artifacts
 - ``interim``: live logs and checkpoints
 - ``seats``: the ranks of a job on several machines

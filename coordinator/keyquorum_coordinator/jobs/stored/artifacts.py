@@ -125,6 +125,11 @@ class ArtifactStore:
                 raise
             return upload
 
+    async def end_upload(self, job_id: str, kind: str) -> None:
+        """End the upload of this artifact, if there is one, and wait until it changes the store no more."""
+        if (upload := self._uploads.pop((job_id, kind), None)) is not None:
+            await upload.ended()
+
     async def share(self, job_id: str, owner: str, source: str) -> None:
         """Let a job use the bundle of the committed job ``source`` of the same owner. Raises :class:`StateError`."""
         own = select(JobRow.job_id).where(JobRow.job_id == source, JobRow.owner == owner, JobRow.opening.is_not(None))
@@ -188,7 +193,10 @@ class ArtifactStore:
     async def download(self, job_id: str, kind: str, offset: int) -> AsyncGenerator[bytes]:
         """The complete artifact from ``offset`` on, in pieces of at most 1 MiB. Raises :class:`StateError`."""
         job_id, kind = await self.source_of(job_id, kind)
-        state = await self.state(job_id, kind)
+        _check_kind(kind)
+        state, (generation, parts) = await self.database.read(
+            lambda session: (state_of(session, job_id, kind), parts_of(session, job_id, kind))
+        )
         if not state.complete:
             raise StateError(
                 Reason.NOT_FOUND, f"the {kind} of job {job_id} is not complete", actual=f"{state.committed} bytes"
@@ -197,7 +205,6 @@ class ArtifactStore:
             raise MalformedError(
                 Reason.MALFORMED, "the offset is past the end", expected=f"at most {state.committed}", actual=offset
             )
-        generation, parts = await self.database.read(lambda session: parts_of(session, job_id, kind))
 
         async def read(part: Part, start: int) -> bytes:
             size = min(CHUNK, part.size - start)

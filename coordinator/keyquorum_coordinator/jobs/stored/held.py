@@ -9,7 +9,6 @@ from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
-from keyquorum_coordinator.storage.database import Database
 from keyquorum_coordinator.storage.review_tables import HeldRow
 from keyquorum_core.datasets.review import Lock, read_start
 
@@ -39,7 +38,7 @@ async def note_held(artifacts: ArtifactStore, job_id: str) -> None:
     await artifacts.database.write(enter)
 
 
-async def decisions_for(database: Database, job_id: str, reader: str) -> list[bytes]:
+def decisions_for(session: Session, job_id: str, reader: str) -> list[bytes]:
     """The signed decisions about a job's result for this reader."""
     query = select(HeldRow.decision).filter_by(job_id=job_id, reader=reader)
-    return await database.read(lambda session: [each for each in session.scalars(query) if each])
+    return [each for each in session.scalars(query) if each]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from sqlalchemy import ColumnElement, delete, func, select, update
+from sqlalchemy import BindParameter, ColumnElement, bindparam, delete, func, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.states import JobState
@@ -93,15 +93,15 @@ def pieces_after(session: Session, job_id: str, after: int) -> list[LogPiece]:
 
 def drop_pieces(session: Session, job_id: str, signer: str) -> None:
     """Delete the pieces of the attempt whose whole log is now stored as an artifact."""
-    session.execute(delete(LogPieceRow).where(LogPieceRow.job_id == job_id, LogPieceRow.signer == signer))
+    session.connection().execute(_DROP, {"job": job_id, "signer": signer})
 
 
 def checkpoints_of(session: Session, job_id: str, rank: int = 0) -> list[ArtifactState]:
     """The job's complete checkpoints, the newest first. Workers leave more than a second between two of them.
 
     Each rank gets its own parts of them, in the same order, even if a part is not complete."""
-    kinds = select(ArtifactRow.kind).where(*_checkpoints(job_id)).order_by(ArtifactRow.updated_at.desc())
-    return [state_of(session, job_id, kind_of(kind, rank)) for kind in session.scalars(kinds).all()]
+    kinds = session.scalars(_NEWEST_FIRST, {"job": job_id}).all()
+    return [state_of(session, job_id, kind_of(kind, rank)) for kind in kinds]
 
 
 def made_progress(session: Session, job_id: str) -> bool:
@@ -116,5 +116,11 @@ def distrust_checkpoints(session: Session, job_id: str) -> None:
     session.execute(update(ArtifactRow).where(*_checkpoints(job_id)).values(complete=False, sha256=None))
 
 
-def _checkpoints(job_id: str) -> tuple[ColumnElement[bool], ...]:
+def _checkpoints(job_id: str | BindParameter[str]) -> tuple[ColumnElement[bool], ...]:
     return ArtifactRow.job_id == job_id, ArtifactRow.kind.in_(CHECKPOINT_KINDS), ArtifactRow.complete.is_(True)
+
+
+_NEWEST_FIRST: Final = (
+    select(ArtifactRow.kind).where(*_checkpoints(bindparam("job"))).order_by(ArtifactRow.updated_at.desc())
+)
+_DROP: Final = delete(LogPieceRow).filter_by(job_id=bindparam("job"), signer=bindparam("signer"))

@@ -7,14 +7,22 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from sqlalchemy import event, select
+from sqlalchemy import bindparam, event, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.interim import distrust_checkpoints, made_progress
 from keyquorum_coordinator.jobs.stored.leaves import result_leaf
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
-from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, MAX_ATTEMPTS, JobState, after_silence, check_move
+from keyquorum_coordinator.jobs.stored.states import (
+    FINAL,
+    HELD,
+    MAX_ATTEMPTS,
+    JobState,
+    after_silence,
+    check_move,
+    is_legal,
+)
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
@@ -35,6 +43,7 @@ __all__ = [
     "lose_rank",
     "move",
     "not_held",
+    "pass_through",
     "quarantine_of",
     "row_of",
     "take_all",
@@ -46,12 +55,12 @@ MAX_DETAIL = 1024
 MAX_EVENTS_PER_ATTEMPT = 1000
 """After this many events per attempt, a worker's reports only count as signs of life. State changes are always
 stored."""
+_IN_FORCE = select(QuarantineRow).filter_by(worker=bindparam("worker"), lifted_at=None).limit(1)
 
 
 def quarantine_of(session: Session, worker: str) -> QuarantineRow | None:
     """The worker's quarantine entry in force, or None."""
-    in_force = (QuarantineRow.worker == worker) & QuarantineRow.lifted_at.is_(None)
-    return session.scalars(select(QuarantineRow).where(in_force).limit(1)).first()
+    return session.scalars(_IN_FORCE, {"worker": worker}).first()
 
 
 def check_quarantine(session: Session, worker: str) -> None:
@@ -81,6 +90,7 @@ def row_of(session: Session, job_id: str) -> JobRow:
     row = session.get(JobRow, job_id)
     if row is None:
         raise StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26])
+    session.info["job"] = row  # a session forgets a row that no one refers to, and would read it again
     return row
 
 
@@ -106,6 +116,17 @@ def move(
         event.listen(session, "after_commit", lambda _: span.end(failure))  # a span that never ends is not sent
 
 
+def pass_through(session: Session, row: JobRow, steps: Sequence[tuple[JobState, str]], now: int) -> bool:
+    """Record a worker's steps, each a state and its detail. Returns whether any of them was news."""
+    before = row.last_event
+    for state, detail in steps:
+        if is_legal(JobState(row.state), state):
+            move(session, row, state, now, detail)
+        elif row.state == state and detail and is_news(session, row, detail):
+            append(session, row, now, detail, None)
+    return row.last_event > before
+
+
 def cancel(session: Session, row: JobRow, now: int, why: str) -> None:
     """Cancel the job. If its program has started, the job ends when its worker has delivered the output so far."""
     if row.state == JobState.CANCELLED or row.cancelling is not None:
@@ -122,22 +143,23 @@ def is_news(session: Session, row: JobRow, detail: str) -> bool:
     """Whether to store a report as an event: it says something new, and there are not too many events."""
     if row.last_event >= MAX_EVENTS_PER_ATTEMPT * row.attempts:
         return False
-    last = session.get(EventRow, (row.job_id, row.last_event))
+    last = session.info.get("event")
+    if last is None or (last.job_id, last.sequence) != (row.job_id, row.last_event):
+        last = session.get(EventRow, (row.job_id, row.last_event))
     return last is None or (last.state, last.detail) != (row.state, detail[:MAX_DETAIL])
 
 
 def append(session: Session, row: JobRow, now: int, detail: str, error: KeyquorumError | None) -> None:
     row.last_event += 1
-    session.add(
-        EventRow(
-            job_id=row.job_id,
-            sequence=row.last_event,
-            time=now,
-            state=row.state,
-            detail=detail[:MAX_DETAIL],
-            error=dump_error(error),
-        )
+    session.info["event"] = added = EventRow(
+        job_id=row.job_id,
+        sequence=row.last_event,
+        time=now,
+        state=row.state,
+        detail=detail[:MAX_DETAIL],
+        error=dump_error(error),
     )
+    session.add(added)
 
 
 def expired(row: JobRow, now: int) -> RefusedError:

@@ -10,7 +10,7 @@ import io
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from sqlalchemy import Select, delete, select
+from sqlalchemy import Select, bindparam, delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
@@ -39,17 +39,24 @@ def at_work() -> Select[SeatRow]:
     return select(SeatRow).where(SeatRow.job_id.in_(held), ~SeatRow.done)
 
 
+_OF_JOB = select(SeatRow).where(SeatRow.job_id == bindparam("job")).order_by(SeatRow.rank)
+_WITHDRAW = delete(OfferRow).where(OfferRow.worker == bindparam("worker"))
+_WAITING_FOR = at_work().where(SeatRow.worker == bindparam("worker"), ~SeatRow.begun).limit(1)
+
+
 def holds(session: Session, row: JobRow, worker: str) -> bool:
     """Whether a worker with this name has the job, or one of its ranks."""
     if row.state not in HELD:
         return False
+    if row.worker == worker:
+        return True
     seated = select(SeatRow.rank).where(SeatRow.job_id == row.job_id, SeatRow.worker == worker).limit(1)
-    return row.worker == worker or session.scalar(seated) is not None
+    return session.scalar(seated) is not None
 
 
 def of_job(session: Session, job_id: str) -> Sequence[SeatRow]:
     """The job's seats by rank. None for a job on one machine."""
-    return session.scalars(select(SeatRow).where(SeatRow.job_id == job_id).order_by(SeatRow.rank)).all()
+    return session.scalars(_OF_JOB, {"job": job_id}).all()
 
 
 def taken(session: Session, job_id: str, worker: str, seat: str) -> SeatRow:
@@ -98,8 +105,8 @@ def clear(session: Session, job_id: str) -> None:
 
 def withdraw(session: Session, worker: str) -> bool:
     """Delete the offer of a worker that is about to get another job. False if a rank waits for it instead."""
-    session.execute(delete(OfferRow).where(OfferRow.worker == worker))
-    return session.scalars(at_work().where(SeatRow.worker == worker, ~SeatRow.begun).limit(1)).first() is None
+    session.connection().execute(_WITHDRAW, {"worker": worker})
+    return session.scalars(_WAITING_FOR, {"worker": worker}).first() is None
 
 
 def _no_rank(job_id: str, worker: str) -> RefusedError:

@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import accumulate
 from weakref import WeakValueDictionary
 
-from sqlalchemy import func, select, tuple_
+from sqlalchemy import bindparam, func, select, tuple_
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import moves, seats, uncommitted
@@ -36,7 +36,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.job.statements import Opening
 from keyquorum_core.leaves.types import JobSubmitted
 
-__all__ = ["JobStore", "NewJob"]
+__all__ = ["Also", "JobStore", "NewJob"]
 
 MAX_EVENTS_PER_READ = 200
 _MAX_COUNTED = 10_000
@@ -47,6 +47,19 @@ _REPORTED = {
     "running": JobState.RUNNING,
     "uploading": JobState.UPLOADING,
 }
+_EVENTS = (
+    select(EventRow)
+    .where(EventRow.job_id == bindparam("job"), EventRow.sequence > bindparam("after"))
+    .order_by(EventRow.sequence)
+    .limit(MAX_EVENTS_PER_READ)
+)
+_IF_READY = (
+    select(JobRow)
+    .where(JobRow.job_id == bindparam("job"), JobRow.state == JobState.READY, JobRow.not_after > bindparam("now"))
+    .with_for_update(skip_locked=True)
+)
+Also = Callable[[Session], None]
+"""More work for the transaction that changes a job. It is called after the checks, and only if the job changes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,13 +154,17 @@ class JobStore:
 
     async def events(self, job_id: str, after: int) -> list[StoredJobEvent]:
         """Events with a number above ``after``, in order. At most 200 are returned."""
-        query = (
-            select(EventRow)
-            .where(EventRow.job_id == job_id, EventRow.sequence > after)
-            .order_by(EventRow.sequence)
-            .limit(MAX_EVENTS_PER_READ)
+        return await self.database.read(lambda session: _events(session, job_id, after))
+
+    async def with_events(self, job_id: str, after: int) -> tuple[StoredJob, list[StoredJobEvent]]:
+        """The answers of :meth:`get` and :meth:`events` at one moment."""
+        return await self.database.read(
+            lambda session: (job_of(moves.row_of(session, job_id)), _events(session, job_id, after))
         )
-        return await self.database.read(lambda session: [event_of(row) for row in session.scalars(query)])
+
+    def is_watched(self, job_id: str) -> bool:
+        """Whether a caller of this coordinator waits for the job's next change."""
+        return job_id in self._changes
 
     def changes(self, job_id: str) -> asyncio.Event:
         """An event that is set at the job's next change.
@@ -220,7 +237,7 @@ class JobStore:
 
         return await self._changed(job_id, work)
 
-    async def commit(self, job_id: str, opening: bytes) -> StoredJob:
+    async def commit(self, job_id: str, opening: bytes, also: Also = lambda session: None) -> StoredJob:
         """Store the checked opening, which makes the job ready. Idempotent; a different opening is refused
         (``EXISTS``)."""
         now = self._now()
@@ -234,6 +251,7 @@ class JobStore:
                 raise StateError(Reason.EXISTS, f"job {job_id} already has an opening", actual=f"state {state}")
             if row.not_after <= now and is_legal(state, JobState.EXPIRED):
                 raise moves.expired(row, now)
+            also(session)
             if state is JobState.SUBMITTED:  # killed before it recorded the release; the owner has the key
                 moves.move(session, row, JobState.OPENED, now)
             row.opening = opening
@@ -290,7 +308,6 @@ class JobStore:
         def work(session: Session) -> dict[str, StoredJob | KeyquorumError]:
             out: dict[str, StoredJob | KeyquorumError] = {}
             for worker, job_id in chosen.items():
-                waiting = (JobRow.job_id == job_id) & (JobRow.state == JobState.READY) & (JobRow.not_after > now)
                 try:
                     moves.check_quarantine(session, worker)
                 except RefusedError as error:
@@ -298,7 +315,7 @@ class JobStore:
                     continue
                 if not seats.withdraw(session, worker):
                     continue
-                row = session.scalars(select(JobRow).where(waiting).with_for_update(skip_locked=True)).first()
+                row = session.scalars(_IF_READY, {"job": job_id, "now": now}).first()
                 if row is not None:
                     out[worker] = moves.claim(session, row, worker, now)
             return out
@@ -391,33 +408,23 @@ class JobStore:
     # -- reports ------------------------------------------------------------------------------------------------------
 
     async def report(
-        self, job_id: str, worker: str, state: str, detail: str, keeps_output: bool = False
+        self, job_id: str, worker: str, state: str, detail: str, keeps_output: bool = False, passed: Sequence[str] = ()
     ) -> StoredJob | None:
-        """Store a worker's report. Returns the job, or None if the worker must give it up.
+        """Store a worker's report, after the states that it has ``passed``.
 
-        A report of a state that the job has already passed only counts as a sign of life."""
-        reported = _REPORTED.get(state)
-        if reported is None:
-            raise StateError(
-                Reason.STATE, "workers can't report this state", expected=", ".join(_REPORTED), actual=state[:32]
-            )
+        Returns the job, or None if the worker must give it up. A report of a state that the job has already left only
+        counts as a sign of life."""
+        steps = [*_steps(passed), _step(state, detail)]
         self.touch(job_id, worker)  # also if the database does not answer
         now = self._now()
-        text = detail if reported == state else f"{state}: {detail}" if detail else state
 
         def work(session: Session) -> tuple[StoredJob | None, bool]:
             row = moves.row_of(session, job_id)
             if row.worker != worker or row.state not in HELD:
                 return None, False
             row.heartbeat_at, row.keeps_output = now, keeps_output
-            current = JobState(row.state)
-            if is_legal(current, reported):
-                moves.move(session, row, reported, now, text)
-                return job_of(row), True
-            if current == reported and text and moves.is_news(session, row, text):
-                moves.append(session, row, now, text, None)
-                return job_of(row), True
-            return job_of(row), False
+            changed = moves.pass_through(session, row, steps, now)
+            return job_of(row), changed
 
         job, changed = await self.database.write(work)
         if changed:
@@ -440,11 +447,13 @@ class JobStore:
         error: KeyquorumError | None,
         signer: str = "",
         detail: str = "",
+        passed: Sequence[str] = (),
+        also: Also = lambda session: None,
     ) -> StoredJob:
         """End the job with the worker's checked statement, or with the worker's error. Idempotent.
 
-        ``signer`` is the fingerprint of the key that signed the statement."""
-        now = self._now()
+        ``signer`` is the fingerprint of the key that signed the statement. ``passed`` is as for :meth:`report`."""
+        now, steps = self._now(), _steps(passed)
 
         def work(session: Session) -> StoredJob:
             row = moves.row_of(session, job_id)
@@ -453,9 +462,11 @@ class JobStore:
             self.check_output_write(session, job_id, worker)
             if row.cancelling is not None and state is JobState.COMPLETED:  # the owner was told otherwise
                 raise StateError(Reason.STATE, f"job {job_id} was cancelled", details={"sign_as": "cancelled"})
-            row.statement = statement or None
+            also(session)
             if not seats.of_job(session, job_id):  # the pieces of ranks are mixed, and readers need them without gaps
                 drop_pieces(session, job_id, signer)
+            row.statement = statement or None
+            moves.pass_through(session, row, steps, now)
             moves.move(session, row, state, now, detail, error)
             return job_of(row)
 
@@ -509,3 +520,23 @@ class JobStore:
         waiting = self._changes.pop(job_id, None)
         if waiting is not None:
             waiting.set()
+
+
+def _events(session: Session, job_id: str, after: int) -> list[StoredJobEvent]:
+    return [event_of(row) for row in session.scalars(_EVENTS, {"job": job_id, "after": after})]
+
+
+def _step(state: str, detail: str = "") -> tuple[JobState, str]:
+    """The job's state and the event's detail for a worker's report. Raises :class:`StateError` (``STATE``)."""
+    reported = _REPORTED.get(state)
+    if reported is None:
+        raise StateError(
+            Reason.STATE, "workers can't report this state", expected=", ".join(_REPORTED), actual=state[:32]
+        )
+    return reported, detail if reported == state else f"{state}: {detail}" if detail else state
+
+
+def _steps(passed: Sequence[str]) -> list[tuple[JobState, str]]:
+    if len(passed) > len(_REPORTED):
+        raise StateError(Reason.STATE, "too many states", expected=f"at most {len(_REPORTED)}", actual=len(passed))
+    return [_step(each) for each in passed]

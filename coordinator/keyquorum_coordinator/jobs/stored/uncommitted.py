@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from sqlalchemy import ColumnElement, exists, func, select, update
+from sqlalchemy import BindParameter, ColumnElement, bindparam, exists, func, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.states import UNFINISHED, JobState
@@ -23,10 +23,15 @@ ABANDONED_SECONDS: Final = 3600
 _UNCOMMITTED: Final = JobRow.state.in_((JobState.SUBMITTED, JobState.OPENED))
 
 
-def idle_since(time: int) -> ColumnElement[bool]:
+def idle_since(time: int | BindParameter[int]) -> ColumnElement[bool]:
     """Selects the uncommitted jobs for which nothing has arrived since this time."""
     uploading = exists().where(ArtifactRow.job_id == JobRow.job_id, ArtifactRow.updated_at >= time)
     return _UNCOMMITTED & (JobRow.updated_at < time) & ~uploading
+
+
+_COUNTED: Final = select(func.count(JobRow.job_id)).where(
+    JobRow.owner == bindparam("owner"), JobRow.state.in_(UNFINISHED), ~idle_since(bindparam("since"))
+)
 
 
 def touch(session: Session, job_id: str, now: int) -> None:
@@ -36,8 +41,7 @@ def touch(session: Session, job_id: str, now: int) -> None:
 
 def require_room(session: Session, owner: str, most: int, now: int) -> None:
     """Raises :class:`UnavailableError` (``QUOTA``) if the owner has ``most`` unfinished jobs that count."""
-    counted = (JobRow.owner == owner) & JobRow.state.in_(UNFINISHED) & ~idle_since(now - IDLE_SECONDS)
-    count = session.scalar(select(func.count()).select_from(JobRow).where(counted)) or 0
+    count = session.scalar(_COUNTED, {"owner": owner, "since": now - IDLE_SECONDS}) or 0
     if count >= most:
         raise UnavailableError(
             Reason.QUOTA,

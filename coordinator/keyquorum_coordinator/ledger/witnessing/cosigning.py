@@ -50,6 +50,9 @@ _ROUND_SECONDS = 5.0
 _RETRY_SECONDS = 0.5
 _LATE_SECONDS = 2.0
 _START_SECONDS = 5.0
+_HURRY_SECONDS = 0.1  # at least between two rounds
+_TELL_SECONDS = 2.0  # for so long, hurried rounds may keep their cosignatures from the custodians
+_WAIT_SECONDS = 0.5
 _SHOWINGS = 3
 _MAX_TAIL = 1024  # leaves; a custodian that lacks more catches up with copies
 _BUSY = 8
@@ -179,11 +182,14 @@ class Witnesses:
         self._order = asyncio.Lock()
         self._newest = 0
         self._new = asyncio.Event()
+        self._hurried = asyncio.Event()
+        self._cosigned = asyncio.Event()  # set after the next round that has a quorum
         self._ready = asyncio.Event()
         self._started = time.monotonic()
         self._alarms: set[tuple[str, str]] = set()
         self._prefix = secrets.token_hex(8)
         self._rounds = 0
+        self._cosigning = 0  # the size of the checkpoint in the round that is under way
         self._cosigned_last: set[str] = set()
         self._conflicted = False
         self._contents = contents
@@ -397,6 +403,20 @@ class Witnesses:
         """Ask for cosignatures soon, because the log has grown."""
         self._new.set()
 
+    def hurry(self) -> None:
+        """Ask for cosignatures without waiting for more leaves, because someone needs a proof."""
+        self._hurried.set()
+        self._new.set()
+
+    async def cosigned(self, size: int) -> None:
+        """Wait a moment for a cosigned checkpoint with at least ``size`` leaves."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_WAIT_SECONDS):
+                while (vouched := self._sequencer.witnessed) is None or vouched.checkpoint.size < size:
+                    if self._cosigning < size:
+                        self.hurry()
+                    await self._cosigned.wait()
+
     async def show(self) -> None:
         """Send the newest leaves to the connected custodians, and wait for their answers."""
         # An earlier message may have the leaves already. The answer to a later one shows that it was handled.
@@ -449,21 +469,30 @@ class Witnesses:
     async def _cosign(self) -> None:
         self._started = time.monotonic()
         await self._quorum_connected()
-        sooner = _LATE_SECONDS
+        sooner, told = _LATE_SECONDS, -_TELL_SECONDS
         while True:
             await self._sequencer.writable()
+            began = time.monotonic()
+            # Verifying the cosignatures is most of the custodians' work, and a proof does not need that.
+            tell = not self._hurried.is_set() or began - told >= _TELL_SECONDS
             self._new.clear()
-            done = False
+            self._hurried.clear()
+            done, self._cosigning = False, self._sequencer.latest.checkpoint.size
             try:
-                done = await self._round()
+                done = await self._round(tell=tell)
                 await self._cosignatures.keep()
             except KeyquorumError as error:
                 _log.error("ledger.not_cosigned", reason=str(error.reason), message=error.message)
             except Exception as error:  # try again: without cosignatures, custodians stop releasing
                 _log.error("ledger.internal_error", **failure(error))
+            self._cosigning = 0
             if not done:
                 await asyncio.sleep(_RETRY_SECONDS)
                 continue
+            if tell:
+                told = began
+            else:
+                self.poke()
             self._ready.set()
             # A custodian that was slow, or still reading, may be the one that a decision needs.
             late = any(link.connected and link.id not in self._cosigned_last for link in self._fanout.links.values())
@@ -472,7 +501,17 @@ class Witnesses:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait):
                     await self._new.wait()
-                    await asyncio.sleep(self._settle * (_BUSY_SETTLE if self._fanout.running >= _BUSY else 1))
+                    await self._pause(began)
+
+    async def _pause(self, began: float) -> None:
+        """Let more leaves come before the next round. The last one ``began`` at this time."""
+        if self._fanout.running >= _BUSY:
+            await asyncio.sleep(self._settle * _BUSY_SETTLE)
+            return
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._settle):
+                await self._hurried.wait()
+                await asyncio.sleep(began + _HURRY_SECONDS - time.monotonic())
 
     async def _quorum_connected(self) -> None:
         """Wait until a quorum of custodians is connected, but at most 5 s after the start."""
@@ -502,6 +541,8 @@ class Witnesses:
             _log.warning("ledger.no_quorum", size=target.checkpoint.size, cosigned=sorted(lines), refused=refusals)
             return False
         await self._sequencer.add_cosignatures(target, [line for name in self._chosen(lines) for line in lines[name]])
+        waiting, self._cosigned = self._cosigned, asyncio.Event()
+        waiting.set()
         if tell:
             await self._tell(cosign=False)
         return True

@@ -1,0 +1,134 @@
+"""Small artifacts, which travel inside the calls that hand a job on.
+
+They are stored like any other artifact, as one part, so every coordinator and every caller can also read them in the
+usual way. The object is stored first. Its record is a part of the transaction that changes the job's state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import secrets
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
+from typing import Final
+
+from sqlalchemy import bindparam, delete, select
+from sqlalchemy.orm import Session
+
+from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
+from keyquorum_coordinator.jobs.stored.uncommitted import touch
+from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, object_path
+from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+
+__all__ = ["SMALL_BYTES", "Places", "places_of", "read_small", "states_of", "storing"]
+
+SMALL_BYTES: Final = 64 << 10
+_READ_SECONDS: Final = 1.0
+_OF_JOB: Final = select(ArtifactRow).where(ArtifactRow.job_id == bindparam("job"))
+_SMALL: Final = (
+    select(ArtifactRow.kind, ArtifactRow.generation, ArtifactRow.committed)
+    .where(ArtifactRow.job_id == bindparam("job"), ArtifactRow.complete)
+    .where(ArtifactRow.committed.between(1, SMALL_BYTES))
+)
+
+Places = Mapping[str, tuple[str, int]]
+"""The path and the size of each kind's object."""
+
+
+def states_of(job_id: str, small: Mapping[str, bytes]) -> dict[str, ArtifactState]:
+    """The states that these artifacts have once they are stored. Raises :class:`MalformedError` for a wrong size."""
+    for kind, data in small.items():
+        if not 0 < len(data) <= SMALL_BYTES:
+            raise MalformedError(
+                Reason.TOO_LARGE if data else Reason.MALFORMED,
+                f"this {kind} cannot be a part of the call",
+                expected=f"1 to {SMALL_BYTES} bytes",
+                actual=len(data),
+                next_step="Upload it",
+            )
+    return {k: ArtifactState(job_id, k, len(data), True, hashlib.sha256(data).digest()) for k, data in small.items()}
+
+
+@contextlib.asynccontextmanager
+async def storing(
+    store: ArtifactStore, job_id: str, small: Mapping[str, bytes]
+) -> AsyncIterator[Callable[[Session], None]]:
+    """Store the objects. Yields the function that records them: call it in a transaction that has checked the caller's
+    right to write. Objects that no record names afterwards are deleted."""
+    states, generation = states_of(job_id, small), secrets.token_hex(16)
+    paths = {kind: object_path(job_id, kind, generation, 0) for kind in small}
+    replaced: list[str] | None = None
+
+    def record(session: Session) -> None:
+        nonlocal replaced
+        replaced = _record(session, job_id, states.values(), generation, store.now()) if small else []
+
+    async def put() -> None:
+        if "bundle" in small and store.waits_for(job_id):
+            await store.database.write(lambda session: touch(session, job_id, store.now()))
+        for kind in small:
+            await store.end_upload(job_id, kind)
+        await asyncio.gather(*(store.put(paths[kind], data) for kind, data in small.items()))
+
+    async def discard() -> None:
+        with contextlib.suppress(UnavailableError):  # they are deleted with the job otherwise
+            for path in paths.values():
+                await store.in_time(store.delete(path))
+
+    if small:
+        with store.noting(job_id):
+            await store.in_time(put())
+    try:
+        yield record
+    except KeyquorumError as error:
+        if replaced is None or not isinstance(error, UnavailableError):  # otherwise the record may be stored
+            await discard()
+        raise
+    if replaced is None:  # the same call came twice, and the other one was faster
+        await discard()
+    for kind in replaced or ():
+        with contextlib.suppress(UnavailableError):
+            await store.in_time(store.sweep(job_id, kind, frozenset({paths[kind]})))
+
+
+def _record(session: Session, job_id: str, states: Collection[ArtifactState], generation: str, now: int) -> list[str]:
+    """Returns the kinds that had an earlier upload."""
+    earlier = {row.kind: row for row in session.scalars(_OF_JOB, {"job": job_id})}
+    replaced = [each.kind for each in states if each.kind in earlier]
+    for kind in replaced:
+        session.execute(delete(ArtifactPartRow).filter_by(job_id=job_id, kind=kind))
+    for each in states:
+        row = earlier.get(each.kind) or ArtifactRow(job_id=job_id, kind=each.kind)
+        row.generation, row.committed, row.updated_at = generation, each.committed, now
+        row.complete, row.sha256 = True, each.sha256
+        session.add(row)
+    session.flush()
+    session.add_all(
+        ArtifactPartRow(job_id=job_id, kind=e.kind, number=0, offset=0, size=e.committed, prefix_sha256=e.sha256)
+        for e in states
+    )
+    return replaced
+
+
+def places_of(session: Session, job_id: str, kinds: Collection[str]) -> Places:
+    """Where those of these artifacts are that are complete and small."""
+    rows = session.execute(_SMALL, {"job": job_id})
+    return {kind: (object_path(job_id, kind, generation, 0), size) for kind, generation, size in rows if kind in kinds}
+
+
+async def read_small(store: ArtifactStore, places: Places) -> dict[str, bytes]:
+    """The artifacts that the store gives at once. The caller downloads the others, and so learns what is wrong."""
+    found: dict[str, bytes] = {}
+
+    async def read(kind: str, path: str, size: int) -> None:
+        with contextlib.suppress(UnavailableError, TimeoutError):
+            async with asyncio.timeout(_READ_SECONDS):
+                data = await store.get(path, 0, size)
+            if data is not None and len(data) == size:
+                store.on_bytes("download", size)
+                found[kind] = data
+
+    await asyncio.gather(*(read(kind, *place) for kind, place in places.items()))
+    return found

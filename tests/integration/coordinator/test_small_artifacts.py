@@ -1,0 +1,113 @@
+"""Tests what travels inside Commit, Claim, Complete and GetOutcome: it gets the checks of a call of its own."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from keyquorum_coordinator.jobs.stored.small import SMALL_BYTES
+from keyquorum_core.errors import Reason
+from keyquorum_core.ledger.tlog_proof import TlogProof
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.integration.coordinator.test_coordinator_telemetry import Teller, running  # noqa: F401 - a fixture
+from tests.support.scenes.coordinator import Owner, claim, refusal, run_job, submit
+
+OUTPUT = {"result": b"the result", "log": b"the log"}
+
+
+class Scene:
+    def __init__(self, coordinator):
+        self.running, self.owner, self.alice = coordinator, Owner(), coordinator.caller("owner", "alice")
+        self.teller = Teller(coordinator)
+        self.job = ""
+
+    async def until_the_end(self):
+        self.job = await run_job(self.owner, self.alice)
+        await self.teller.get_key(self.job)
+        statement = self.teller.worker.statement(self.job, **OUTPUT)
+        batch = self.teller.batch(last=True)
+        return pb.CompleteRequest(job_id=self.job, statement=statement, artifacts=OUTPUT, telemetry=batch)
+
+    def objects(self, kind):
+        return self.running.server.artifacts.objects.paths(f"jobs/{self.job}/{kind}")
+
+    async def batches(self):
+        return [each async for each in self.alice.jobs.GetTelemetry(pb.GetTelemetryRequest(job_id=self.job))]
+
+
+@pytest.fixture
+async def scene(running):  # noqa: F811
+    return Scene(running)
+
+
+async def test_a_bundle_comes_with_the_opening_and_goes_with_the_job(scene):
+    job = scene.job = await submit(scene.alice, scene.owner)
+    await scene.alice.upload(job, "bundle", b"an earlier attempt")
+    large = bytes(SMALL_BYTES + 1)
+    for signed, sent, reason in ((b"bundle", b"another", Reason.DIGEST), (large, large, Reason.TOO_LARGE)):
+        wrong = pb.CommitRequest(job_id=job, opening=scene.owner.opening(job, signed), bundle=sent)
+        assert (await refusal(scene.alice.jobs.Commit(wrong))).reason is reason
+    request = pb.CommitRequest(job_id=job, opening=scene.owner.opening(job, b"bundle"), bundle=b"bundle")
+    assert (await refusal(scene.running.caller("owner", "bob").jobs.Commit(request))).reason is Reason.NOT_FOUND
+    answers = await asyncio.gather(*(scene.alice.jobs.Commit(request) for _ in range(2)))
+    assert [each.state for each in answers] == ["ready"] * 2
+
+    second = pb.CommitRequest(job_id=job, opening=scene.owner.opening(job, b"second"), bundle=b"second")
+    assert (await refusal(scene.alice.jobs.Commit(second))).reason is Reason.EXISTS
+    assert len(scene.objects("bundle")) == 1
+    worker = scene.teller.caller
+    challenge = await worker.workers.GetChallenge(pb.GetChallengeRequest())
+    claimed = await claim(worker, job)
+    assert claimed.bundle == await worker.download(job, "bundle") == b"bundle"
+    assert len(claimed.window_statements) == len(challenge.window_statements)
+
+
+async def test_one_call_ends_a_job_and_one_returns_all_of_it(scene):
+    request = await scene.until_the_end()
+    report = pb.ReportRequest(job_id=scene.job, state="running", passed=["attesting", "downloading"])
+    assert (await scene.teller.caller.workers.Report(report)).proceed
+    request.passed.append("uploading")
+    for _ in range(2):
+        assert (await scene.teller.caller.workers.Complete(request)).state == "completed"
+
+    events = [(each.state, each.detail) for each in await scene.alice.watch(scene.job)]
+    steps = [("attesting", ""), ("attesting", "downloading"), ("running", ""), ("uploading", ""), ("completed", "")]
+    assert events[-5:] == steps
+    outcome = await scene.alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=scene.job, small=[*OUTPUT, "bundle"]))
+    assert dict(outcome.artifacts) == OUTPUT == {kind: await scene.alice.download(scene.job, kind) for kind in OUTPUT}
+    assert [each.statement for each in await scene.batches()] == [request.telemetry.statement]
+    assert not (await scene.alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=scene.job))).artifacts
+
+
+async def test_nothing_of_a_refused_end_is_stored(scene):
+    request = await scene.until_the_end()
+    scene.teller.made.clear()
+    wrong = {
+        Reason.DIGEST: [
+            {"artifacts": {"log": b"another"}},
+            {"telemetry": scene.teller.batch(sequence=1, previous_sha256="1" * 64)},
+        ],
+        Reason.ROLE: [{"artifacts": {"bundle": b"bundle"}}],
+        Reason.STATE: [{"passed": ["completed"]}, {"passed": ["running"] * 5}],
+    }
+    for reason, changes in wrong.items():
+        for change in changes:
+            changed = pb.CompleteRequest()
+            changed.CopyFrom(request)
+            changed.MergeFrom(pb.CompleteRequest(**change))
+            assert (await refusal(scene.teller.caller.workers.Complete(changed))).reason is reason
+    assert (await refusal(scene.running.caller("worker", "w2").workers.Complete(request))).reason is Reason.ROLE
+
+    assert not scene.objects("result") + scene.objects("log") + await scene.batches()
+    assert not (await scene.alice.stat(scene.job, "result")).committed
+    assert (await scene.teller.caller.workers.Complete(request)).state == "completed"
+
+
+async def test_an_owner_who_asks_for_the_outcome_does_not_wait_for_more_leaves(scene):
+    scene.running.server.witnesses._settle = 3600
+    await scene.teller.caller.workers.Complete(await scene.until_the_end())
+    async with asyncio.timeout(60):
+        while not (found := await scene.alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=scene.job))).leaf_proof:
+            pass
+    assert TlogProof.parse(found.leaf_proof).index > 0

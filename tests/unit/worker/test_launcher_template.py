@@ -1,0 +1,65 @@
+"""Tests launchers that are copies of a template: they confine as new ones do, and a lost template costs no job."""
+
+from __future__ import annotations
+
+import os
+import signal
+import threading
+
+import pytest
+
+from keyquorum_core.job.manifest import Resources
+from keyquorum_gpu_worker.jail import spare
+from keyquorum_gpu_worker.jail.processes import children_of
+from keyquorum_gpu_worker.jail.runner import CHECK_SECONDS, run_job
+from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
+from keyquorum_gpu_worker.jail.specification import choose_user
+
+OPEN_FILES = """
+import os
+for number in range(64):
+    try:
+        os.fstat(number)
+    except OSError:
+        continue
+    print(number, end=" ")
+"""
+
+
+def run():
+    base = choose_base(None)
+    user = choose_user(base)
+    resources = Resources(cpus=1, memory_mib=256, gpus=0, wall_seconds=CHECK_SECONDS, output_mib=1)
+    with ScratchFolder(base, user) as folder:
+        ended = run_job(("python", "-c", OPEN_FILES), folder, resources, user=user, cancelled=threading.Event())
+    return ended.outcome, bytes(ended.log), ended.layers
+
+
+@pytest.fixture
+def template():
+    before = set(children_of(os.getpid()))
+    spare.prepare()
+    (pid,) = set(children_of(os.getpid())) - before
+    yield pid
+    spare.discard()
+    assert set(children_of(os.getpid())) <= before
+
+
+def test_copies_confine_as_a_new_launcher_does(template, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(spare, "_ANSWER_SECONDS", 120)
+        patch.delattr(spare, "_start")
+        copies = [run(), run()]
+    assert template in children_of(os.getpid())
+    assert not children_of(template)
+    spare.discard()
+    assert copies == [run()] * 2
+    assert copies[0][:2] == ("completed", b"0 1 2 ")
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_a_job_runs_without_the_template(template, number, monkeypatch):
+    monkeypatch.setattr(spare, "_ANSWER_SECONDS", 0.1)
+    os.kill(template, number)
+    assert run()[0] == "completed"
+    assert template not in children_of(os.getpid())
