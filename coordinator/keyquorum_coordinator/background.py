@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from typing import Generic, TypeVar
 
@@ -33,6 +34,14 @@ class Followed(Generic[E]):
         """Wake all followers. Call this also after the task has ended."""
         self._changed.set()
         self._changed = asyncio.Event()
+
+    async def stays_last(self, event: E, seconds: float) -> bool:
+        """Whether no other event follows this one for so long."""
+        if self.events[-1] is event:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds):
+                    await self._changed.wait()
+        return self.events[-1] is event
 
     async def follow(self) -> AsyncGenerator[E]:
         """Yield all events from the first one, until the task ends. Raises :attr:`error` if it is set."""

@@ -23,7 +23,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.collateral.bundle import Signers
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import merge
+from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import ADMITTED
 from keyquorum_core.ledger.log_keys import log_name
@@ -126,6 +126,7 @@ class Node:
     operator_recovery: OperatorRecovery
     canary: Canary
     certificates: Certificates
+    identity: Identity
     recipient: RecipientKey = field(repr=False)
     tls_identity: TlsFiles
     clock: Callable[[], float]
@@ -441,6 +442,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         operator_recovery=OperatorRecovery(store, steady),
         canary=canary,
         certificates=certificates,
+        identity=identity,
         recipient=recipient,
         tls_identity=tls_identity,
         clock=clock,

@@ -161,6 +161,15 @@ class Changes:
         reading = await self._reading(question, await self._connection.unary(self._stub.Enter, request, timeout=60))
         return reading.statements.confirmation(digest, restricts=restricts, last_moment=last)
 
+    def early_question(self) -> Question:
+        """A question that goes with an order, before the digest of its outcome is known. See :meth:`in_force`."""
+        return self._question((), ())
+
+    async def in_force(self, early: Question, digest: str, statements: Claimed[pb.StateResponse]) -> bool:
+        """Whether all custodians state that this change is in force, in answer to an :meth:`early_question`."""
+        reading = await self._reading(replace(early, changes=(digest,)), statements)
+        return reading.statements.confirmation(digest).outcome is Outcome.IN_FORCE
+
     def _question(self, topics: Iterable[Topic], changes: Iterable[str]) -> Question:
         tags = sorted({each.tag for each in topics})
         return Question(secrets.token_hex(16), tuple(tags), tuple(sorted(set(changes))), self._history())

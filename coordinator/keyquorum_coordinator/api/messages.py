@@ -89,6 +89,7 @@ def ceremony_event(progress: CeremonyProgress) -> pb.CeremonyEvent:
         certificate=progress.certificate,
         waiting=progress.waiting,
         note=progress.note,
+        statements=progress.statements,
     )
 
 

@@ -39,6 +39,7 @@ from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.small import SMALL_BYTES
 from keyquorum_coordinator.jobs.subjects import find_subject
 from keyquorum_coordinator.ledger.restoring.confirmation import Confirmation
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.names import MAX_INTEGER, SHA256_HEX, check
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -173,7 +174,8 @@ class KeysService(rpc.KeysServicer):
         self._job_requests = job_requests
 
     async def RunCeremony(self, request: pb.RunCeremonyRequest, context: Context) -> AsyncIterator[pb.CeremonyEvent]:
-        async with aclosing(self._job_requests.ceremonies.run(request.plan)) as steps:
+        question = Question(request.nonce, history=request.history) if request.nonce else None
+        async with aclosing(self._job_requests.ceremonies.run(request.plan, question, brief=request.brief)) as steps:
             async for progress in steps:
                 yield ceremony_event(progress)
 

@@ -1,8 +1,8 @@
 """The common part of all ceremony drivers: asks custodians, stores their answers, moves from step to step, and cancels.
 
 The coordinator passes sealed parts and signed statements between custodians, which don't trust it. It checks what it
-passes on, so that an error names the right custodian. The answers to a step are stored in the same transaction as the
-move to the next step. After a restart, the coordinator continues at that step, and custodians repeat their answers.
+passes on, so that an error names the right custodian. The answers so far are stored in the same transaction as a move
+to a later step. After a restart, the coordinator continues at the stored step, and custodians repeat their answers.
 Every step can be repeated, so another coordinator can continue too. The steps and their order are in
 :mod:`keyquorum_core.ceremony.states`.
 """
@@ -15,7 +15,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TypeVar
 
 import grpc.aio
@@ -33,6 +33,7 @@ from keyquorum_core.causes import grouped
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import APPROVAL_PATIENCE, POSITIONS, Step, phase
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import open_envelope
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.leaves.types import NOTHING, Ceremony
@@ -75,8 +76,9 @@ class CeremonyProgress:
 
     ``done`` of ``total`` custodians have completed ``step``. ``custodian`` is the one that just completed it, or empty
     if the report is about the step itself. ``waiting`` has the custodians whose operators must approve. ``certificate``
-    is a DSSE envelope; it comes with step ``done`` of ceremonies that have one, and with ``activate`` once the
-    ledger has decided on it. ``note`` is for the operator, at the end."""
+    is a DSSE envelope; it comes with step ``done`` of ceremonies that have one, and with the last report of
+    ``activate`` if that has the custodians' ``statements`` about it, NOT VERIFIED. ``note`` is for the operator, at the
+    end."""
 
     ceremony_id: str
     step: Step
@@ -86,6 +88,7 @@ class CeremonyProgress:
     certificate: bytes = b""
     waiting: tuple[str, ...] = ()
     note: str = ""
+    statements: Mapping[str, bytes] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,6 +137,8 @@ class Driver(ABC):
         """The custodians that take part, once they are fixed."""
         self.acted_on: Callable[[], Awaitable[bool]] | None = None
         """For :meth:`Changes.settle`."""
+        self.question: Question | None = None
+        """What the operator wants custodians to state about a new certificate."""
         self._verified_early: dict[tuple[bytes, str, str], bytes] = {}
         self._stored: dict[Step, dict[str, bytes]] = {}
         self._unsaved: dict[tuple[Step, str], bytes] = {}
@@ -314,6 +319,10 @@ class Driver(ABC):
             return known
         return open_envelope(envelope, payload_type, self.identities[custodian], what, max_bytes=MAX_CERTIFICATE)
 
+    def forget_answers(self) -> None:
+        """The answers so far need not be stored any more."""
+        self._unsaved.clear()
+
     def verify_early(self, envelope: bytes, payload_type: str, custodian: str) -> None:
         """Do the work of :meth:`signed` while other custodians are still answering. That method reports any error."""
         if len(envelope) <= _EARLY_BYTES:
@@ -350,6 +359,7 @@ class Driver(ABC):
             if isinstance(error, _VoidError) and row.step not in ENDED:
                 row.step = Step.PROPOSE
             self.move(session, Step.CANCELLED)
+            row.present = " ".join(self.settled) or row.present
             row.error = dump_error(error)
             self.enter_leaf(session, NOTHING, str(error.reason))
 
@@ -393,10 +403,13 @@ class Driver(ABC):
         return row
 
     async def enter(self, step: Step, *, present: Iterable[str] = (), certificate: bytes | None = None) -> None:
-        """Store the move to ``step``, with the participants or the certificate if they are now fixed."""
+        """Store the moves up to ``step``, with the participants or the certificate if they are now fixed."""
+        order = list(POSITIONS[self.plan.kind])
 
         def work(session: Session) -> None:
-            row = self.move(session, step)
+            row = self.row(session)
+            for each in order[: order.index(step) + 1]:
+                self.move(session, each)
             row.present = " ".join(sorted(present)) or row.present
             if certificate is not None:
                 row.certificate = certificate

@@ -4,6 +4,9 @@ Each step asks all participants at the same time. A rotation continues without c
 the previous epoch, if the others can decide (:mod:`keyquorum_core.deciding`) and the key's policy allows it. Those
 custodians are then *stale*.
 
+The coordinator verifies the signatures on the certificate. It verifies those on other statements only after a failure,
+to name the custodian at fault.
+
 If the ceremony stops before the certificate is complete, it is cancelled everywhere. After that it can't be cancelled,
 because a custodian may have made the epoch active already. If the ledger decides, custodians activate the epoch when
 they read the decision, and *activate* only finds out which of them have.
@@ -14,7 +17,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, replace
 from functools import partial
+from typing import ParamSpec, TypeVar
 
 import grpc.aio
 from google.protobuf.message import Message
@@ -23,7 +28,6 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import (
     GRACE,
-    Call,
     CeremonyProgress,
     Driver,
     StepAnswers,
@@ -45,11 +49,34 @@ from keyquorum_core.ceremony.make import (
 )
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, check_header, check_keys
 from keyquorum_core.ceremony.states import Kind, Step, phase
-from keyquorum_core.crypto.signing import merge, open_multi
+from keyquorum_core.crypto.signing import merge, open_multi, peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 
 __all__ = ["Making"]
+
+LONG_STEP = 0.5
+"""A step that takes more seconds than this is stored, so that people see where a ceremony waits."""
+_FEW_SEEDS = 40
+_MAX_STATEMENT = 1 << 17
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class _Carried:
+    """A statement that the coordinator only passes on. Every custodian verifies its signature in the next step."""
+
+    step: Step
+    custodian: str
+    envelope: bytes
+    payload_type: str
+    what: str
+
+    def payload(self) -> bytes:
+        """NOT VERIFIED."""
+        return peek_payload(self.envelope, self.payload_type, self.what, MAX_CERTIFICATE)
 
 
 class Making(Driver):
@@ -61,9 +88,11 @@ class Making(Driver):
             found = await asyncio.to_thread(self._opened, certificate)
         else:
             certificate, found = await self._agree()
-            await self.enter(Step.ACTIVATE, certificate=certificate)
+            self.forget_answers()
+            await self.enter(Step.ACTIVATE, present=self.settled, certificate=certificate)
         asked = await self._activate(certificate, found.signers)
         late = self._late(asked)
+        self._pass_statements_on(certificate, asked, len(found.signers))
         await self._finish(certificate, found, late)
         stale = sorted({*found.absent, *late})
         note = f"stale custodians that need a repair: {', '.join(stale)}" if stale else ""
@@ -73,6 +102,8 @@ class Making(Driver):
 
     async def _activate(self, certificate: bytes, signers: Collection[str]) -> StepAnswers:
         request = pb.ActivateRequest(ceremony_id=self.plan.ceremony_id, certificate=certificate)
+        if self.question is not None:
+            request.nonce, request.history = self.question.nonce, self.question.history
         first: dict[str, asyncio.Task[Message | None]] = {}
 
         async def try_once(link: Link) -> Message | None:
@@ -103,14 +134,21 @@ class Making(Driver):
             if self.roster.cluster_id:
                 self.acted_on = activated
                 await self.decide(certificate, "the key has a newer epoch, or the cluster a newer roster")
-                # The operator's client can ask the custodians while the slowest one is still activating.
-                self.tell(CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", 0, len(signers), certificate))
             return await self.ask(
                 Step.ACTIVATE, signers, activate, enough=self.plan.quorum.is_qualified, yields=not first
             )
         finally:
             for task in first.values():
                 task.cancel()
+
+    def _pass_statements_on(self, certificate: bytes, asked: StepAnswers, total: int) -> None:
+        """The operator's client verifies them while the end is stored."""
+        answers = parse(Step.ACTIVATE, pb.ActivateResponse, asked.answers)
+        # One lying custodian could make the report too large to send.
+        stated = {name: each.statement for name, each in answers.items() if 0 < len(each.statement) <= _MAX_STATEMENT}
+        if stated:
+            progress = CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", len(answers), total, certificate)
+            self.tell(replace(progress, statements=stated))
 
     def _attempt(self, step: Step) -> float:
         return phase(self.plan.kind, step).attempt
@@ -126,50 +164,57 @@ class Making(Driver):
     async def _agree(self) -> tuple[bytes, EpochCertificate]:
         """Take the steps up to the complete certificate. Returns its envelope, signed by all participants, and
         content."""
+        carried: list[_Carried] = []
+        try:
+            return await self._steps(carried)
+        except KeyquorumError:
+            await asyncio.to_thread(self._blame_signer, carried)
+            raise
+
+    async def _steps(self, carried: list[_Carried]) -> tuple[bytes, EpochCertificate]:
         plan = self.plan
         proposed = await self._propose()
-        keys = await asyncio.to_thread(self._keys, proposed)
-        await self.enter(Step.SHARE, present=proposed)
-        share = pb.ShareRequest(
-            ceremony_id=plan.ceremony_id, keys=[proposed[name].statement for name in sorted(proposed)]
-        )
-        call = self._calling(Step.SHARE, lambda link: partial(link.ceremonies.Share, share), "header", PARTS_TYPE)
-        shared = parse(Step.SHARE, pb.ShareResponse, await self.ask_all(Step.SHARE, proposed, call))
-        deliveries = await asyncio.to_thread(self._deliveries, shared, keys)
-        call = self._calling(
-            Step.DELIVER,
-            lambda link: partial(link.ceremonies.Deliver, deliveries[link.id]),
-            "commitments",
-            COMMITMENTS_TYPE,
-        )
-        delivered = parse(Step.DELIVER, pb.DeliverResponse, await self._enter_and_ask(Step.DELIVER, proposed, call))
-        expected = await asyncio.to_thread(self._expected_certificate, delivered)
+        keys = await self._compute(self._keys, proposed, carried)
+        self.settled = tuple(sorted(proposed))
+        # Otherwise a custodian that is back after a restart could be given another group than the others.
+        if len(proposed) < len(plan.quorum.ids):
+            await self.enter(Step.SHARE, present=proposed)
+        share = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=[proposed[name].statement for name in self.settled])
+        answers = await self._step(Step.SHARE, lambda link: partial(link.ceremonies.Share, share))
+        deliveries = await self._compute(self._deliveries, parse(Step.SHARE, pb.ShareResponse, answers), keys, carried)
+        answers = await self._step(Step.DELIVER, lambda link: partial(link.ceremonies.Deliver, deliveries[link.id]))
+        delivered = parse(Step.DELIVER, pb.DeliverResponse, answers)
+        expected = await self._compute(self._expected_certificate, delivered, carried)
         confirm = pb.ConfirmRequest(
-            ceremony_id=plan.ceremony_id, commitments=[delivered[name].commitments for name in sorted(delivered)]
+            ceremony_id=plan.ceremony_id, commitments=[delivered[name].commitments for name in self.settled]
         )
-        call = self._calling(
-            Step.CONFIRM, lambda link: partial(link.ceremonies.Confirm, confirm), "certificate", CERTIFICATE_TYPE
-        )
-        confirmed = parse(Step.CONFIRM, pb.ConfirmResponse, await self._enter_and_ask(Step.CONFIRM, proposed, call))
-        return await asyncio.to_thread(self._whole_certificate, expected, confirmed), expected
 
-    def _calling(
-        self, step: Step, method: Callable[[Link], Callable[..., Awaitable[Message]]], member: str, payload_type: str
-    ) -> Call:
-        """The call of a step, whose answer has a signed statement in ``member``."""
-
-        async def call(link: Link) -> Message:
-            answer = await method(link)(timeout=self._attempt(step))
-            self.verify_early(getattr(answer, member), payload_type, link.id)
+        async def confirmed_by(link: Link, timeout: float) -> Message:
+            answer: pb.ConfirmResponse = await link.ceremonies.Confirm(confirm, timeout=timeout)
+            self.verify_early(answer.certificate, CERTIFICATE_TYPE, link.id)
             return answer
 
-        return call
+        answers = await self._step(Step.CONFIRM, lambda link: partial(confirmed_by, link))
+        confirmed = parse(Step.CONFIRM, pb.ConfirmResponse, answers)
+        return await self._compute(self._whole_certificate, expected, confirmed), expected
 
-    async def _enter_and_ask(self, step: Step, names: Iterable[str], call: Call) -> Mapping[str, bytes]:
-        """Store the move while the custodians compute. If it is lost, they repeat their answers to the step before."""
-        asking = asyncio.create_task(self.ask_all(step, names, call))
+    async def _compute(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """For a small committee, the way to another thread and back takes longer than the work."""
+        if self.plan.quorum.seed_count <= _FEW_SEEDS:
+            return function(*args, **kwargs)
+        return await asyncio.to_thread(function, *args, **kwargs)
+
+    async def _step(
+        self, step: Step, method: Callable[[Link], Callable[..., Awaitable[Message]]]
+    ) -> Mapping[str, bytes]:
+        """Ask all participants. The move is stored only if that takes long: custodians repeat answers that are lost."""
+        asking = asyncio.create_task(
+            self.ask_all(step, self.settled, lambda link: method(link)(timeout=self._attempt(step)))
+        )
         try:
-            await self.enter(step)
+            await asyncio.wait([asking], timeout=LONG_STEP)
+            if not asking.done():
+                await self.enter(step, present=self.settled)
             return await asking
         finally:
             asking.cancel()
@@ -186,9 +231,7 @@ class Making(Driver):
         asked = await self.ask(
             Step.PROPOSE,
             settled or self.plan.quorum.ids,
-            self._calling(
-                Step.PROPOSE, lambda link: partial(link.ceremonies.Propose, propose), "statement", CEREMONY_KEY_TYPE
-            ),
+            lambda link: link.ceremonies.Propose(propose, timeout=self._attempt(Step.PROPOSE)),
             enough=lambda answers: not settled and self._may_go_on(answers),
         )
         answers = parse(Step.PROPOSE, pb.ProposeResponse, asked.answers)
@@ -221,22 +264,31 @@ class Making(Driver):
 
     # -- what is carried ----------------------------------------------------------------------------------------------
 
-    def _keys(self, proposed: Mapping[str, pb.ProposeResponse]) -> dict[str, str]:
+    def _blame_signer(self, carried: Iterable[_Carried]) -> None:
+        """Raises the error for the first statement with a wrong signature, if there is one."""
+        for each in carried:
+            with blaming(each.step, each.custodian):
+                self.signed(each.envelope, each.payload_type, each.custodian, each.what)
+
+    def _keys(self, proposed: Mapping[str, pb.ProposeResponse], carried: list[_Carried]) -> dict[str, str]:
         """The digest of each custodian's key for this ceremony."""
         keys = {}
         for name, response in sorted(proposed.items()):
+            carried.append(_Carried(Step.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key"))
             with blaming(Step.PROPOSE, name):
-                payload = self.signed(response.statement, CEREMONY_KEY_TYPE, name, "ceremony key")
-                keys[name] = CeremonyKey.parse(payload)
+                keys[name] = CeremonyKey.parse(carried[-1].payload())
                 check_keys(self.plan, keys)
         return {name: key.digest for name, key in keys.items()}
 
-    def _deliveries(self, shared: Mapping[str, pb.ShareResponse], keys: dict[str, str]) -> dict[str, pb.DeliverRequest]:
+    def _deliveries(
+        self, shared: Mapping[str, pb.ShareResponse], keys: dict[str, str], carried: list[_Carried]
+    ) -> dict[str, pb.DeliverRequest]:
         headers = [shared[name].header for name in sorted(shared)]
         out = {name: pb.DeliverRequest(ceremony_id=self.plan.ceremony_id, headers=headers) for name in sorted(shared)}
         for name, response in sorted(shared.items()):
+            carried.append(_Carried(Step.SHARE, name, response.header, PARTS_TYPE, "parts header"))
             with blaming(Step.SHARE, name):
-                header = PartsHeader.parse(self.signed(response.header, PARTS_TYPE, name, "parts header"))
+                header = PartsHeader.parse(carried[-1].payload())
                 check_header(self.plan, header, name)
                 if header.keys != keys:
                     raise RefusedError(Reason.CEREMONY, "the custodian sealed its parts to the wrong ceremony keys")
@@ -254,12 +306,14 @@ class Making(Driver):
                 out[parts.to].parts.append(parts)
         return out
 
-    def _expected_certificate(self, delivered: Mapping[str, pb.DeliverResponse]) -> EpochCertificate:
+    def _expected_certificate(
+        self, delivered: Mapping[str, pb.DeliverResponse], carried: list[_Carried]
+    ) -> EpochCertificate:
         stated = {}
         for name, response in delivered.items():
+            carried.append(_Carried(Step.DELIVER, name, response.commitments, COMMITMENTS_TYPE, "commitments"))
             with blaming(Step.DELIVER, name):
-                payload = self.signed(response.commitments, COMMITMENTS_TYPE, name, "commitments")
-                stated[name] = Commitments.parse(payload)
+                stated[name] = Commitments.parse(carried[-1].payload())
         try:
             return check_commitments(self.plan, self.plan.quorum, stated)
         except KeyquorumError as error:

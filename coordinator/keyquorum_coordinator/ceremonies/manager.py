@@ -29,6 +29,7 @@ from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_coordinator.storage.rosters import keep_roster
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, check_plan, open_plan
 from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
 from keyquorum_runtime.system.logs import logger
 
@@ -39,6 +40,7 @@ Spared = Callable[[], Awaitable[Collection[str]]]
 
 _MAX_RUNNING = 32
 _OVERTAKEN_PAUSE = 0.5
+_NOTICEABLE = 0.2  # seconds
 _RUNNING: Final = tuple(step for step in Step if step not in ENDED)
 _DRIVERS: Final[Mapping[Kind, type[Driver]]] = {
     Kind.GENERATE: Making,
@@ -98,8 +100,9 @@ class StoredCeremony:
 class _Run(Followed[CeremonyProgress]):
     """A ceremony that this coordinator is driving."""
 
-    def __init__(self, plan_envelope: bytes) -> None:
+    def __init__(self, plan_envelope: bytes, question: Question | None) -> None:
         super().__init__()
+        self.question = question
         self.plan_envelope = plan_envelope
 
 
@@ -188,11 +191,16 @@ class Ceremonies:
         receipts. With ``before``, only those with a smaller number."""
         return await self._database.read(lambda session: _records(session, key_id, running, before, limit))
 
-    async def run(self, plan_envelope: bytes) -> AsyncGenerator[CeremonyProgress]:
+    async def run(
+        self, plan_envelope: bytes, question: Question | None = None, *, brief: bool = False
+    ) -> AsyncGenerator[CeremonyProgress]:
         """Start, resume or join the ceremony of a plan, and follow it to its end.
 
         Raises the error that stopped it, with custodian, step and cause. An invalid plan is refused before custodians
         are asked. If the key's policy orders the plan, custodians check that it is due.
+
+        If this call starts the ceremony, custodians answer ``question`` when they have activated a new epoch. ``brief``
+        leaves out the reports about single custodians that another report follows at once.
         """
         ordered = await asyncio.to_thread(self._open_plan, plan_envelope)
         plan = ordered.plan
@@ -202,11 +210,12 @@ class Ceremonies:
             if finished is not None:
                 yield finished
                 return
-            run = self._runs.get(plan.ceremony_id) or self._start(plan, plan_envelope)
+            run = self._runs.get(plan.ceremony_id) or self._start(plan, plan_envelope, question)
         if run.plan_envelope != plan_envelope:
             self._check_same(plan, run.plan_envelope)
         async for progress in run.follow():
-            yield progress
+            if not (brief and progress.custodian) or await run.stays_last(progress, _NOTICEABLE):
+                yield progress
 
     async def resume(self, key_id: str = "") -> int:
         """Resume unfinished ceremonies that no task here drives, of all keys or of one. Returns how many."""
@@ -335,8 +344,8 @@ class Ceremonies:
             raise RefusedError(Reason.QUOTA, "too many ceremonies at the same time", expected=f"at most {_MAX_RUNNING}")
         return await self._database.write(work)
 
-    def _start(self, plan: CeremonyPlan, envelope: bytes) -> _Run:
-        run = self._runs[plan.ceremony_id] = _Run(envelope)
+    def _start(self, plan: CeremonyPlan, envelope: bytes, question: Question | None = None) -> _Run:
+        run = self._runs[plan.ceremony_id] = _Run(envelope, question)
         run.task = asyncio.create_task(self._drive(plan, run))
         return run
 
@@ -346,6 +355,7 @@ class Ceremonies:
         try:
             while True:
                 driver = make(self._database, self._fanout, plan, run.plan_envelope, run.add, self._clock, self.changes)
+                driver.question = run.question
                 try:
                     await driver.drive()
                     break

@@ -663,18 +663,29 @@ class RunCeremonyRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     PLAN_FIELD_NUMBER: _builtins.int
+    NONCE_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
+    BRIEF_FIELD_NUMBER: _builtins.int
     plan: _builtins.bytes
     """DSSE envelope of the ceremony plan, signed by operators. It has no signatures if the key's own policy orders the
     ceremony.
     """
+    nonce: _builtins.str
+    """The nonce and history of a question about the new certificate (docs/spec/changes.md). May be empty."""
+    history: _builtins.str
+    brief: _builtins.bool
+    """Leaves out the events about single custodians that another event follows at once."""
     def __init__(
         self,
         *,
         plan: _builtins.bytes = ...,
+        nonce: _builtins.str = ...,
+        history: _builtins.str = ...,
+        brief: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["plan", b"plan"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brief", b"brief", "history", b"history", "nonce", b"nonce", "plan", b"plan"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -684,6 +695,26 @@ Global___RunCeremonyRequest: _TypeAlias = RunCeremonyRequest  # noqa: Y015
 class CeremonyEvent(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class StatementsEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bytes
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bytes = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     STEP_FIELD_NUMBER: _builtins.int
     CUSTODIAN_FIELD_NUMBER: _builtins.int
@@ -692,6 +723,7 @@ class CeremonyEvent(_message.Message):
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     WAITING_FIELD_NUMBER: _builtins.int
     NOTE_FIELD_NUMBER: _builtins.int
+    STATEMENTS_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
     step: _builtins.str
     """propose, deliver, confirm, activate, give, restore, erase, done"""
@@ -707,6 +739,10 @@ class CeremonyEvent(_message.Message):
     def waiting(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Custodians whose own operators must approve before the ceremony continues."""
 
+    @_builtins.property
+    def statements(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
+        """With the last event of step "activate", which also has the certificate: the answers to the question, by custodian."""
+
     def __init__(
         self,
         *,
@@ -718,10 +754,11 @@ class CeremonyEvent(_message.Message):
         certificate: _builtins.bytes = ...,
         waiting: _abc.Iterable[_builtins.str] | None = ...,
         note: _builtins.str = ...,
+        statements: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "certificate", b"certificate", "custodian", b"custodian", "done", b"done", "note", b"note", "step", b"step", "total", b"total", "waiting", b"waiting"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "certificate", b"certificate", "custodian", b"custodian", "done", b"done", "note", b"note", "statements", b"statements", "step", b"step", "total", b"total", "waiting", b"waiting"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1047,18 +1047,25 @@ class ActivateRequest(_message.Message):
 
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     CERTIFICATE_FIELD_NUMBER: _builtins.int
+    NONCE_FIELD_NUMBER: _builtins.int
+    HISTORY_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
     certificate: _builtins.bytes
     """DSSE envelope of the epoch certificate with the signatures of all participants."""
+    nonce: _builtins.str
+    """The nonce and history of the operator's question about this certificate (docs/spec/changes.md). May be empty."""
+    history: _builtins.str
     def __init__(
         self,
         *,
         ceremony_id: _builtins.str = ...,
         certificate: _builtins.bytes = ...,
+        nonce: _builtins.str = ...,
+        history: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "certificate", b"certificate"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "certificate", b"certificate", "history", b"history", "nonce", b"nonce"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1068,12 +1075,17 @@ Global___ActivateRequest: _TypeAlias = ActivateRequest  # noqa: Y015
 class ActivateResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    STATEMENT_FIELD_NUMBER: _builtins.int
+    statement: _builtins.bytes
+    """The signed statement that answers the question. Empty if there is no question, or the custodian cannot answer."""
     def __init__(
         self,
+        *,
+        statement: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["statement", b"statement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from sqlalchemy import select
 
-from keyquorum_coordinator.ceremonies import driver
+from keyquorum_coordinator.ceremonies import driver, make
 from keyquorum_coordinator.ceremonies.manager import Ceremonies
 from keyquorum_coordinator.storage.database import CeremonyRow, Database, KeyRow, OutboxRow, StaleRow
 from keyquorum_core.ceremony.states import Kind
@@ -44,6 +44,8 @@ class Case:
     writes: int
     calls: tuple[int, ...]
     custodians: tuple[tuple[str, str], ...] = THREE
+    long_step: float = 0
+    """Only the move to a step that takes longer is stored."""
 
 
 TWO = (("ch-1", "CH"), ("is-1", "IS"))
@@ -51,7 +53,7 @@ CASES = {
     each.kind: each
     for each in (
         Case(Kind.GENERATE, 1 + 5, (3, 3, 3, 3, 3)),
-        Case(Kind.ROTATE, 1 + 5, (2, 2, 2, 2, 2), custodians=TWO),
+        Case(Kind.ROTATE, 1 + 2, (2, 2, 2, 2, 2), custodians=TWO, long_step=3600),
         Case(Kind.REPAIR, 1 + 3, (1, 3, 1, 2, 1)),
         Case(Kind.REPLACE, 1 + 3 * 2 + 3, (1, 3 * 2, 1, 2, 1)),
         Case(Kind.DESTROY, 1 + 2, (3, 3)),
@@ -74,6 +76,11 @@ def mortal(fuse: Fuse) -> type[DirectLink]:
             return answer
 
     return MortalLink
+
+
+@pytest.fixture(autouse=True)
+def steps_are_long(monkeypatch: pytest.MonkeyPatch, what: tuple[Case, Committee]) -> None:
+    monkeypatch.setattr(make, "LONG_STEP", what[0].long_step)
 
 
 @pytest.fixture(autouse=True)

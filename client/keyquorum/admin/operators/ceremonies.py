@@ -8,10 +8,10 @@ epoch. A new epoch counts only when a quorum states that the ledger has decided 
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import re
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+import time
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 
@@ -22,7 +22,6 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, open_certificate, record_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage
-from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
 from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -46,12 +45,14 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
+from keyquorum_protos.v1.changes_pb2 import StateResponse
+from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, parts, shown, to_verify
 from keyquorum_runtime.rpc.errors import from_status
 
 __all__ = ["Ceremonies", "CeremonyRecord", "Ended", "approval_step", "ceremony_record"]
 
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
+_EARLY_SECONDS = 10.0
 _LOG = logging.getLogger("keyquorum")
 _ID = re.compile("[0-9a-f]{32}")
 _PAGE = 50
@@ -122,6 +123,29 @@ class Ended:
             "wrong": dict(self.wrong),
             "note": self.note,
         }
+
+
+class _Early:
+    """The question about a new epoch that goes with its order. Custodians answer it when they activate the epoch."""
+
+    def __init__(self, changes: Changes, profile: Profile) -> None:
+        self._changes, self._profile = changes, profile
+        self.question = changes.early_question()
+        self._asked = time.monotonic()
+        self.in_force = ""
+        """The digest of the certificate that all custodians have stated as in force."""
+
+    async def take(self, claimed: Claimed[pb.CeremonyEvent]) -> None:
+        # The coordinator could keep the statements back, for example until the roster has changed.
+        if time.monotonic() - self._asked > _EARLY_SECONDS:
+            return
+        event = to_verify(claimed)
+        with suppress(KeyquorumError):  # then the custodians are asked again
+            digest = open_certificate(event.certificate, self._profile).digest
+            if await self._changes.in_force(
+                self.question, digest, as_claimed(StateResponse(statements=event.statements))
+            ):
+                self.in_force = digest
 
 
 class Ceremonies:
@@ -443,38 +467,11 @@ class Ceremonies:
 
     async def make(self, plan: CeremonyPlan, progress: ProgressCallback, order: bytes = b"") -> KeyRecord:
         """Run the ceremony for a new epoch, and verify the epoch's certificate."""
-        early: list[asyncio.Task[str]] = []
-
-        def ask_early(certificate: bytes) -> None:
-            if not early and self._profile.roster.cluster_id:
-                early.append(asyncio.create_task(self._in_force(certificate)))
-
+        early = (
+            _Early(Changes(self._connection, self._profile), self._profile) if self._profile.roster.cluster_id else None
+        )
         try:
-            return await self._make(plan, progress, order, ask_early, early)
-        finally:
-            for task in early:
-                task.cancel()
-                await asyncio.wait([task])
-
-    async def _in_force(self, certificate: bytes) -> str:
-        """The digest of this certificate if all custodians state that it is in force. Otherwise empty."""
-        with suppress(KeyquorumError):
-            digest = peek_certificate(certificate).digest
-            statements = (await Changes(self._connection, self._profile).ask(changes=[digest])).statements
-            if statements.confirmation(digest).outcome is Outcome.IN_FORCE:
-                return digest
-        return ""
-
-    async def _make(
-        self,
-        plan: CeremonyPlan,
-        progress: ProgressCallback,
-        order: bytes,
-        ask_early: Callable[[bytes], None],
-        early: Sequence[asyncio.Task[str]],
-    ) -> KeyRecord:
-        try:
-            event = await self._run(plan, progress, order, ask_early)
+            event = await self._run(plan, progress, order, early)
         except KeyquorumError as error:  # a cancelled ceremony may have used the epoch's number already
             again = renumbered(plan, error)
             if again is None:
@@ -483,7 +480,7 @@ class Ceremonies:
                 error.next_step = f"Make a new order with `keyquorum key rotate --epoch {again.epoch} --out FILE`."
                 raise
             plan = again
-            event = await self._run(plan, progress, b"", ask_early)
+            event = await self._run(plan, progress, b"", early)
         certificate = to_verify(event).certificate
         made = open_certificate(certificate, self._profile)
         if made.plan != plan:
@@ -494,7 +491,7 @@ class Ceremonies:
                 actual=made.plan.digest,
             )
         # The coordinator could keep the complete certificate from the custodians.
-        if self._profile.roster.cluster_id and not (early and await early[0] == made.digest):
+        if early is not None and early.in_force != made.digest:
             await self._require_decided(made)
         message = pb.Key(key_id=plan.key_id, epoch=plan.epoch, state="active", certificate=certificate)
         message.stale.extend(made.absent)
@@ -530,18 +527,18 @@ class Ceremonies:
         plan: CeremonyPlan,
         progress: ProgressCallback,
         order: bytes = b"",
-        decided: Callable[[bytes], None] = lambda certificate: None,
+        early: _Early | None = None,
     ) -> Claimed[pb.CeremonyEvent]:
-        """Order the ceremony and follow it to its end. If the connection breaks, the same plan is sent again.
-
-        ``decided`` is called with a certificate that the coordinator calls decided before the end."""
-        request = pb.RunCeremonyRequest(plan=order or self.sign(plan))
+        """Order the ceremony and follow it to its end. If the connection breaks, the same plan is sent again."""
+        request = pb.RunCeremonyRequest(plan=order or self.sign(plan), brief=True)
         await self._check_signers(plan, request.plan)
+        if early is not None:
+            request.nonce, request.history = early.question.nonce, early.question.history
         connection = self._connection
         backoff = connection.backoff(until=float("inf"))
         while True:
             try:
-                return await self._follow(plan, request, progress, decided)
+                return await self._follow(plan, request, progress, early)
             except grpc.aio.AioRpcError as error:
                 if not (connection.transient(error) and await backoff.wait()):
                     raise connection.error(error) from None
@@ -551,7 +548,7 @@ class Ceremonies:
         plan: CeremonyPlan,
         request: pb.RunCeremonyRequest,
         progress: ProgressCallback,
-        decided: Callable[[bytes], None],
+        early: _Early | None,
     ) -> Claimed[pb.CeremonyEvent]:
         connection = self._connection
         stream = connection.stream(connection.keys.RunCeremony, request, timeout=_CEREMONY_SECONDS)
@@ -563,8 +560,8 @@ class Ceremonies:
                 progress(Progress(Stage.CEREMONY, event.done, event.total, detail, event.step[:16]))
                 if event.step == "done" and (event.certificate or plan.kind not in MAKING):
                     return claimed
-                if event.certificate:
-                    decided(to_verify(claimed).certificate)
+                if event.statements and early is not None:
+                    await early.take(claimed)
         raise RefusedError(Reason.CEREMONY, "the ceremony ended, but the coordinator sent no outcome")
 
     async def _receipts(self, plan: CeremonyPlan) -> dict[str, bytes]:

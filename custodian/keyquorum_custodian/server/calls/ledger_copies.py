@@ -85,7 +85,7 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
         if outlook:
             statement = replace(statement, outlook=hashlib.sha256(outlook).hexdigest())
             attachments.append(outlook)
-        signed = await asyncio.to_thread(statement.sign, self._node.keystore.identity())
+        signed = await asyncio.to_thread(statement.sign, self._node.identity)
         return pb.SignedStatement(statement=signed, attachments=attachments)
 
     def close(self) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
 from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -27,6 +28,7 @@ from keyquorum_custodian.server.calls.data_sets import DataSetCalls
 from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.server.calls.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.calls.release_stream import Answering
+from keyquorum_custodian.server.calls.statements import state
 from keyquorum_custodian.trust.bulletins import Accepted
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
@@ -138,6 +140,7 @@ class CeremoniesService(rpc.CeremoniesServicer):
 
     def __init__(self, node: Node, work: Work = on_the_spot) -> None:
         self._node = node
+        self._work = work
         self._steps = node.ceremonies.steps(work)
         self._log = logger()
 
@@ -181,7 +184,16 @@ class CeremoniesService(rpc.CeremoniesServicer):
         await self._hold(request.ceremony_id)
         await self._steps.activate(request.ceremony_id, request.certificate)
         self._log.info("epoch active", ceremony=request.ceremony_id)
-        return pb.ActivateResponse()
+        return pb.ActivateResponse(statement=await self._statement(request) if request.nonce else b"")
+
+    async def _statement(self, request: pb.ActivateRequest) -> bytes:
+        """The answer to the operator's question about the certificate. Without one, the client asks for the reason."""
+        try:
+            digest = (await self._node.certificates.open(request.certificate, self._work)).digest
+            statement = state(self._node, Question(request.nonce, changes=(digest,), history=request.history))
+        except KeyquorumError:
+            return b""
+        return await self._work(statement.sign, self._node.identity)
 
     async def Give(self, request: pb.GiveRequest, context: _Context) -> pb.GiveResponse:
         await self._hold(request.ceremony_id)
