@@ -352,6 +352,7 @@ class Making(Driver):
                 update(KeyRow)
                 .where(KeyRow.key_id == plan.key_id, KeyRow.epoch < plan.epoch, KeyRow.state == "active")
                 .values(state="retired", retired_at=now)
+                .execution_options(synchronize_session=False)
             )
             session.merge(
                 KeyRow(
@@ -359,6 +360,7 @@ class Making(Driver):
                     epoch=plan.epoch,
                     state="active",
                     certificate=certificate,
+                    certificate_sha256=found.digest,
                     ceremony_id=plan.ceremony_id,
                     created_at=plan.created_at,
                 )

@@ -207,12 +207,12 @@ async def coordinator_loss(drill: Rehearsal) -> None:
     drill.say("note", "in this process, the ceremony's driver is dropped, and a second one continues from the database")
     old = drill.epoch
     plan = await drill.plan(Kind.ROTATE, old + 1)
-    reached = await _begin_and_die(drill, plan)
-    drill.say("inject", f"the ceremony's driver was dropped at {reached}")
+    await _begin_and_die(drill, plan)
+    drill.say("inject", f"the ceremony's driver was dropped at {Step.DELIVER}")
     drill.mark()
     record = await _record(drill, plan)
     if record not in ("", Step.DONE, Step.CANCELLED):
-        drill.detected(f"the rotation stopped at {record}, and has no driver")
+        drill.detected(f"the rotation is stored at {record}, and has no driver")
     drill.require(
         "the rotation stays at the step where it stopped",
         record not in ("", Step.DONE, Step.CANCELLED) and (await drill.newest()).epoch == old,
@@ -252,7 +252,7 @@ async def coordinator_loss(drill: Rehearsal) -> None:
     await drill.destroy_older()
 
 
-async def _begin_and_die(drill: Rehearsal, plan: CeremonyPlan) -> str:
+async def _begin_and_die(drill: Rehearsal, plan: CeremonyPlan) -> None:
     """Drive the ceremony until the first custodian has delivered, then drop the driver. As after a kill, custodians are
     not told, and nothing is cancelled."""
     fanout, ceremonies = drill.tools.another()
@@ -264,7 +264,6 @@ async def _begin_and_die(drill: Rehearsal, plan: CeremonyPlan) -> str:
                 if progress.step == Step.DELIVER and progress.custodian:
                     break
         await ceremonies.close()
-    return await _record(drill, plan)
 
 
 async def _record(drill: Rehearsal, plan: CeremonyPlan) -> str:

@@ -26,7 +26,8 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["SealingKeys"]
 
 _SECONDS = 5.0
-_SETTLE = 1.0  # seconds: the operator who ordered the ceremony still waits for the custodians' statements
+_SETTLE = 1.0  # seconds
+_MOST_SETTLES = 5
 _KEY_BYTES = 4096  # more than a public key of any suite
 
 _log = logger()
@@ -91,8 +92,11 @@ class SealingKeys:
         """Get the endorsements of each epoch that was created in the last hour and has none."""
         while True:
             await self._wanted.wait()
-            await asyncio.sleep(_SETTLE)
-            self._wanted.clear()
+            for _ in range(_MOST_SETTLES):  # while ceremonies follow each other, someone waits for them
+                self._wanted.clear()
+                await asyncio.sleep(_SETTLE)
+                if not self._wanted.is_set():
+                    break
             with contextlib.suppress(KeyquorumError):  # the database is not available; an export asks again
                 for key_id, epoch in await self._database.read(self._new):
                     try:

@@ -20,6 +20,7 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA65PrivateKey, MLDSA65PublicKey
 
+from keyquorum_core.crypto.own_signatures import is_own, remember
 from keyquorum_core.encoding.members import Kind
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H, transcript
@@ -45,6 +46,7 @@ __all__ = [
     "set_apart",
     "sign",
     "sign_many",
+    "sign_to_get_back",
 ]
 
 ML_DSA_CONTEXT: Final = b"keyquorum/v1"
@@ -135,6 +137,8 @@ class PublicIdentity:
         return "" if self._ml_dsa_verifies(message, ml_dsa_signature) else "ML-DSA-65"
 
     def _ed25519_verifies(self, message: bytes, signature: bytes) -> bool:
+        if is_own(self.ed25519, message, signature):
+            return True
         try:
             self._ed25519.verify(signature, message)
         except InvalidSignature:
@@ -142,6 +146,8 @@ class PublicIdentity:
         return True
 
     def _ml_dsa_verifies(self, message: bytes, signature: bytes) -> bool:
+        if is_own(self.ml_dsa_65, message, signature):
+            return True
         try:
             self._ml_dsa.verify(signature, message, ML_DSA_CONTEXT)
         except InvalidSignature:
@@ -240,15 +246,25 @@ def sign(identity: Identity, payload_type: str, payload: bytes) -> bytes:
     return sign_many((identity,), payload_type, payload)
 
 
+def sign_to_get_back(identity: Identity, payload_type: str, payload: bytes) -> bytes:
+    """:func:`sign`, for a document that soon comes back to its signer. These signatures are not verified then."""
+    message = pae(payload_type, payload)
+    pair = identity.sign_pair(message)
+    remember(identity.public.ed25519, message, pair[0])
+    remember(identity.public.ml_dsa_65, message, pair[1])
+    return _envelope(payload_type, payload, _with_hints(identity, pair))
+
+
 def sign_many(identities: Iterable[Identity], payload_type: str, payload: bytes) -> bytes:
     """Sign a payload with several identities. The envelope has two signatures of each: Ed25519, then ML-DSA-65."""
     message = pae(payload_type, payload)
-    signatures: list[tuple[str, bytes]] = []
-    for identity in identities:
-        ed25519, ml_dsa = identity.sign_pair(message)
-        hint = identity.public.fingerprint[:16]
-        signatures += [(f"{hint}/ed25519", ed25519), (f"{hint}/ml-dsa-65", ml_dsa)]
+    signatures = [entry for each in identities for entry in _with_hints(each, each.sign_pair(message))]
     return _envelope(payload_type, payload, signatures)
+
+
+def _with_hints(identity: Identity, pair: tuple[bytes, bytes]) -> list[tuple[str, bytes]]:
+    hint = identity.public.fingerprint[:16]
+    return [(f"{hint}/ed25519", pair[0]), (f"{hint}/ml-dsa-65", pair[1])]
 
 
 def _envelope(payload_type: str, payload: bytes, signatures: Iterable[tuple[str, bytes]]) -> bytes:
@@ -372,8 +388,7 @@ def merge(envelopes: Iterable[bytes], what: str = "document", max_bytes: int = M
     head: tuple[str, bytes] | None = None
     pairs: dict[bytes, list[tuple[str, bytes]]] = {}
     for envelope in envelopes:
-        fields = Fields(loads(envelope, f"{what} envelope", max_bytes=max_bytes, max_depth=4), f"{what} envelope")
-        payload_type = fields.text("payloadType", max_length=128)
+        payload_type = peek_type(envelope, what, max_bytes)
         if not payload_type.isascii():
             raise MalformedError(Reason.MALFORMED, f"the payload type of {what} is not ASCII")
         payload, signatures = _parse(envelope, payload_type, what, max_bytes)

@@ -19,6 +19,7 @@ from typing import Final
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PrivateKey
 
+from keyquorum_core.crypto.own_signatures import remember
 from keyquorum_core.encoding.transcript import u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.checkpoints import Checkpoint
@@ -90,6 +91,10 @@ def subtree_message(cosigner: str, timestamp: int, origin: str, start: int, end:
     )
 
 
+def _ml_dsa_message(key: VerifierKey, checkpoint: Checkpoint, timestamp: int) -> bytes:
+    return subtree_message(key.name, timestamp, checkpoint.origin, 0, checkpoint.size, checkpoint.root)
+
+
 def verify_signature(key: VerifierKey, checkpoint: Checkpoint, signature: NoteSignature) -> int:
     """Verify the signature of ``key`` on a checkpoint. Returns its time in POSIX seconds, or 0 for type 0x01.
 
@@ -108,7 +113,7 @@ def verify_signature(key: VerifierKey, checkpoint: Checkpoint, signature: NoteSi
         if key.type is SignatureType.ED25519_COSIGNATURE:
             message = cosignature_message(checkpoint.text(), timestamp)
         else:
-            message = subtree_message(key.name, timestamp, checkpoint.origin, 0, checkpoint.size, checkpoint.root)
+            message = _ml_dsa_message(key, checkpoint, timestamp)
     if not key.verifies(message, raw):
         raise _unsigned(key, "a signature by another key or over other bytes")
     return timestamp
@@ -126,8 +131,7 @@ def _unsigned(key: VerifierKey, actual: str) -> RefusedError:
 
 def sign_ml_dsa_44(key: VerifierKey, private: MLDSA44PrivateKey, checkpoint: Checkpoint, now: int) -> NoteSignature:
     """Sign a checkpoint with type 0x06. ``key`` is the public key of ``private``, and ``now`` is in POSIX seconds."""
-    message = subtree_message(key.name, now, checkpoint.origin, 0, checkpoint.size, checkpoint.root)
-    return NoteSignature(key.name, key.key_id, u64be(now) + private.sign(message))
+    return NoteSignature(key.name, key.key_id, u64be(now) + private.sign(_ml_dsa_message(key, checkpoint, now)))
 
 
 def signing_keys(ed25519: bytes, ml_dsa_44: bytes) -> tuple[Ed25519PrivateKey, MLDSA44PrivateKey]:
@@ -195,11 +199,12 @@ class Cosigner:
                 Reason.MALFORMED, "a cosignature needs a time", expected="a time after 1970", actual=moment(now)
             )
         first, second = self._keys
-        timestamped = u64be(now) + self._ed25519.sign(cosignature_message(checkpoint.text(), now))
-        return (
-            NoteSignature(first.name, first.key_id, timestamped),
-            sign_ml_dsa_44(second, self._ml_dsa_44, checkpoint, now),
-        )
+        message = cosignature_message(checkpoint.text(), now)
+        signature, line = self._ed25519.sign(message), sign_ml_dsa_44(second, self._ml_dsa_44, checkpoint, now)
+        # Both come back with the cosignatures of the others.
+        remember(first.public, message, signature)
+        remember(second.public, _ml_dsa_message(second, checkpoint, now), line.signature[8:])
+        return NoteSignature(first.name, first.key_id, u64be(now) + signature), line
 
     def __repr__(self) -> str:
         return f"Cosigner({self.name})"

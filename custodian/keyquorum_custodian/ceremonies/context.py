@@ -8,16 +8,15 @@ different request for the same step is refused.
 from __future__ import annotations
 
 import hashlib
-from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 from keyquorum_core.ceremony.make import EpochCertificate, Seed, refused
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import MOVES, State, Step
 from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
-from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign
+from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign_to_get_back
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.roster import Roster
@@ -40,6 +39,8 @@ class _Statement(Protocol):
 
 
 S = TypeVar("S", bound=_Statement)
+T = TypeVar("T")
+_SMALL = 1 << 16
 
 
 def _nothing() -> None:
@@ -68,8 +69,6 @@ class CeremonySeat:
     require_current: Callable[[int], None]
     """:meth:`Reader.require_current`."""
     work: Work = on_the_spot
-    _signed: deque[bytes] = field(default_factory=lambda: deque(maxlen=16))
-    """The SHA-256 digests of the last envelopes that this custodian signed."""
 
     def now(self) -> int:
         return int(self.clock())
@@ -127,6 +126,10 @@ class CeremonySeat:
         """The verified certificate of an epoch in the keystore."""
         return await self.certificates.open(row.certificate, self.work)
 
+    async def read(self, function: Callable[[bytes], T], envelope: bytes) -> T:
+        """Parse an envelope. For a small one, the way to another thread and back takes longer than that."""
+        return function(envelope) if len(envelope) <= _SMALL else await self.work(function, envelope)
+
     def span(self, key_id: str) -> Span:
         """The key's epochs in the ledger, decided or not."""
         newest = self.changes.newest(key_topic(key_id))
@@ -172,14 +175,11 @@ class CeremonySeat:
         name = statement.custodian
         signer = self.roster.custodian(name).identity
         # The coordinator could put its own statement under any custodian's name.
-        if signer != self.identity.public or hashlib.sha256(envelope).digest() not in self._signed.copy():
-            unverified.open(signer, f"the {what} of {name}")
+        unverified.open(signer, f"the {what} of {name}")
         return statement
 
     def sign(self, payload_type: str, payload: bytes) -> bytes:
-        envelope = sign(self.identity, payload_type, payload)
-        self._signed.append(hashlib.sha256(envelope).digest())
-        return envelope
+        return sign_to_get_back(self.identity, payload_type, payload)
 
     @staticmethod
     def digest(step: Step, items: Iterable[bytes]) -> bytes:

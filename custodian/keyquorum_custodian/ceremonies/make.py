@@ -255,7 +255,7 @@ class Making:
         if row.state is State.CANCELLED and row.cancelled_from is not State.CONFIRMED:
             raise wrong_state(row, State.ACTIVE)
         found = await seat.certificates.open(certificate, seat.work)
-        signed = await seat.work(_signed, confirmed[1])
+        signed = await seat.read(_signed, confirmed[1])
         # A coordinator could store this ceremony's seeds under another epoch's certificate.
         if found.to_payload() != signed:
             raise RefusedError(

@@ -44,7 +44,7 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
     newest = seat.keystore.newest_epoch(plan.key_id)
     entered = seat.changes.newest(key_topic(plan.key_id))
     if entered is not None:
-        await _check_follows(seat, plan, await seat.work(peek_certificate, entered.content), signers)
+        await _check_follows(seat, plan, await seat.read(peek_certificate, entered.content), signers)
     elif newest is not None:
         await _check_follows(seat, plan, await seat.certificate_of(newest), signers)
     elif plan.kind is Kind.ROTATE:

@@ -192,12 +192,18 @@ async def test_killed_in_each_step_of_a_ceremony_the_same_plan_makes_the_key(sce
     async def create() -> list[Any]:
         return [event async for event in scene.operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan))]
 
+    async def stored() -> list[str]:
+        listed = await scene.operator.keys.ListCeremonies(pb.ListCeremoniesRequest(key_id="k2"))
+        return [each.step for each in listed.ceremonies]
+
     first = asyncio.ensure_future(create())
     for _ in range(400):
         if step in slow.calls and all(step in each.calls for each in scene.ceremonies.values()):
             break
         await asyncio.sleep(0.01)
-    await asyncio.sleep(0.1)
+    async with asyncio.timeout(30):  # the move to a step is stored when the step takes long
+        while await stored() != [step]:  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
     slow.hold.clear()
     await scene.kill_and_restart()
     await asyncio.gather(first, return_exceptions=True)
