@@ -3,7 +3,8 @@
 - ``rotation``: the time from an operator's order until the certificate is verified. The key has five custodians, and
   one of them is distant (:mod:`benchmarks.support.distance`). A ceremony has five rounds. So the target is five round
   trips to the slowest custodian, plus 150 ms for everything else. An empty call in the same turn measures the round
-  trip. ``crypto_floor_ms`` is the time for all signatures and sealed parts in one process, one after the other.
+  trip. ``processor_ms`` is each role's processor time for a rotation. ``crypto_floor_ms`` is that of all signatures and
+  sealed parts, in one process.
 - ``releases``: an owner's requests for a key while that key is rotated again and again, and the same requests without
   rotations, in turns.
 - ``repair``: 16 custodians restore one that lost 10 000 seeds, the maximum for a custodian. The floor is the necessary
@@ -25,17 +26,19 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 import keyquorum
-from benchmarks.release import JURISDICTIONS, lift_quota, open_parties
+from benchmarks.release import JURISDICTIONS, cpu_seconds, lift_quota, open_parties
 from benchmarks.support.distance import Distance, move_away
 from benchmarks.support.floor import percentile
 from keyquorum.aio import AsyncClient, connect
 from keyquorum_core.ceremony.make import commitment
 from keyquorum_core.crypto.hpke import RecipientKey, seal
-from keyquorum_core.crypto.signing import Identity, open_envelope, sign
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_local.cluster import Cluster
@@ -125,28 +128,53 @@ async def _rotations(client: AsyncClient, layout: Layout, distance: Distance, co
     return out
 
 
-def _crypto_floor(custodians: int, rounds: int = 5) -> float:
-    """Returns the seconds for the signatures and blobs of one rotation.
-
-    Each custodian signs four times, verifies the plan and the four statements of every custodian, and makes a key. It
-    also seals a blob for each other custodian, and opens theirs.
-    """
+def _crypto_floor(rounds: int = 30) -> dict[str, float]:
+    """Returns the processor milliseconds for the cryptography that the specification asks of a rotation of "3 of 5"."""
     identity, recipient = Identity.generate(), RecipientKey.generate()
-    payload, part = bytes(1500), bytes(36 * 6)
-    found: list[float] = []
-    for _ in range(rounds):
-        started = time.perf_counter()
-        for _ in range(custodians):
-            RecipientKey.generate()
-            envelopes = [sign(identity, "application/x", payload) for _ in range(4)]
-            for _ in range(custodians):
-                for envelope in envelopes:
-                    open_envelope(envelope, "application/x", identity.public, "floor")
-            open_envelope(envelopes[0], "application/x", identity.public, "floor")
-            for _ in range(custodians - 1):
-                recipient.open(seal(recipient.public, part, b"floor"), b"floor")
-        _keep(found, started)
-    return percentile(found, 0.5)
+    payload, part = bytes(1500), bytes(36 * 3)
+    pair, sealed = identity.sign_pair(payload), seal(recipient.public, part, b"floor")
+    ed25519, ml_dsa = Ed25519PrivateKey.generate(), MLDSA44PrivateKey.generate()
+    halves = [(key.public_key(), key.sign(payload)) for key in (ed25519, ml_dsa)]
+    all_, others, deciding = len(FIVE), len(FIVE) - 1, 4
+    work: dict[str, tuple[int, Callable[[], object]]] = {
+        # The plan. Each custodian's ceremony key, header, commitments, certificate and statement.
+        "signatures": (1 + 5 * all_, lambda: identity.sign_pair(payload)),
+        # A custodian: the plan and four of the others' messages. The coordinator: plan and certificate. The client:
+        # certificate and statements.
+        "verifications": (all_ * (1 + 4 * others) + 1 + 3 * all_, lambda: identity.public.verifies(payload, *pair)),
+        "ceremony_keys": (all_, RecipientKey.generate),
+        "seals": (all_ * others, lambda: seal(recipient.public, part, b"floor")),
+        "openings": (all_ * others, lambda: recipient.open(sealed, b"floor")),
+        # The log signs the checkpoint, and a deciding set cosigns it. Each custodian verifies all but its own.
+        "cosignatures": (1 + deciding, lambda: (ed25519.sign(payload), ml_dsa.sign(payload))),
+        "verified_cosignatures": (
+            all_ * (1 + deciding) - deciding,
+            lambda: [key.verify(signature, payload) for key, signature in halves],
+        ),
+    }
+    out = {}
+    for name, (count, once) in work.items():
+        started = time.process_time()
+        for _ in range(rounds):
+            once()
+        out[f"{count}_{name}"] = _ms(count * (time.process_time() - started) / rounds)
+    return {**out, "all": round(sum(out.values()), 1)}
+
+
+async def _processor_time(client: AsyncClient, cluster: Cluster, count: int) -> dict[str, float]:
+    """Returns the processor milliseconds of each role for one rotation, with the work that follows its answer."""
+    roles = {"coordinator": [cluster.coordinator.pid], "custodians": [each.pid for each in cluster.custodians.values()]}
+
+    def spent() -> dict[str, float]:
+        own = cpu_seconds(())
+        return {"client": own, **{role: cpu_seconds(pids) - own for role, pids in roles.items()}}
+
+    before = spent()
+    for _ in range(count):
+        await client.key_rotate(KEY)
+        await asyncio.sleep(0.1)
+    out = {role: _ms((seconds - before[role]) / count) for role, seconds in spent().items()}
+    return {**out, "all": round(sum(out.values()), 1)}
 
 
 def beside_first_release(scratch: Path, *, turns: int = 3, count: int = 5) -> tuple[float, float]:
@@ -250,15 +278,16 @@ def _small(scratch: Path, *, rotations: int, turns: int, releases: int) -> dict[
             async def run() -> tuple[dict[str, object], dict[str, object]]:
                 async with connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
                     await client.key_create(KEY)
+                    spent = await _processor_time(client, cluster, rotations)
                     return (
-                        await _rotations(client, layout, distance, rotations),
+                        {"processor_ms": spent, **await _rotations(client, layout, distance, rotations)},
                         await _releases_meanwhile(client, turns, releases),
                     )
 
             rotation, meanwhile = asyncio.run(run())
     finally:
         cluster.stop()
-    return {"rotation": {"crypto_floor_ms": _ms(_crypto_floor(5)), **rotation}, "releases": meanwhile}
+    return {"rotation": {"crypto_floor_ms": _crypto_floor(), **rotation}, "releases": meanwhile}
 
 
 # -- repair ------------------------------------------------------------------------------------------------------------

@@ -16,6 +16,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
+from functools import partial
 from typing import TypeVar
 
 import grpc.aio
@@ -139,6 +140,7 @@ class Driver(ABC):
         """For :meth:`Changes.settle`."""
         self.question: Question | None = None
         """What the operator wants custodians to state about a new certificate."""
+        self._stored_change = b""
         self._verified_early: dict[tuple[bytes, str, str], bytes] = {}
         self._stored: dict[Step, dict[str, bytes]] = {}
         self._unsaved: dict[tuple[Step, str], bytes] = {}
@@ -169,7 +171,7 @@ class Driver(ABC):
         """Have the ledger decide on a certificate or an erasure. Raises as :meth:`Changes.settle`, and ``STATE``."""
         if self._changes is None:
             raise UnavailableError(Reason.UNSUPPORTED, "this ceremony needs the ledger, and its driver has none")
-        if not await self._changes.settle(outcome, self.acted_on):
+        if not await self._changes.settle(outcome, self.acted_on, stored=outcome == self._stored_change):
             raise _VoidError(
                 Reason.STATE,
                 f"the ceremony came too late: {why_void}",
@@ -319,10 +321,6 @@ class Driver(ABC):
             return known
         return open_envelope(envelope, payload_type, self.identities[custodian], what, max_bytes=MAX_CERTIFICATE)
 
-    def forget_answers(self) -> None:
-        """The answers so far need not be stored any more."""
-        self._unsaved.clear()
-
     def verify_early(self, envelope: bytes, payload_type: str, custodian: str) -> None:
         """Do the work of :meth:`signed` while other custodians are still answering. That method reports any error."""
         if len(envelope) <= _EARLY_BYTES:
@@ -404,17 +402,30 @@ class Driver(ABC):
 
     async def enter(self, step: Step, *, present: Iterable[str] = (), certificate: bytes | None = None) -> None:
         """Store the moves up to ``step``, with the participants or the certificate if they are now fixed."""
-        order = list(POSITIONS[self.plan.kind])
+        await self.write(partial(self._enter, step, present, certificate))
+
+    async def enter_activate(self, certificate: bytes) -> None:
+        """Store a new epoch's complete certificate, also as the content of a change if the ledger decides. It makes
+        the answers so far unnecessary."""
+        changes = self._changes if self.roster.cluster_id else None
+        store = None if changes is None else await changes.contents.storing(certificate)
 
         def work(session: Session) -> None:
-            row = self.row(session)
-            for each in order[: order.index(step) + 1]:
-                self.move(session, each)
-            row.present = " ".join(sorted(present)) or row.present
-            if certificate is not None:
-                row.certificate = certificate
+            self._enter(Step.ACTIVATE, self.settled, certificate, session)
+            if store is not None:
+                store(session)
 
+        self._unsaved.clear()
         await self.write(work)
+        self._stored_change = certificate
+
+    def _enter(self, step: Step, present: Iterable[str], certificate: bytes | None, session: Session) -> None:
+        row, order = self.row(session), list(POSITIONS[self.plan.kind])
+        for each in order[: order.index(step) + 1]:
+            self.move(session, each)
+        row.present = " ".join(sorted(present)) or row.present
+        if certificate is not None:
+            row.certificate = certificate
 
     async def _waits_for(self, names: Iterable[str]) -> None:
         def work(session: Session) -> None:

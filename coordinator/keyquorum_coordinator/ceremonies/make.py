@@ -88,8 +88,7 @@ class Making(Driver):
             found = await asyncio.to_thread(self._opened, certificate)
         else:
             certificate, found = await self._agree()
-            self.forget_answers()
-            await self.enter(Step.ACTIVATE, present=self.settled, certificate=certificate)
+            await self.enter_activate(certificate)
         asked = await self._activate(certificate, found.signers)
         late = self._late(asked)
         self._pass_statements_on(certificate, asked, len(found.signers))

@@ -82,11 +82,12 @@ class Changes:
                 next_step="Ask the coordinator's admin to install the newest roster.",
             )
 
-    async def append(self, content: bytes) -> None:
-        """Store a change and append its leaf, unless the ledger has it. Raises as :meth:`Contents.keep` and
-        :meth:`Sequencer.append`."""
+    async def append(self, content: bytes, *, stored: bool = False) -> None:
+        """Store a change, unless the caller has just ``stored`` it. Append its leaf, unless the ledger has it. Raises
+        as :meth:`Contents.keep` and :meth:`Sequencer.append`."""
         self.require_deciding()
-        await self.contents.keep(content)
+        if not stored:
+            await self.contents.keep(content)
         leaf = await asyncio.to_thread(leaf_of, content, int(self._clock()))
         try:
             await self._sequencer.append(leaf.to_bytes(), request_id(leaf.TYPE, leaf.content_sha256))
@@ -94,10 +95,10 @@ class Changes:
             if error.reason is not Reason.EXISTS:  # otherwise the ledger has it, with another time
                 raise
 
-    async def _append_after_rosters(self, content: bytes) -> None:
+    async def _append_after_rosters(self, content: bytes, *, stored: bool = False) -> None:
         self.require_deciding()
         await self._rosters_entered.wait()  # before its roster, a change would stay void
-        await self.append(content)
+        await self.append(content, stored=stored)
 
     async def enter(self, content: bytes, *, restricts: bool = False) -> None:
         """:meth:`append`, and wait a few seconds at most until connected custodians have read the change. Unless it
@@ -105,13 +106,15 @@ class Changes:
         await self._append_after_rosters(content)
         await (self._witnesses.show() if restricts else self._witnesses.decide())
 
-    async def settle(self, content: bytes, acted_on: Callable[[], Awaitable[bool]] | None = None) -> bool:
+    async def settle(
+        self, content: bytes, acted_on: Callable[[], Awaitable[bool]] | None = None, *, stored: bool = False
+    ) -> bool:
         """Enter a change. Returns true if a quorum states that it is decided, and false if it is void. No statements
         are needed if ``acted_on`` finds that a quorum has done what only the decided change allows.
 
         Raises :class:`UnavailableError` (``LEDGER_UNWITNESSED``) while neither is known. Then call it again.
         """
-        await self._append_after_rosters(content)
+        await self._append_after_rosters(content, stored=stored)
         if acted_on is not None and await self._witnesses.decide_soon() and await acted_on():
             return True
         size, digest = self._sequencer.latest.checkpoint.size, (await asyncio.to_thread(name_of, content)).digest

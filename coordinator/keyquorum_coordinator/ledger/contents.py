@@ -55,13 +55,17 @@ class Contents:
         self._fanout = fanout
         self._clock = clock
         self._recent: Cache[str, bytes] = Cache(2)
-        """The last contents that were stored. The next messages to the custodians need them."""
+        """The last contents that came to be stored. The next messages to the custodians need them."""
         self._offered: dict[str, tuple[int, int]] = {}
         """For each custodian: a day, and the bytes that it has offered on that day."""
 
     async def keep(self, content: bytes, *, limited: bool = True) -> None:
         """Only a ``limited`` change counts for its owner's quota. Raises :class:`MalformedError`, ``QUOTA`` and
         ``STORAGE``."""
+        await self._database.write(await self.storing(content, limited=limited))
+
+    async def storing(self, content: bytes, *, limited: bool = True) -> Callable[[Session], None]:
+        """The work of :meth:`keep`, for a transaction of the caller."""
         row = await self._database.call(_row, content, int(self._clock()) if limited else 0)
 
         def store(session: Session) -> None:
@@ -71,9 +75,9 @@ class Contents:
                 _check_quota(session, row)
             session.merge(row)
 
-        await self._database.write(store)
         if row.size <= _RECENT_BYTES:
             self._recent[row.content_sha256] = content
+        return store
 
     async def keep_offered(self, content: bytes, custodian: str) -> None:
         """Store a change that a custodian offers. Raises as :meth:`keep`, and as :func:`open_successor`."""

@@ -16,8 +16,10 @@ from rich.console import Console
 from sqlalchemy import delete, func, select
 
 import keyquorum.aio
+from keyquorum.admin.operators.ceremonies import Ceremonies
 from keyquorum.cli.ui.cluster import view
 from keyquorum.data.key_requests import derive
+from keyquorum_coordinator.api.messages import ceremony_event
 from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.custodians.connection import Link
@@ -141,6 +143,29 @@ async def test_a_rotation_that_never_entered_the_ledger_is_not_reported_as_done(
         shown = {(each.key_id, each.epoch): (each.state, each.verified) for each in (await client.status()).keys}
         assert shown["key-1", 1] == ("active", True)
         assert not shown["key-1", 2][1]
+
+
+async def test_statements_that_come_with_a_rotation_count_only_if_all_are_there_and_fresh(scene, monkeypatch):
+    asked, honest, replayed = [], Ceremonies._require_decided, {}
+
+    async def ask_again(self, made):
+        asked.append(made.plan.epoch)
+        await honest(self, made)
+
+    def event(progress):
+        stated = dict(progress.statements)
+        if stated and lie == "one is missing":
+            stated.popitem()
+        replayed.update({} if replayed else stated)
+        return ceremony_event(dataclasses.replace(progress, statements=replayed if lie == "older" else stated))
+
+    monkeypatch.setattr(Ceremonies, "_require_decided", ask_again)
+    monkeypatch.setattr("keyquorum_coordinator.api.services.ceremony_event", event)
+    async with connect(scene) as client:
+        for lie in ("none", "one is missing", "older", "late"):
+            monkeypatch.setattr("keyquorum.admin.operators.ceremonies._EARLY_SECONDS", -1 if lie == "late" else 3600)
+            await client.key_rotate("key-1")
+    assert asked == [3, 4, 5]
 
 
 @pytest.mark.parametrize("rotated", ["before the upgrade", "after the upgrade"])
