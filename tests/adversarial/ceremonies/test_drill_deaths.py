@@ -162,7 +162,7 @@ SOME = (
     ("rotation", 1, "after"),  # it has begun, and nothing else happened
     ("custodian-loss", 2, "before"),  # nothing is injected yet
     ("split-view", 5, "after"),  # some custodians have the fault, others not
-    ("rotation", 4, "after"),  # a ceremony is between two steps
+    ("rotation", 3, "after"),  # a ceremony is between two steps
     ("revocation", 2, "after"),  # the drill's owner is revoked
     ("restore", 7, "before"),  # undone, and not stored yet
 )

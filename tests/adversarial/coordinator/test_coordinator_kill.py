@@ -211,12 +211,13 @@ async def test_killed_in_each_step_of_a_ceremony_the_same_plan_makes_the_key(sce
     assert events[-1].step == "done"
     assert all(each.active for each in scene.ceremonies.values())
     assert not any("cancel" in each.calls for each in scene.ceremonies.values())
-    # A step's answers are stored together once there are enough. So the earlier steps are not repeated, and the
-    # interrupted step is repeated at every custodian.
+    # The move to a long step is stored with all answers so far. So the earlier steps are not repeated, and the
+    # interrupted step only where its answer was not stored.
     others = [each.calls for name, each in scene.ceremonies.items() if name != "jp-1"]
     before = STEPS[: STEPS.index(step)]
     assert [[calls.count(each) for each in before] for calls in others] == [[1] * len(before)] * 4
-    assert [calls.count(step) for calls in others] == [2] * 4
+    assert slow.calls.count(step) == 2
+    assert {calls.count(step) for calls in others} <= ({1, 2} if step in ("deliver", "confirm") else {2})
 
 
 async def test_a_graceful_stop_exits_cleanly_and_only_one_process_serves_a_folder(scene: Scene) -> None:
