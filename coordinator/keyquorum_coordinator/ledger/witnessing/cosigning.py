@@ -20,6 +20,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import math
 import secrets
 import time
 from collections import OrderedDict
@@ -60,6 +61,7 @@ _BUSY_SETTLE = 4
 _PATIENCE_EACH = 0.001
 _LONGEST_PATIENCE = 0.05
 _VOUCH_AGAIN = 30
+_LONGEST_DELAY = 5.0
 _ALARMS = frozenset({Reason.LEDGER_FORK, Reason.LEDGER_ROLLBACK})
 
 _log = logger()
@@ -193,6 +195,7 @@ class Witnesses:
         self._cosigned_last: set[str] = set()
         self._conflicted = False
         self._contents = contents
+        self._decided_at = -math.inf
         self._tail: tuple[tuple[int, int], list[bytes], list[bytes]] = ((0, 0), [], [])
         self.ask_independent: Callable[[], Awaitable[None]] | None = None
         """Asks the independent witnesses to cosign now."""
@@ -458,7 +461,17 @@ class Witnesses:
             place.heard.clear()
         _, shown = await self._tell(cosign=False, always=True)
         await shown.wait_for(decides)
+        self._decided_at = time.monotonic()
         return True
+
+    async def _after_decisions(self) -> None:
+        """While decisions follow each other, they have all leaves cosigned. Another round would only delay them."""
+        latest = time.monotonic() + _LONGEST_DELAY
+        while (left := min(self._decided_at + 2 * self._settle, latest) - time.monotonic()) > 0:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(left):
+                    await self._hurried.wait()
+                    return
 
     async def run(self) -> None:
         """Have the log cosigned regularly, and pass copies of its leaves on. Runs until it is cancelled."""
@@ -502,6 +515,7 @@ class Witnesses:
                 async with asyncio.timeout(wait):
                     await self._new.wait()
                     await self._pause(began)
+                    await self._after_decisions()
 
     async def _pause(self, began: float) -> None:
         """Let more leaves come before the next round. The last one ``began`` at this time."""
