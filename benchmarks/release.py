@@ -10,7 +10,8 @@ For each committee, these are measured in turns, so that other work on the machi
   follows the owner's. Every release has its own leaf, and each custodian verifies that it is in the ledger and records
   it. The benchmark ``gate`` measures the time to add leaves to the ledger. Under load, up to eight waiting requests
   share a message and a commit, as in production; the floors send each request in its own message. For latency, one
-  release runs alone and shares nothing.
+  release runs alone. As for a worker, the fastest quorum is asked at once, and the other custodians afterwards in
+  groups. The floors ask all servers at once.
 - ``cold release``: each request has a manifest and evidence that no custodian has seen.
 
 A release is complete when the caller has the job's root. Requests contain a manifest and a worker's evidence (about
@@ -33,7 +34,7 @@ from typing import Any
 import keyquorum
 from benchmarks.support.floor import Floor, percentile
 from benchmarks.support.logged import Logged, open_logged
-from keyquorum_coordinator.custodians.fanout import Fanout, Release
+from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
 from keyquorum_coordinator.ledger.sequencer import Entry
 from keyquorum_core.attestation.binding import report_data
 from keyquorum_core.attestation.development import MEASUREMENT, DevelopmentChip
@@ -210,8 +211,13 @@ class Bench:
 
     async def release(self, prepared: Prepared) -> None:
         """Runs a release until the caller has the job's root. Compares it with the job's key check, if it is known."""
-        release = await self.ledger.witnesses.release(prepared.entry, prepared.request)
+        release = await self.ledger.witnesses.release(prepared.entry, prepared.request, late=self.late)
         await self.combine(prepared.job, prepared.leaf_hash, release)
+
+    @staticmethod
+    def late(arrival: Arrival) -> None:
+        """Takes an answer that the caller did not need."""
+        assert arrival.answer.HasField("share"), arrival.answer.refusal
 
     async def combine(self, job: Job, leaf_hash: bytes, release: Release) -> None:
         """Reads answers until they give the job's root."""

@@ -105,8 +105,7 @@ async def _ask(
             if not isinstance(event, pb.AnswerEvent):  # the end of the stream
                 return
             connection.reached()
-            for each in (event, *event.more):
-                take_event(answers, as_claimed(each))
+            take_event(answers, as_claimed(event))
             report(len(answers.answered))
             if answers.combination(confirmed=True) is not None:
                 return

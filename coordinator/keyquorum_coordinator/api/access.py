@@ -521,9 +521,10 @@ class JobRequests:
         return statements
 
     async def release(
-        self, peer: Peer, job_id: str, evidence: bytes, presentation: bytes
+        self, peer: Peer, job_id: str, evidence: bytes, presentation: bytes, *, checked: bool = False
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
-        """The job's key for the worker that holds it, as :meth:`Releases.to_worker`."""
+        """The job's key for the worker that holds it, as :meth:`Releases.to_worker`. ``checked`` is as for
+        :meth:`derive`."""
         job = await self.jobs.held(job_id, peer.name)
         if job.cancelling:  # the lease is not renewed, also if the worker ignores the cancellation
             raise StateError(Reason.STATE, f"job {job_id} was cancelled")
@@ -534,13 +535,18 @@ class JobRequests:
         verdicts = Verdicts(job, evidence)
         heard = self.dispatcher.workers.hear(peer.name).jobs.setdefault(job_id, {})
         heard.clear()
+
+        def hear(leaf: bytes, arrival: Arrival) -> None:
+            self.denials.hear(job, leaf, arrival)
+            refused = arrival.answer.HasField("refusal")
+            heard[arrival.custodian] = from_status(arrival.answer.refusal) if refused else None
+
+        asked = self.releases.to_worker(job, evidence, presentation, ranks, late=hear if checked else None)
         try:
-            async with aclosing(self.releases.to_worker(job, evidence, presentation, ranks)) as answers:
+            async with aclosing(asked) as answers:
                 async for shown, arrival in answers:
-                    self.denials.hear(job, shown.leaf, arrival)
+                    hear(shown.leaf, arrival)
                     verdicts.hear(arrival)
-                    refused = arrival.answer.HasField("refusal")
-                    heard[arrival.custodian] = from_status(arrival.answer.refusal) if refused else None
                     yield shown, arrival
         finally:
             self.quarantine.judge(verdicts)

@@ -404,7 +404,9 @@ class WorkersService(rpc.WorkersServicer):
 
     async def Release(self, request: pb.WorkerReleaseRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
         async with aclosing(
-            self._job_requests.release(peer_of(context), request.job_id, request.evidence, request.presentation)
+            self._job_requests.release(
+                peer_of(context), request.job_id, request.evidence, request.presentation, checked=request.checked
+            )
         ) as answers:
             async for event in _answer_events(answers, request.request_id):
                 yield event

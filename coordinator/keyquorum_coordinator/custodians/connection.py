@@ -221,7 +221,7 @@ class Link:
 
     def ask(self, request_id: str, data: bytes, waiting: Waiting, *, spare: bool = False) -> None:
         """Send a serialised ReleaseRequest. ``waiting`` gets the answer or the failure once, possibly before this
-        returns. A ``spare`` request waits a moment for others, or for :meth:`hurry`."""
+        returns. A ``spare`` request waits for the next one, :meth:`hurry` or :meth:`soon`."""
         now = time.monotonic()
         if not self.circuit.admit(now):
             waiting.failed(self.id, self._resting())
@@ -249,6 +249,11 @@ class Link:
         """Send the spare requests now."""
         if self._primary is not None:
             self._primary.hurry()
+
+    def soon(self) -> None:
+        """Send the spare requests in a moment. No caller waits for them."""
+        if self._primary is not None:
+            self._primary.soon()
 
     def release(self, request_id: str) -> None:
         """Forget the caller of a request. The answer is still awaited, for latency statistics only."""

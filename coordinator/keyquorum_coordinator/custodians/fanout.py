@@ -43,6 +43,8 @@ Again = Callable[[str, int], Awaitable[bytes]]
 """(custodian, number of ledger leaves that it has seen) → a new request for this custodian."""
 
 _PATIENCE = 3.0  # seconds that a caller waits for a custodian to be reached
+HOLD = 0.05
+"""Seconds after which a caller that still waits for the fastest quorum gets the other custodians asked, too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,24 +94,20 @@ class Release:
         self._started = time.monotonic()
         self._quorum_after: float | None = None
         self._timer = asyncio.get_running_loop().call_later(deadline, self._expire, deadline)
+        self._holding = None if late is None else asyncio.get_running_loop().call_later(HOLD, self._ask_rest)
 
     def __aiter__(self) -> Release:
         return self
 
     async def __anext__(self) -> Arrival:
         """The next answer. :class:`StopAsyncIteration` when no more custodians can answer."""
-        while not self._arrived or self._collecting:
+        while not self._arrived:
             if not self._outstanding:
                 raise StopAsyncIteration
             self._wake = asyncio.get_running_loop().create_future()
             await self._wake
         arrival = self._arrived.popleft()
         return replace(arrival, followed=True) if self._late is not None and self._arrived else arrival
-
-    @property
-    def _collecting(self) -> bool:
-        """Whether answers wait for the rest of the quorum that was asked first."""
-        return self._late is not None and self._quorum_after is None and bool(self._outstanding) and not self.troubled
 
     async def __aenter__(self) -> Release:
         return self
@@ -122,10 +120,14 @@ class Release:
     def close(self) -> None:
         """Stop waiting for answers. Idempotent."""
         self._timer.cancel()
+        if self._holding is not None:
+            self._holding.cancel()
         if self._outstanding:
-            if self._late is None:
-                for custodian in self._outstanding:
+            for custodian in self._outstanding:
+                if self._late is None:
                     self._fanout.links[custodian].release(self._request_id)
+                else:
+                    self._fanout.links[custodian].soon()
             self._unheard, self._outstanding = self._outstanding, set()
             self._rouse()
         self._fanout.ended(self)
@@ -190,15 +192,17 @@ class Release:
         self._arrived.append(arrival)
         if self._late is not None and not arrival.window_statement:
             self.troubled = True
-            for custodian in self._outstanding:
-                self._fanout.links[custodian].hurry()
+            self._ask_rest()
         if self.span is not None:
             self.span.event("share" if arrival.window_statement else "no share", custodian=arrival.custodian)
         if not self._outstanding:
             self._timer.cancel()
             self._fanout.ended(self)
-        if not self._collecting:
-            self._rouse()
+        self._rouse()
+
+    def _ask_rest(self) -> None:
+        for custodian in self._outstanding:
+            self._fanout.links[custodian].hurry()
 
     def _rouse(self) -> None:
         wake = self._wake
@@ -331,8 +335,8 @@ class Fanout:
         default, the roster's is used. Raises as :meth:`require_room`.
 
         ``late`` is for a caller that needs no more than a quorum. Only the fastest quorum is then asked at once. The
-        others get the request a moment later in a group, or as soon as one custodian fails or refuses. ``late`` gets
-        the answers that come after the release was closed.
+        others get the request when the release is closed, as soon as one custodian fails or refuses, or after
+        :data:`HOLD` seconds. ``late`` gets the answers that come after the release was closed.
         """
         self.require_room()
         self._count += 1

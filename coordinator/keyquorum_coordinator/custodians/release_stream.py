@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import time
 from collections import deque
 from collections.abc import Callable
@@ -25,8 +26,8 @@ __all__ = ["Lane", "framed"]
 _RELEASE: Final = "/keyquorum.v1.Custodian/Release"
 _MAX_GROUP: Final = 16
 """A larger group needs less processor time for each release, but its first request waits for its last."""
-HOLD: Final = 0.05
-"""Seconds for which a request that no caller waits for may wait for others."""
+GATHER: Final = 0.25
+"""Seconds after a message for which requests that no caller waits for wait for each other."""
 _MAX_GROUP_BYTES: Final = 1 << 20
 _GROUP_TAG: Final = bytes([pb.ReleaseRequest.GROUP_FIELD_NUMBER << 3 | 2])
 
@@ -48,6 +49,7 @@ class Lane:
         self._queue: deque[bytes] = deque()
         self._wake: asyncio.Future[None] | None = None
         self._holding: asyncio.TimerHandle | None = None
+        self._sent_at = -math.inf
         self.started = time.monotonic()
 
     def send(self, data: bytes) -> None:
@@ -55,14 +57,18 @@ class Lane:
         self.hurry()
 
     def hold(self, data: bytes) -> bool:
-        """Send this request with the next one, or after :data:`HOLD` seconds. Returns False if it does not wait."""
+        """Send this request with the next one, or at :meth:`hurry` or :meth:`soon`. False if it does not wait."""
         self._queue.append(data)
         if len(self._queue) >= self._group:
             self.hurry()
             return False
-        if self._holding is None:
-            self._holding = asyncio.get_running_loop().call_later(HOLD, self.hurry)
         return True
+
+    def soon(self) -> None:
+        """Send the requests that wait: now if the stream was quiet, and otherwise together with later ones."""
+        if self._queue and self._holding is None:
+            wait = max(0.0, self._sent_at + GATHER - time.monotonic())
+            self._holding = asyncio.get_running_loop().call_later(wait, self.hurry)
 
     def hurry(self) -> None:
         """Send all requests that wait."""
@@ -70,7 +76,7 @@ class Lane:
             self._holding.cancel()
             self._holding = None
         wake = self._wake
-        if wake is not None and not wake.done():
+        if self._queue and wake is not None and not wake.done():
             wake.set_result(None)
 
     async def run(self, peer: str) -> KeyquorumError:
@@ -102,6 +108,7 @@ class Lane:
         loop = asyncio.get_running_loop()
         while True:
             while queue:
+                self._sent_at = time.monotonic()
                 # This raises if the stream is broken. The reader then also fails, and returns the reason.
                 await write(self._next())
             self._wake = loop.create_future()

@@ -199,7 +199,11 @@ async def gather(
         answers.rejected |= challenge.doubts
         said("asking the custodians for the key", {"windows": sorted(challenge.windows), "evidence": sources.name})
         request = pb.WorkerReleaseRequest(
-            job_id=job_id, request_id=secrets.token_hex(16), evidence=evidence, presentation=presentation
+            job_id=job_id,
+            request_id=secrets.token_hex(16),
+            evidence=evidence,
+            presentation=presentation,
+            checked=not answers.suspects_unheard,
         )
         events = send(request) if send else link.stream(link.workers.Release, request, timeout=_RELEASE_SECONDS)
         try:

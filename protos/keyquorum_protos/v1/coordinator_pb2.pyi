@@ -2519,11 +2519,14 @@ class WorkerReleaseRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     EVIDENCE_FIELD_NUMBER: _builtins.int
     PRESENTATION_FIELD_NUMBER: _builtins.int
+    CHECKED_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     request_id: _builtins.str
     evidence: _builtins.bytes
     presentation: _builtins.bytes
     """The coordinator passes this on to the custodians (docs/spec/release.md, Leases)."""
+    checked: _builtins.bool
+    """As in DeriveRequest."""
     def __init__(
         self,
         *,
@@ -2531,10 +2534,11 @@ class WorkerReleaseRequest(_message.Message):
         request_id: _builtins.str = ...,
         evidence: _builtins.bytes = ...,
         presentation: _builtins.bytes = ...,
+        checked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["evidence", b"evidence", "job_id", b"job_id", "presentation", b"presentation", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checked", b"checked", "evidence", b"evidence", "job_id", b"job_id", "presentation", b"presentation", "request_id", b"request_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

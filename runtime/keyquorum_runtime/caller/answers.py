@@ -19,8 +19,13 @@ def share_in(message: ReleaseAnswer, custodian: str) -> Answer:
 
 
 def take_event(answers: Answers, claimed: Claimed[AnswerEvent]) -> bool:
-    """Give ``answers`` the event's leaf, and its share or refusal. Returns whether it had a share."""
+    """Give ``answers`` the event's leaf, and its shares and refusals. Returns whether it had a share."""
     event = to_verify(claimed)
+    shares = [_take(answers, each) for each in (event, *event.more)]
+    return any(shares)
+
+
+def _take(answers: Answers, event: AnswerEvent) -> bool:
     if event.leaf:
         answers.take_leaf(event.leaf, event.leaf_proof)
     outcome = event.answer.WhichOneof("outcome")

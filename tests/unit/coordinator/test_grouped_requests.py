@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keyquorum_coordinator.api.services import _answer_events
+from keyquorum_coordinator.custodians import fanout as fanouts
 from keyquorum_coordinator.custodians import release_stream
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
 from keyquorum_coordinator.custodians.release_stream import framed
@@ -97,21 +98,47 @@ def first_asked(fanout: Fanout, late: list[Arrival]) -> tuple[Release, list[str]
     return fanout.release(pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf"), late=late.append), order
 
 
+async def quorum_of(fanout: Fanout, release: Release) -> list[str]:
+    answered: list[str] = []
+    while not fanout.quorum.is_qualified(answered):
+        answered.append((await anext(release)).custodian)
+    return answered
+
+
+async def test_the_rest_gets_a_single_request_when_its_caller_leaves_and_gathers_the_next_ones(
+    committee: FakeCommittee, fanout: Fanout, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fanouts, "HOLD", 3600)
+    monkeypatch.setattr(release_stream, "GATHER", 3600)
+    order = [fanout.links[name] for name in sorted(fanout.links)]
+    monkeypatch.setattr(fanout, "ranked", lambda: order)
+    late: asyncio.Queue[Arrival] = asyncio.Queue()
+
+    async def one() -> list[str]:
+        request = pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf")
+        async with fanout.release(request, late=late.put_nowait) as release:
+            return [link.id for link in order[len(await quorum_of(fanout, release)) :]]
+
+    spare = await one()
+    assert sorted([(await late.get()).custodian for _ in spare]) == spare
+    await one()
+    await one()
+    assert {len(committee.custodians[name].requests) for name in spare} == {1}
+    await ask(fanout, 1)
+    assert {len(committee.custodians[name].requests) for name in spare} == {4}
+
+
 async def test_the_rest_is_asked_after_a_quorum_and_its_refusals_are_heard(
     committee: FakeCommittee, fanout: Fanout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(release_stream, "HOLD", 3600)
+    monkeypatch.setattr(fanouts, "HOLD", 3600)
     late: list[Arrival] = []
     release, order = first_asked(fanout, late)
     async with release:
-        arrivals = [await anext(release)]
-        while arrivals[-1].followed:
-            arrivals.append(await anext(release))
-    assert fanout.quorum.is_qualified(each.custodian for each in arrivals), "a quorum comes together"
-    spare = order[len(arrivals) :]
-    assert spare
-    assert not any(committee.custodians[name].requests for name in spare)
-    committee.custodians[spare[0]].behaviour.refusal = RefusedError(Reason.POLICY, "no")
+        spare = order[len(await quorum_of(fanout, release)) :]
+        assert spare
+        assert not any(committee.custodians[name].requests for name in spare)
+        committee.custodians[spare[0]].behaviour.refusal = RefusedError(Reason.POLICY, "no")
     await ask(fanout, 1)
     assert sorted(each.custodian for each in late) == sorted(spare)
     assert [each.custodian for each in late if each.answer.HasField("refusal")] == spare[:1]
@@ -122,7 +149,7 @@ async def test_the_rest_is_asked_after_a_quorum_and_its_refusals_are_heard(
 async def test_the_rest_is_asked_at_once_if_one_of_the_quorum_refuses(
     committee: FakeCommittee, fanout: Fanout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(release_stream, "HOLD", 3600)
+    monkeypatch.setattr(fanouts, "HOLD", 3600)
     committee.custodians["ch-1"].behaviour.refusal = RefusedError(Reason.POLICY, "no")
     release, order = first_asked(fanout, [])
     assert sorted([each.custodian async for each in release]) == sorted(order)

@@ -172,11 +172,18 @@ class Releases:
         release.conclude()
 
     async def to_worker(
-        self, job: StoredJob, evidence: bytes, presentation: bytes, ranks: tuple[str, ...] = ()
+        self,
+        job: StoredJob,
+        evidence: bytes,
+        presentation: bytes,
+        ranks: tuple[str, ...] = (),
+        *,
+        late: Callable[[bytes, Arrival], None] | None = None,
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """As :meth:`to_owner`, for the worker that holds the job. Custodians verify its signed ``presentation``.
 
-        Also raises for a malformed evidence document, and for a presentation that is too large."""
+        ``late`` is as for :meth:`of_key`. Also raises for a malformed evidence document, and for a presentation that is
+        too large."""
         facts = facts_of(job)
         document = EvidenceDocument.parse(evidence)
         if len(presentation) > MAX_PRESENTATION:
@@ -208,7 +215,7 @@ class Releases:
         if runs and await lacks_only_runs(await self._witnesses.release(entry, request, quorum), quorum):
             await enter_runs(self._sequencer, self._witnesses, runs)
             entry, shown = await self._enter(leaf)  # the same place, under a checkpoint that has the runs
-        release = await self._witnesses.release(entry, request, quorum)
+        release = await self._witnesses.release(entry, request, quorum, None if late is None else partial(late, leaf))
         record = _Record(job, leaf, entry.index, evidence, quorum)
         try:
             async for arrival in release:

@@ -34,6 +34,7 @@ KEPT_LEAVES: Final = 65_536
 """How many of the newest leaves custodians keep."""
 _AT_ONCE: Final = 16 * TILE_WIDTH
 _PAUSE: Final = 0.2
+_AFTER_RELEASE: Final = 0.05
 _ANSWER_SECONDS: Final = 10.0
 _FINISH_SECONDS: Final = 3.0
 _EARLY: Final = 10
@@ -104,10 +105,17 @@ class Copies:
     async def _follow(self, link: Link) -> None:
         while True:
             await self._waking[link.id].wait()
+            if self._follows_closely(link):  # the release that brought the new leaves goes first
+                await asyncio.sleep(_AFTER_RELEASE)
             self._waking[link.id].clear()
             await self._sequencer.writable()
             await self._attempt(link)
             await asyncio.sleep(_PAUSE - time.monotonic() % _PAUSE)  # all custodians then need the same segment
+
+    def _follows_closely(self, link: Link) -> bool:
+        """Whether the custodian reads new leaves with their checkpoints, so that nothing waits for its copies."""
+        progress = self._progress.get(link.id)
+        return progress is not None and progress.connection == link.connections and not progress.behind
 
     async def _attempt(self, link: Link) -> None:
         try:
