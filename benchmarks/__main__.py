@@ -45,6 +45,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "peers": peers.measure,
     "release": release.measure,
     "key": client.measure_keys,
+    "key-limit": client.measure_key_limit,
     "tunnel": tunnel.measure,
     "transfer": client.measure_transfers,
     "gate": gate.measure,

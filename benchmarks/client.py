@@ -18,6 +18,7 @@ from pathlib import Path
 
 import keyquorum
 from benchmarks.release import lift_quota
+from benchmarks.support.bare_request import bare_requests
 from benchmarks.support.distance import Distance, move_away
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import Identity, open_envelope, sign
@@ -71,9 +72,29 @@ def _without_quota(scratch: Path) -> Cluster:
 
 def key_beside_floor(scratch: Path, *, turns: int = 5) -> tuple[float, float]:
     """The median seconds of an owner's key request with its ledger entries, and of its floor, measured in turns."""
+    ours, least = _key_in_turns(scratch, turns)
+    return ours / 1e3, least / 1e3
+
+
+def measure_key_limit(scratch: Path, *, turns: int = 5) -> dict[str, object]:
+    """Compares a key request and its floor with the least that is possible (:mod:`benchmarks.support.bare_request`)."""
+    with bare_requests(scratch / "bare") as bare:
+        ours, floor, limit = _key_in_turns(scratch / "cluster", turns, bare)
+    return {
+        "request_ms": ours,
+        "floor_ms": floor,
+        "limit_ms": limit,
+        "request_over_floor": ours / floor,
+        "limit_over_floor": limit / floor,
+        "request_over_limit": ours / limit,
+    }
+
+
+def _key_in_turns(scratch: Path, turns: int, *others: Callable[[], object]) -> list[float]:
+    """The median milliseconds of a key request, of its floor, and of each of ``others``."""
     cluster = _without_quota(scratch)
     layout, floor = cluster.layout, partial(_key_floor, Identity.generate(), len(cluster.custodians))
-    ours, least = [], []
+    medians: list[list[float]] = []
     with ExitStack() as stack:
         stack.callback(cluster.stop)
         cluster.start([*cluster.custodians.values(), cluster.coordinator])
@@ -81,10 +102,10 @@ def key_beside_floor(scratch: Path, *, turns: int = 5) -> tuple[float, float]:
         client.key_create(KEY)
         request = partial(client.derive_key, "data", "bench", key=KEY, classification="research")
         for _ in range(turns):
-            ours.append(_timed(cluster, request, 60)["ms"])
+            ours = _timed(cluster, request, 60)["ms"]
             time.sleep(0.7)  # cosigning must not slow the floor down
-            least.append(_timed(cluster, floor, 30)["ms"])
-    return statistics.median(ours) / 1e3, statistics.median(least) / 1e3
+            medians.append([ours, *(_timed(cluster, each, 30)["ms"] for each in (floor, *others))])
+    return [statistics.median(each) for each in zip(*medians, strict=True)]
 
 
 def measure_keys(scratch: Path) -> dict[str, object]:

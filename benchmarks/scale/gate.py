@@ -4,15 +4,17 @@ These are measured in turns, so that other work on the machine affects all of th
 
 - ``gated``: a normal release. Its leaf is added to the ledger, and each custodian verifies a new checkpoint with its
   proofs.
-- ``ungated``: the same with custodians that do not check the ledger (:mod:`benchmarks.support.ungated`), and without a
-  leaf.
+- ``quorum_first``: the same as a worker makes it: the other custodians are asked after the fastest quorum. All other
+  measurements ask all at once.
+- ``ungated``: as ``gated``, with custodians that do not check the ledger (:mod:`benchmarks.support.ungated`), and
+  without a leaf.
 - ``append``: only adds a leaf, durably and under a signed checkpoint.
 - ``witness``: only the necessary checks of a new checkpoint: both signatures of the log, consistency, inclusion and one
   durable commit. It uses as many processes, and the same quorum.
 - ``empty``: sends the same bytes to processes that do nothing. This is subtracted from ``witness``.
 
 ``added_over_parts`` is (gated - ungated) / (append + witness - empty), from the medians of p50 within one turn.
-Throughput is measured with 64 parallel callers, gated and ungated.
+Throughput is measured with 64 parallel callers, for the first three.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from benchmarks.support.floor import Floor, percentile
 from benchmarks.support.floor_server import Step, pack_step
 from benchmarks.support.logged import open_logged
 from keyquorum_coordinator.config import load_config
-from keyquorum_coordinator.custodians.fanout import Fanout
+from keyquorum_coordinator.custodians.fanout import Fanout, Late
 from keyquorum_coordinator.ledger.sequencer import Entry
 from keyquorum_coordinator.ledger.setup import open_log
 from keyquorum_local.cluster import Cluster
@@ -74,22 +76,22 @@ class Side:
         self.made += 1
         return number, self.bench.leaf(jobs[number], now - 110 + turn % 220)
 
-    async def gated(self) -> None:
+    async def gated(self, late: Late | None = None) -> None:
         number, leaf = self.leaf()
         entry = await self.bench.ledger.sequencer.append(leaf, hashlib.sha256(leaf).digest())
-        await self._release(number, leaf, entry)
+        await self._release(number, leaf, entry, late)
 
     async def ungated(self) -> None:
         number, leaf = self.leaf()
         await self._release(number, leaf, None)
 
-    async def _release(self, number: int, leaf: bytes, entry: Entry | None) -> None:
+    async def _release(self, number: int, leaf: bytes, entry: Entry | None, late: Late | None = None) -> None:
         job = self.bench.jobs[number]
         request = pb.ReleaseRequest(manifest=job.envelope, evidence=job.evidence, leaf=leaf)
         if entry is None:
             release = self.bench.fanout.release(request)
         else:
-            release = await self.bench.ledger.witnesses.release(entry, request)
+            release = await self.bench.ledger.witnesses.release(entry, request, late=late)
         await self.bench.combine(job, hashlib.sha256(b"\0" + leaf).digest(), release)
 
 
@@ -179,13 +181,14 @@ async def _measure(gated: Layout, ungated: Layout, scratch: Path, turns: int, se
         parts = Parts(with_, witness, empty, request.ByteSize() + 8192)
         calls: dict[str, tuple[Callable[[], Awaitable[object]], Callable[[], Awaitable[None]] | None]] = {
             "gated": (with_.gated, None),
+            "quorum_first": (lambda: with_.gated(Bench.late), None),
             "ungated": (without.ungated, None),
             "append": (parts.append, parts.keep_step),
             "witness": (parts.witness, None),
             "empty": (parts.empty, None),
         }
         p50: dict[str, list[float]] = {name: [] for name in calls}
-        rates: dict[str, list[float]] = {"gated": [], "ungated": []}
+        rates: dict[str, list[float]] = {"gated": [], "quorum_first": [], "ungated": []}
         for call, after in calls.values():
             await _p50(call, 25, after)
         for _ in range(turns):

@@ -28,8 +28,9 @@ _VERIFY = Ed25519PrivateKey.from_private_bytes(SIGNING_SEED).public_key()
 class Floor:
     """Runs ``count`` server processes of one kind, with channels to them. It is an async context manager."""
 
-    def __init__(self, kind: str, count: int, scratch: Path) -> None:
-        self.kind, self.count, self._scratch = kind, count, scratch
+    def __init__(self, kind: str, count: int, scratch: Path, module: str = "benchmarks.support.floor_server") -> None:
+        self.kind, self.count, self._scratch, self._module = kind, count, scratch, module
+        self.channels: list[grpc.aio.Channel] = []
         self.recipient = RecipientKey.generate()
         self._stack = AsyncExitStack()
         self._processes: list[subprocess.Popen[str]] = []
@@ -47,7 +48,7 @@ class Floor:
             ("client.pem", client.certificate),
         ):
             (self._scratch / name).write_bytes(data)
-        command = [sys.executable, "-m", "benchmarks.support.floor_server", self.kind, str(self._scratch)]
+        command = [sys.executable, "-m", self._module, self.kind, str(self._scratch)]
         self._processes = [
             subprocess.Popen(command, stdout=subprocess.PIPE, text=True)  # noqa: ASYNC220
             for _ in range(self.count)
@@ -59,6 +60,7 @@ class Floor:
                 f"127.0.0.1:{port}", client, [server.certificate], tls.dns_name("floor", "custodian", "floor")
             )
             await self._stack.enter_async_context(channel)
+            self.channels.append(channel)
             self._unary.append(channel.unary_unary(UNARY))
             self._streams.append(_Stream(channel))
         return self
@@ -98,12 +100,17 @@ class Floor:
                 break
 
     async def streams(self, request: bytes, quorum: int) -> None:
-        """Sends a request to all servers over the ordered streams."""
+        """As :meth:`unary`, over the ordered streams."""
+        answers = await self.send(request)
+        for _ in range(quorum):
+            self._accept(await answers.get())
+
+    async def send(self, request: bytes) -> asyncio.Queue[bytes]:
+        """Sends a request to all servers over the ordered streams. Their answers arrive in the queue."""
         answers: asyncio.Queue[bytes] = asyncio.Queue()
         for stream in self._streams:
             await stream.send(request, answers)
-        for _ in range(quorum):
-            self._accept(await answers.get())
+        return answers
 
 
 class _Stream:

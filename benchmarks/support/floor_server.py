@@ -17,6 +17,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import signal
 import sqlite3
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -126,6 +127,13 @@ async def serve(kind: str, directory: Path) -> None:
         "Unary": grpc.unary_unary_rpc_method_handler(unary),
         "Stream": grpc.stream_stream_rpc_method_handler(stream),
     }
+    await listen(directory, handlers)
+
+
+async def listen(directory: Path, handlers: dict[str, grpc.RpcMethodHandler[Any, Any]]) -> None:
+    """Prints the port, and serves until SIGTERM."""
+    ending = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ending.set)
     server = grpc.aio.server(options=tls.server_options())
     server.add_generic_rpc_handlers((grpc.method_handlers_generic_handler("floor.Floor", handlers),))
     identity = tls.TlsIdentity((directory / "server.pem").read_bytes(), (directory / "server.key").read_bytes())
@@ -133,7 +141,8 @@ async def serve(kind: str, directory: Path) -> None:
     port = server.add_secure_port("127.0.0.1:0", tls.server_credentials(identity, roots))
     await server.start()
     print(port, flush=True)
-    await server.wait_for_termination()
+    await ending.wait()
+    await server.stop(None)
 
 
 if __name__ == "__main__":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -23,8 +24,12 @@ class Topic:
     def tag(self) -> str:
         """The topic's name in leaves and statements, in hex. The public knows only digests of owners' identities, so
         it cannot guess the names in their topics."""
-        owner = b"" if self.owner is None else self.owner.to_bytes()
-        return H("keyquorum/v1/topic", self.kind.encode(), self.name.encode(), owner).hex()
+        return _tag(self.kind, self.name, b"" if self.owner is None else self.owner.to_bytes())
+
+
+@lru_cache(maxsize=256)  # each release and each call asks about the same topics of its owner
+def _tag(kind: str, name: str, owner: bytes) -> str:
+    return H("keyquorum/v1/topic", kind.encode(), name.encode(), owner).hex()
 
 
 ROSTER: Final = Topic("roster")

@@ -11,6 +11,7 @@ import json
 import re
 from collections.abc import Iterable, Iterator
 from difflib import get_close_matches
+from functools import lru_cache
 from itertools import islice
 from typing import Any, NoReturn
 
@@ -42,6 +43,19 @@ def loads(data: bytes, what: str, *, max_bytes: int = 1 << 20, max_depth: int = 
     if _deeper_than(data, max_depth):
         raise MalformedError(Reason.MALFORMED, f"{what} is nested too deeply", expected=f"at most {max_depth} levels")
 
+    try:
+        parsed: object = _decoder(what, max_digits).decode(data.decode("utf-8"))
+        if b"\\u" in data:  # only an escape can give a lone surrogate, which is not valid UTF-8
+            json.dumps(parsed, ensure_ascii=False).encode("utf-8")
+    except UnicodeEncodeError:
+        raise MalformedError(Reason.MALFORMED, f"{what} contains a string that is not valid Unicode") from None
+    except (ValueError, RecursionError) as error:
+        raise MalformedError(Reason.MALFORMED, f"{what} is not JSON", actual=type(error).__name__) from None
+    return parsed
+
+
+@lru_cache(maxsize=256)  # making a decoder takes longer than reading a small document
+def _decoder(what: str, max_digits: int) -> json.JSONDecoder:
     def pairs(items: list[tuple[str, Any]]) -> dict[str, Any]:
         out = dict(items)
         if len(out) != len(items):
@@ -56,21 +70,7 @@ def loads(data: bytes, what: str, *, max_bytes: int = 1 << 20, max_depth: int = 
             raise MalformedError(Reason.MALFORMED, f"{what} contains an integer out of range", actual=text[:40])
         return int(text)
 
-    try:
-        parsed: object = json.loads(
-            data.decode("utf-8"),
-            object_pairs_hook=pairs,
-            parse_float=no_float,
-            parse_constant=no_float,
-            parse_int=integer,
-        )
-        if b"\\u" in data:  # only an escape can give a lone surrogate, which is not valid UTF-8
-            json.dumps(parsed, ensure_ascii=False).encode("utf-8")
-    except UnicodeEncodeError:
-        raise MalformedError(Reason.MALFORMED, f"{what} contains a string that is not valid Unicode") from None
-    except (ValueError, RecursionError) as error:
-        raise MalformedError(Reason.MALFORMED, f"{what} is not JSON", actual=type(error).__name__) from None
-    return parsed
+    return json.JSONDecoder(object_pairs_hook=pairs, parse_float=no_float, parse_constant=no_float, parse_int=integer)
 
 
 def _deeper_than(data: bytes, limit: int) -> bool:

@@ -132,6 +132,9 @@ class KeyRequest(JsonRecord, SignedRecord):
     def parse(cls, data: bytes) -> KeyRequest:
         return super(KeyRequest, cls).parse(data)
 
+    def payload(self) -> bytes:
+        return _payload(self)
+
     @property
     def signer(self) -> PublicIdentity:
         """Who acts: the owner or its delegate."""
@@ -163,6 +166,9 @@ class KeyRequest(JsonRecord, SignedRecord):
     def context(self) -> bytes:
         """The derivation context of the key, 32 bytes."""
         return context(self.key_id, self.epoch, self.purpose, key_subject(self.owner, self.name))
+
+
+_payload = lru_cache(maxsize=1)(JsonRecord.payload)  # it is signed or compared, and then names the request
 
 
 def delegate_sha256(signed: Manifest | KeyRequest) -> str:

@@ -99,16 +99,20 @@ class Guard(grpc.aio.ServerInterceptor):
         self._report = report
         self._admit = admit
         self._acting = acting
+        self._handlers: dict[str, grpc.RpcMethodHandler[Any, Any]] = {}
 
     async def intercept_service(
         self,
         continuation: Callable[[grpc.HandlerCallDetails], Awaitable[grpc.RpcMethodHandler[Any, Any] | None]],
         handler_call_details: grpc.HandlerCallDetails,
     ) -> Any:
-        handler = await continuation(handler_call_details)
+        """Later interceptors are asked once for each method. So they must do their checks inside its handler."""
         method = handler_call_details.method
-        if handler is None:
-            return handler
+        if method not in self._handlers and (handler := await continuation(handler_call_details)) is not None:
+            self._handlers[method] = self._guarded(method, handler)
+        return self._handlers.get(method)
+
+    def _guarded(self, method: str, handler: grpc.RpcMethodHandler[Any, Any]) -> grpc.RpcMethodHandler[Any, Any]:
         if handler.response_streaming:
             streaming = handler.stream_stream if handler.request_streaming else handler.unary_stream
             wrapped = self._streaming(method, cast(Callable[..., Any], streaming))
@@ -178,10 +182,12 @@ class Guard(grpc.aio.ServerInterceptor):
         return guarded
 
     def _streaming(self, method: str, call: Callable[..., Any]) -> Callable[..., Any]:
+        yields = inspect.isasyncgenfunction(call)
+
         async def guarded(request: Any, context: grpc.aio.ServicerContext[Any, Any]) -> AsyncIterator[Any]:
             try:
                 await self._check(method, context)
-                if inspect.isasyncgenfunction(call):
+                if yields:
                     async for response in call(request, context):
                         yield response
                 else:  # some servicers write through the context, for example that of grpcio-health-checking

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import secrets
 import time
 from collections.abc import AsyncIterator
@@ -10,6 +11,7 @@ from pathlib import Path
 import grpc.aio
 import pytest
 
+from keyquorum_coordinator.custodians import fanout
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import Combiner, context
@@ -115,7 +117,8 @@ async def test_a_key_is_made_and_owner_and_worker_derive_the_same_from_it(scene:
     assert committee.quorum.is_qualified(each.custodian for each in record.receipts)
 
 
-async def test_a_worker_that_hangs_up_early_leaves_a_record_an_owner_can_check(scene: Scene) -> None:
+async def claimed(scene: Scene) -> tuple[str, bytes]:
+    """A job that the worker holds, and the worker's evidence."""
     scene.committee.generate("key-1")
     keys = scene.committee.owner
     manifest = scene.committee.manifest("key-1")
@@ -126,8 +129,32 @@ async def test_a_worker_that_hangs_up_early_leaves_a_record_an_owner_can_check(s
     opening = Owner("alice", keys.identity, keys.recipient).opening(job, b"c")
     await scene.alice.jobs.Commit(pb.CommitRequest(job_id=job, opening=opening))
     await claim(scene.worker)
-    evidence = scene.committee.evidence(RecipientKey.generate(), Identity.generate())
-    call = scene.worker.workers.Release(pb.WorkerReleaseRequest(job_id=job, evidence=evidence))
+    return job, scene.committee.evidence(RecipientKey.generate(), Identity.generate())
+
+
+async def test_a_worker_that_needs_only_a_quorum_gets_a_lease_from_every_custodian(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fanout, "HOLD", 3600)
+    job, evidence = await claimed(scene)
+    call = scene.worker.workers.Release(pb.WorkerReleaseRequest(job_id=job, evidence=evidence, checked=True))
+    answered: set[str] = set()
+    while not scene.committee.quorum.is_qualified(answered):
+        event = await call.read()
+        answered |= {each.answer.custodian for each in (event, *event.more) if each.answer.HasField("share")}
+    call.cancel()
+    async with asyncio.timeout(30):
+        while not all(node.leases.all(0) for node in scene.committee.nodes.values()):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    record = await scene.running.server.releases.recorded(job)
+    assert record is not None
+    assert {each.custodian for each in record.receipts} >= answered
+
+
+@pytest.mark.parametrize("checked", [False, True])
+async def test_a_worker_that_hangs_up_early_leaves_a_record_an_owner_can_check(scene: Scene, checked: bool) -> None:
+    job, evidence = await claimed(scene)
+    call = scene.worker.workers.Release(pb.WorkerReleaseRequest(job_id=job, evidence=evidence, checked=checked))
     assert isinstance(await call.read(), pb.AnswerEvent)
     call.cancel()
     record = None

@@ -232,7 +232,7 @@ class Witnesses:
         async with self._order:
             target = await self._target(entry)
             await self._show(entry, target, request)
-            updates = {link.id: await self._update(link, target) for link in self._fanout.links.values()}
+            updates = await self._updates(target)
             data = {custodian: update.data for custodian, update in updates.items() if update.data}
 
             async def again(custodian: str, ledger_size: int) -> bytes:
@@ -273,6 +273,20 @@ class Witnesses:
         if place is None or place.connection != link.connections:
             place = self._places[link.id] = _Place(link.connections, link.ledger_size)
         return place
+
+    async def _updates(self, target: SignedCheckpoint) -> dict[str, _Update]:
+        """The update of each custodian for a release. Most are at the same place, and get the same bytes."""
+        updates: dict[str, _Update] = {}
+        made: dict[tuple[object, ...], _Update] = {}
+        for link in self._fanout.links.values():
+            place = self._place(link)
+            # The first updates of a stream differ by custodian, because they have the cosignatures of the others.
+            name = "" if place.sent and place.heard else link.id
+            where = name, place.size, place.read, place.vouched, target.checkpoint.size in place.sent
+            if where not in made:
+                made[where] = await self._update(link, target)
+            updates[link.id] = made[where]
+        return updates
 
     async def _update(
         self, link: Link, target: SignedCheckpoint, *, cosign: bool = False, beside: bool = False, always: bool = False
