@@ -48,12 +48,14 @@ class LeafCopies:
         with self._database() as connection:
             return _range(connection, log)
 
-    def keep(self, log: str, first: int, leaves: Sequence[bytes]) -> tuple[int, int]:
-        """Store verified leaves, and delete the oldest ones over the limit. Returns :meth:`range`."""
+    def keep(self, log: str, first: int, leaves: Sequence[bytes], *, adjoining: bool = False) -> tuple[int, int]:
+        """Store verified leaves, and delete the oldest ones over the limit. Returns :meth:`range`.
+
+        Leaves after a gap replace all copies. With ``adjoining``, they are dropped instead."""
         with self._database() as connection:
             begin, end = _range(connection, log)
             if not begin <= first <= end:  # a gap, or older leaves: only the newest are useful
-                if first + len(leaves) <= end:
+                if adjoining or first + len(leaves) <= end:
                     return begin, end
                 connection.execute("DELETE FROM leaves WHERE log = ?", (log,))
                 self._bytes.pop(log, None)

@@ -68,6 +68,8 @@ class Reader:
         self._told = False
         self.transitions: Transitions | None = None
         """If the ledger decides, nothing is decided without them."""
+        self.on_tail: Callable[[int, Sequence[bytes]], None] = lambda first, leaves: None
+        """Gets the verified leaves that came with a checkpoint, after the number of the first one."""
         witness.follower = self
 
     @property
@@ -131,6 +133,7 @@ class Reader:
         # The coordinator could leave out a change, or exchange it.
         if (tree.end, tree.root()) != (size, root):
             raise RefusedError(Reason.LEDGER_PROOF, f"the tree of {size} leaves does not end with these leaves")
+        self.on_tail(self.read, leaves)
         self._read(leaves, tail.contents, tree)
 
     def root_of(self, size: int, tail: Tail | None) -> bytes | None:

@@ -155,6 +155,7 @@ class Witness:
         self._just_started = True
         self._seen: OrderedDict[int, StoredCheckpoint] = OrderedDict({self._last.size: self._last})
         self._cosigned = b""
+        self._opened: tuple[bytes, SignedCheckpoint] | None = None
         self._published = 0, b""
         self._witnessed_at = 0
         self._vouchers = self._open_vouchers(max_decision_age, by_ledger)
@@ -448,7 +449,10 @@ class Witness:
 
     def _open(self, note: bytes) -> SignedCheckpoint:
         """Verify a checkpoint's signatures. Raises an alarm if it proves a fork or rollback."""
-        signed = self._require_log().open(note)
+        # The same note comes with a release, to be cosigned, and with the cosignatures of the others.
+        if self._opened is None or self._opened[0] != note:
+            self._opened = note, self._require_log().open(note)
+        signed = self._opened[1]
         checkpoint = signed.checkpoint
         known = self._seen.get(checkpoint.size)
         # The log has signed two trees of one size, to show custodians different histories.

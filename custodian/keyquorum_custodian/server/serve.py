@@ -175,7 +175,7 @@ class CustodianServer:
             self._witness = WitnessListener(node.witness, report)
             self.witness_address = await self._witness.start(node.config.witness_listen)
         watch = watch_certificates(node, self.metrics)
-        tasks = self._prepare_windows(), self._flush(), self._test_keystore(), watch
+        tasks = self._prepare_windows(), self._flush(), self._test_keystore(), self._copies.keep_tails(), watch
         self._tasks = [asyncio.create_task(each) for each in tasks]
         for warning in node.warnings():
             self._log.warning(warning, custodian=node.config.id)

@@ -135,12 +135,15 @@ class KeepResponse(_message.Message):
     END_FIELD_NUMBER: _builtins.int
     READ_FIELD_NUMBER: _builtins.int
     ACCEPTED_FIELD_NUMBER: _builtins.int
+    KEEPS_TAILS_FIELD_NUMBER: _builtins.int
     first: _builtins.int
     end: _builtins.int
     read: _builtins.int
     """As in NewestResponse."""
     accepted: _builtins.int
     """The size of its newest checkpoint."""
+    keeps_tails: _builtins.bool
+    """It also keeps the leaves that come with checkpoints, so that it needs copies only if it misses some."""
     def __init__(
         self,
         *,
@@ -148,10 +151,11 @@ class KeepResponse(_message.Message):
         end: _builtins.int = ...,
         read: _builtins.int | None = ...,
         accepted: _builtins.int = ...,
+        keeps_tails: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_read", b"_read", "read", b"read"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_read", b"_read", "accepted", b"accepted", "end", b"end", "first", b"first", "read", b"read"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_read", b"_read", "accepted", b"accepted", "end", b"end", "first", b"first", "keeps_tails", b"keeps_tails", "read", b"read"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__read: _TypeAlias = _typing.Literal["read"]  # noqa: Y015
     _WhichOneofArgType__read: _TypeAlias = _typing.Literal["_read", b"_read"]  # noqa: Y015

@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
@@ -173,6 +174,21 @@ async def test_lost_leaves_come_back_from_custodians(scene: Scene) -> None:
             after = all_leaves(running.server.sequencer._ledger)
         assert after[: len(before)] == before
         assert len(set(after)) == len(after), "no leaf is written twice"
+
+
+async def test_custodians_keep_the_leaves_that_come_with_checkpoints(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup = scene.dump()
+    async with scene.coordinator() as running:
+        await scene.add(running, 1)
+        monkeypatch.setattr(running.server.witnesses.copies, "_attempt", AsyncMock())  # it sends no more copies
+        await scene.release(running)
+        await scene.add(running, 3)
+        before = all_leaves(running.server.sequencer._ledger)
+    scene.restore(backup)
+    async with scene.coordinator() as running:
+        assert all_leaves(running.server.sequencer._ledger)[: len(before)] == before
 
 
 async def test_without_copies_it_writes_nothing_until_an_auditor_has_one(scene: Scene, tmp_path: Path) -> None:

@@ -82,6 +82,15 @@ def test_the_file_is_limited_in_bytes_and_answers_in_pieces(tmp_path: Path) -> N
     copies.close()
 
 
+def test_leaves_that_must_adjoin_never_replace_the_copies(tmp_path: Path) -> None:
+    copies = LeafCopies(tmp_path / "copies.db")
+    assert copies.keep("log", 0, [b"a", b"b"], adjoining=True) == (0, 2)
+    assert copies.keep("log", 3, [b"d"], adjoining=True) == (0, 2)
+    assert copies.keep("log", 1, [b"b", b"c"], adjoining=True) == (0, 3)
+    assert copies.read("log", 0) == [b"a", b"b", b"c"]
+    copies.close()
+
+
 def test_a_damaged_file_is_replaced(tmp_path: Path) -> None:
     file = tmp_path / "copies.db"
     file.write_bytes(b"not a database" * 1000)

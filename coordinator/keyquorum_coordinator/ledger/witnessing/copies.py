@@ -2,7 +2,8 @@
 
 This runs in the background and delays no release. Custodians verify each copy against a checkpoint that they accepted.
 They also read every leaf from the first one on, and catch up in this way if they are behind. Custodians of 0.2 only
-keep copies, and those of 0.1 do neither.
+keep copies, and those of 0.1 do neither. A custodian of this release keeps the leaves that come with checkpoints by
+itself. It gets copies only once a second, in case it has missed some.
 """
 
 from __future__ import annotations
@@ -28,13 +29,15 @@ from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
 
-__all__ = ["Copies"]
+__all__ = ["MAX_TAIL", "Copies"]
 
 KEPT_LEAVES: Final = 65_536
 """How many of the newest leaves custodians keep."""
 _AT_ONCE: Final = 16 * TILE_WIDTH
 _PAUSE: Final = 0.2
-_AFTER_RELEASE: Final = 0.05
+_LONG_PAUSE: Final = 1.0
+MAX_TAIL: Final = 1024
+"""The most leaves that come with a checkpoint. A custodian that lacks more catches up with copies."""
 _ANSWER_SECONDS: Final = 10.0
 _FINISH_SECONDS: Final = 3.0
 _EARLY: Final = 10
@@ -53,6 +56,7 @@ class _Progress:
     """How many leaves it has read. None if it reads none."""
     early: int = 0
     behind: bool = True
+    keeps_tails: bool = False
 
     def wanted(self, size: int) -> int:
         """The next leaf that it needs of a tree of ``size``. ``size`` or more if it needs none."""
@@ -84,12 +88,23 @@ class Copies:
         self._name = log_name(sequencer.keys)
         self._progress: dict[str, _Progress] = {}
         self._waking = {name: asyncio.Event() for name in fanout.links}
+        self._later: dict[str, asyncio.TimerHandle] = {}
         self._latest: tuple[tuple[int, int, int], Segment] | None = None
         self._cutting = asyncio.Lock()
 
-    def wake(self, link: Link) -> None:
-        """Continue soon, because this custodian got a new checkpoint."""
-        self._waking[link.id].set()
+    def wake(self, link: Link, *, doubt: bool = False) -> None:
+        """Continue soon, because this custodian got a new checkpoint. ``doubt``: it may not have got its leaves."""
+        if doubt or not self._keeps_up(link):
+            self._waking[link.id].set()
+        elif link.id not in self._later:
+            self._later[link.id] = asyncio.get_running_loop().call_later(_LONG_PAUSE, self._waking[link.id].set)
+
+    def _keeps_up(self, link: Link) -> bool:
+        """Whether the custodian reads and keeps new leaves without copies."""
+        progress = self._progress.get(link.id)
+        if progress is None or progress.connection != link.connections or progress.behind or progress.early:
+            return False
+        return progress.keeps_tails and self._accepted(link) - progress.end <= MAX_TAIL
 
     async def run(self) -> None:
         """Runs until it is cancelled. A custodian that does not answer delays only its own copies."""
@@ -105,17 +120,12 @@ class Copies:
     async def _follow(self, link: Link) -> None:
         while True:
             await self._waking[link.id].wait()
-            if self._follows_closely(link):  # the release that brought the new leaves goes first
-                await asyncio.sleep(_AFTER_RELEASE)
+            if (later := self._later.pop(link.id, None)) is not None:
+                later.cancel()
             self._waking[link.id].clear()
             await self._sequencer.writable()
             await self._attempt(link)
             await asyncio.sleep(_PAUSE - time.monotonic() % _PAUSE)  # all custodians then need the same segment
-
-    def _follows_closely(self, link: Link) -> bool:
-        """Whether the custodian reads new leaves with their checkpoints, so that nothing waits for its copies."""
-        progress = self._progress.get(link.id)
-        return progress is not None and progress.connection == link.connections and not progress.behind
 
     async def _attempt(self, link: Link) -> None:
         try:
@@ -147,7 +157,7 @@ class Copies:
                 kept = await keeping
                 if progress.behind or kept.read < kept.accepted:
                     self._behind(link, kept.read)
-                progress.behind = kept.read < kept.accepted
+                progress.behind, progress.keeps_tails = kept.read < kept.accepted, kept.keeps_tails
                 progress.end, progress.read, progress.early = kept.end, _read(kept), 0
                 if progress.wanted(size) <= first:
                     break

@@ -31,7 +31,7 @@ from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
-from keyquorum_coordinator.ledger.witnessing.copies import Copies
+from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures, Cosigned, merged
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, failure
 from keyquorum_core.leaves.types import Alarm, custodian_seat
@@ -55,7 +55,6 @@ _HURRY_SECONDS = 0.1  # at least between two rounds
 _TELL_SECONDS = 2.0  # for so long, hurried rounds may keep their cosignatures from the custodians
 _WAIT_SECONDS = 0.5
 _SHOWINGS = 3
-_MAX_TAIL = 1024  # leaves; a custodian that lacks more catches up with copies
 _BUSY = 8
 _BUSY_SETTLE = 4
 _PATIENCE_EACH = 0.001
@@ -309,7 +308,7 @@ class Witnesses:
             others.append(own)
         old = min(place.size, size)
         first = old if place.read is None or size < place.size else min(old, place.read)
-        has_leaves = 0 < size - first <= _MAX_TAIL
+        has_leaves = 0 < size - first <= MAX_TAIL
         if not (always or cosign or news or others or has_leaves) and (size in place.sent or size < place.size):
             return _Update(b"", size, note)
         update = pb.CheckpointUpdate(
@@ -345,7 +344,7 @@ class Witnesses:
         """The next update brings the leaves from there on. A custodian that has caught up can cosign again."""
         place = self._place(link)
         place.read = read if read < place.size else None
-        if link.id not in self._cosigned_last and place.size - read <= _MAX_TAIL:
+        if link.id not in self._cosigned_last and place.size - read <= MAX_TAIL:
             self._cosigned_last.add(link.id)
             self.poke()
 
@@ -383,6 +382,7 @@ class Witnesses:
             await self._show(entry, target, copy)
             update = await self._update(link, target)
             self._sent(link, update)
+            self.copies.wake(link, doubt=True)
             return copy.SerializeToString() + update.data
 
     def _check_ahead(self, link: Link, ledger_size: int, target: SignedCheckpoint) -> None:
@@ -612,6 +612,7 @@ class Witnesses:
         """Note that another coordinator, or a drill's connection, has shown the custodian more of the ledger."""
         if ledger_size <= self._sequencer.latest.checkpoint.size:
             self._places[custodian] = _Place(self._fanout.links[custodian].connections, ledger_size)
+            self.copies.wake(self._fanout.links[custodian], doubt=True)
 
     def _verified(self, target: SignedCheckpoint, answers: dict[str, bytes]) -> dict[str, tuple[NoteSignature, ...]]:
         """Both signature lines of each custodian with valid cosignatures. An invalid line would make the whole note

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.ledger.merkle import MAX_SIZE
 from keyquorum_core.ledger.segments import Segment
 from keyquorum_custodian.ledger.copies import FILE, MAX_LEAVES, LeafCopies
@@ -24,6 +26,7 @@ from keyquorum_runtime.rpc.changes import read_question
 __all__ = ["LedgerCopiesService"]
 
 _Context = Any
+_GATHER_SECONDS: Final = 0.2
 
 
 class LedgerCopiesService(rpc.LedgerCopiesServicer):
@@ -36,6 +39,28 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
         self._description = Description(node)
         self._reader = node.reader
         self._copies = LeafCopies(node.config.path(FILE))
+
+    async def keep_tails(self) -> None:
+        """Keep the leaves that come with checkpoints, those of a moment together. Runs until it is cancelled.
+
+        Whatever is lost or left out here comes again with the coordinator's next copies."""
+        first, gathered, came = 0, list[bytes](), asyncio.Event()
+
+        def note(number: int, leaves: Sequence[bytes]) -> None:
+            nonlocal first
+            if not gathered:
+                first = number
+            if number == first + len(gathered) and len(gathered) < MAX_LEAVES:
+                gathered.extend(leaves)
+            came.set()
+
+        self._reader.on_tail = note
+        while await came.wait():
+            await asyncio.sleep(_GATHER_SECONDS)
+            came.clear()
+            leaves, gathered = gathered, []
+            with contextlib.suppress(KeyquorumError):
+                await asyncio.to_thread(self._copies.keep, self._witness.log, first, leaves, adjoining=True)
 
     async def Newest(self, request: pb.NewestRequest, context: _Context) -> pb.NewestResponse:
         if request.offers:
@@ -64,7 +89,9 @@ class LedgerCopiesService(rpc.LedgerCopiesServicer):
             first, end = await asyncio.to_thread(self._copies.keep, request.log, segment.first, segment.leaves)
         else:  # later ones would replace these copies at once
             first, end = await asyncio.to_thread(self._copies.range, request.log)
-        return pb.KeepResponse(first=first, end=end, read=self._reader.read, accepted=self._witness.size)
+        return pb.KeepResponse(
+            first=first, end=end, read=self._reader.read, accepted=self._witness.size, keeps_tails=True
+        )
 
     async def Read(self, request: pb.ReadRequest, context: _Context) -> pb.ReadResponse:
         if request.content:
