@@ -57,6 +57,7 @@ _WAIT_SECONDS = 0.5
 _SHOWINGS = 3
 _BUSY = 8
 _BUSY_SETTLE = 4
+_BUSY_LEAVES = 16  # new ones in one pause, which make it longer
 _PATIENCE_EACH = 0.001
 _LONGEST_PATIENCE = 0.05
 _VOUCH_AGAIN = 30
@@ -536,10 +537,14 @@ class Witnesses:
         if self._fanout.running >= _BUSY:
             await asyncio.sleep(self._settle * _BUSY_SETTLE)
             return
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(self._settle):
-                await self._hurried.wait()
-                await asyncio.sleep(began + _HURRY_SECONDS - time.monotonic())
+        for _ in range(_BUSY_SETTLE):
+            size = self._sequencer.latest.checkpoint.size
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._settle):
+                    await self._hurried.wait()
+                    await asyncio.sleep(began + _HURRY_SECONDS - time.monotonic())
+            if self._hurried.is_set() or self._sequencer.latest.checkpoint.size - size < _BUSY_LEAVES:
+                return
 
     async def _quorum_connected(self) -> None:
         """Wait until a quorum of custodians is connected, but at most 5 s after the start."""
