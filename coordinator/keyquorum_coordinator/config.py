@@ -277,13 +277,12 @@ def _every(text: str, kind: str) -> int:
 def _blocks(fields: Fields) -> dict[str, str]:
     listen = _optional_address(fields, "blocks_listen")
     url = fields.text("blocks_url", max_length=300, allow_empty=True) if "blocks_url" in fields else ""
-    everywhere = listen.rpartition(":")[0] in ("0.0.0.0", "[::]")  # noqa: S104 - callers cannot use such a host
-    if (url or everywhere) and not (listen and re.fullmatch(r"https?://[A-Za-z0-9.:\[\]-]+/?", url)):
+    if url and not (listen and re.fullmatch(r"https?://[A-Za-z0-9.:\[\]-]+/?", url)):
         raise MalformedError(
             Reason.MALFORMED,
             f"{CONFIG_NAME}: blocks_url must say how callers reach blocks_listen",
             expected="both settings, such as http://coordinator.example.org:7410 and 0.0.0.0:7410",
-            actual=url[:80] or "no blocks_url",
+            actual=url[:80],
         )
     return {"blocks_listen": listen, "blocks_url": url}
 
@@ -327,7 +326,7 @@ def render_config(config: CoordinatorConfig) -> str:
         f'ledger_tiles = "{config.ledger_tiles}"\n'
         f"worker_timeout = {config.worker_timeout}\n"
         f"max_open_jobs_per_owner = {config.max_open_jobs_per_owner}\n"
-    ) + (f'workloads_listen = "{config.workloads_listen}"\n' if config.workloads_listen else "")
+    ) + "".join(f'{name} = "{at}"\n' for name in ("workloads_listen", "blocks_listen") if (at := getattr(config, name)))
 
 
 def load_trust(config: CoordinatorConfig, now: int, clock: Callable[[], float] = time.time) -> Trust:

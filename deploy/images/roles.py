@@ -44,7 +44,7 @@ ROLES = {
         "keyquorum-coordinator",
         ("serve", "--dir", DATA),
         ("keyquorum-coordinator", "status", "--dir", DATA),
-        (7443, 7444, 7480, 9464),
+        (7410, 7443, 7444, 7480, 9464),
         ("coordinator/postgresql", "runtime/tracing"),
     ),
     "worker": Role(

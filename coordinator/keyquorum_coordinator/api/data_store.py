@@ -24,7 +24,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1 import data_store_pb2_grpc as rpc
-from keyquorum_runtime.blocks.layout import Layout
+from keyquorum_runtime.blocks.layout import SAME_HOST, Layout
 from keyquorum_runtime.rpc.guard import peer_of
 
 __all__ = ["DataStoreService"]
@@ -104,7 +104,7 @@ class DataStoreService(rpc.DataStoreServicer):
         if request.write and await self._writable(block, blocks, context):
             return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
         url = await blocks.url(block.index, block.digest, write=request.write)
-        return pb.LocateBlockResponse(url=url if request.sends_check or "#" not in url else "")
+        return pb.LocateBlockResponse(url=url if request.sends_check or _known_to_all(url) else "")
 
     async def Write(self, request_iterator: AsyncIterator[pb.BlockPiece], context: Context) -> pb.WriteBlockResponse:
         messages = aiter(request_iterator)
@@ -191,3 +191,8 @@ class DataStoreService(rpc.DataStoreServicer):
         if block.data_set not in facts_of(job).manifest.options.data_sets:
             raise RefusedError(Reason.WRONG_JOB, "the job does not use this data set", actual=block.data_set[:64])
         return await self._blocks(None, block.data_set, context)
+
+
+def _known_to_all(url: str) -> bool:
+    """Whether a caller of release 0.2 can use this URL."""
+    return "#" not in url and not url.startswith(SAME_HOST)

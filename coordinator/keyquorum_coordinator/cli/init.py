@@ -35,7 +35,7 @@ from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.listeners.ports import choose_port, parse_address
 from keyquorum_runtime.tls.certificates import CertificateAuthority, dates_of, self_signed, spiffe_id
 
-__all__ = ["CALLER_ROLES", "initialise", "issue_certificate", "renew_authority", "with_free_port"]
+__all__ = ["CALLER_ROLES", "blocks_address", "initialise", "issue_certificate", "renew_authority", "with_free_port"]
 
 CALLER_ROLES = ("owner", "worker", "operator")
 
@@ -144,6 +144,17 @@ def renew_authority(directory: Path, *, now: int) -> int:
     replace_file(config.path(config.clients_ca), made.identity.certificate)
     replace_file(config.path(config.clients_ca_key), made.identity.key, mode=0o600)
     return made.expires_at
+
+
+def blocks_address(given: str, listen: str) -> str:
+    """``blocks_listen`` for the option ``--blocks-listen``. On loopback no one must open a port, so any will do."""
+    if given == "none":
+        return ""
+    if given:
+        parse_address(given, "--blocks-listen")
+        return given
+    host, _ = parse_address(listen, "--listen")
+    return f"{host}:0" if host.startswith("127.") or host in ("localhost", "[::1]") else f"{host}:7410"
 
 
 def with_free_port(address: str, what: str) -> str:

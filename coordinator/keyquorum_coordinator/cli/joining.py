@@ -14,7 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
-from keyquorum_coordinator.cli.options import Directory, Json
+from keyquorum_coordinator.cli.options import BlocksListen, Directory, Json
 from keyquorum_core.errors import MalformedError, Reason, StateError
 from keyquorum_runtime.system.lifetime import loading, run_service
 from keyquorum_runtime.terminal.refusals import refusals
@@ -51,6 +51,7 @@ def start(
         bool, typer.Option("--update", help="Take a new --address until the first roster; afterwards, only warn.")
     ] = False,
     no_start: Annotated[bool, typer.Option("--no-start", help="Print the link and exit. Run `serve` later.")] = False,
+    blocks_listen: BlocksListen = "",
 ) -> None:
     """Set up a coordinator, print the link with which the others join, and serve.
 
@@ -60,7 +61,7 @@ def start(
 
     from keyquorum_coordinator.board.moving import has_address, move_board
     from keyquorum_coordinator.board.store import create_board
-    from keyquorum_coordinator.cli.init import initialise, with_free_port
+    from keyquorum_coordinator.cli.init import blocks_address, initialise, with_free_port
     from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
     from keyquorum_runtime.joining.member import check_same, listen_for
     from keyquorum_runtime.joining.memory import JoiningStore
@@ -74,6 +75,7 @@ def start(
         if not (directory / CONFIG_NAME).exists():
             ledger = ledger_listen or f"{host}:7480"
             new = CoordinatorConfig(directory.absolute(), "main", cluster, listen, metrics_listen, ledger_listen=ledger)
+            new = replace(new, blocks_listen="" if store else blocks_address(blocks_listen, listen))
             initialise(replace(new, workloads_listen=workloads_listen, **places), now=int(time.time()))
         config, memory = load_config(directory), JoiningStore(directory)
         check_same(directory, config.cluster, cluster)

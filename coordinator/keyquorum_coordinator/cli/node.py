@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from keyquorum_coordinator.cli import joining
-from keyquorum_coordinator.cli.options import Directory, Json
+from keyquorum_coordinator.cli.options import BlocksListen, Directory, Json
 from keyquorum_core.errors import printable
 from keyquorum_runtime.terminal.refusals import refusals
 
@@ -28,21 +28,20 @@ def init(
         str, typer.Option(help="The log's name, as a URL without a scheme. Empty: derived from the cluster's name.")
     ] = "",
     as_json: Json = False,
+    blocks_listen: BlocksListen = "",
 ) -> None:
     """Create a coordinator's folder: TLS identity, certificate authority for its callers, an empty ledger with its
     keys, a drill identity, and the configuration. Existing files are never overwritten."""
-    from keyquorum_coordinator.cli.init import initialise
+    from keyquorum_coordinator.cli.init import blocks_address, initialise
     from keyquorum_coordinator.config import CoordinatorConfig
     from keyquorum_coordinator.ledger.signing_key import LOG_VKEY, log_origin
     from keyquorum_core.ledger.log_keys import LogSigner
 
     with refusals(as_json):
         signer = LogSigner.generate(ledger_origin or log_origin(cluster))
-        config = initialise(
-            CoordinatorConfig(directory.absolute(), name, cluster, listen, metrics_listen, ledger_listen=ledger_listen),
-            now=int(time.time()),
-            signer=signer,
-        )
+        ports: dict[str, Any] = {"ledger_listen": ledger_listen, "blocks_listen": blocks_address(blocks_listen, listen)}
+        new = CoordinatorConfig(directory.absolute(), name, cluster, listen, metrics_listen, **ports)
+        config = initialise(new, now=int(time.time()), signer=signer)
         out = {
             "name": name,
             "cluster": cluster,

@@ -12,6 +12,7 @@ import os
 import re
 import secrets
 import socket
+import struct
 import threading
 import time
 from collections.abc import Callable
@@ -26,6 +27,8 @@ from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_runtime.blocks.checks import CHECK_HEADER, check_of
+from keyquorum_runtime.blocks.layout import SAME_HOST
+from keyquorum_runtime.disk.uncached import aligned_memory
 from keyquorum_runtime.listeners.ports import parse_address
 
 __all__ = ["BlockListener", "read_head"]
@@ -66,7 +69,8 @@ class BlockListener:
             self._socket = socket.create_server((name, port), family=socket.AF_INET6 if ":" in name else socket.AF_INET)
         except OSError as error:
             raise UnavailableError(Reason.UNAVAILABLE, f"cannot listen at {address}", actual=error.strerror) from None
-        self.url = url.rstrip("/") or f"http://{host}:{self._socket.getsockname()[1]}"
+        begin = SAME_HOST if host in ("0.0.0.0", "[::]") else f"http://{host}:"  # noqa: S104 - only compared
+        self.url = url.rstrip("/") or f"{begin}{self._socket.getsockname()[1]}"
         self._objects, self._folder, self._clock = objects, folder, clock
         self._secret = secrets.token_bytes(32)
         self._open: dict[socket.socket, threading.Thread] = {}
@@ -124,7 +128,7 @@ class BlockListener:
             thread.start()
 
     def _serve(self, connection: socket.socket) -> None:
-        buffer = bytearray()
+        buffer = aligned_memory(BLOCK_BYTES)
         try:
             with (
                 connection,
@@ -139,7 +143,7 @@ class BlockListener:
             del self._open[connection]
 
     def _answer(
-        self, connection: socket.socket, incoming: BufferedReader[socket.SocketIO], buffer: bytearray
+        self, connection: socket.socket, incoming: BufferedReader[socket.SocketIO], buffer: memoryview
     ) -> HTTPStatus | None:
         """Serve one request, or return the status that ends the connection."""
         try:
@@ -157,9 +161,8 @@ class BlockListener:
             return self._get(connection, path)
         if not check or length > BLOCK_BYTES:
             return HTTPStatus.BAD_REQUEST
-        buffer += bytes(max(0, length - len(buffer)))
-        with memoryview(buffer)[:length] as block:
-            if incoming.readinto(block) != length:
+        with buffer[:length] as block:
+            if _receive(connection, incoming, block) != length:
                 return HTTPStatus.BAD_REQUEST
             # Someone on the network could change the block, or use the URL for other bytes.
             expected = check_of(self._mac("check", path, until), [block], bytes.fromhex(check[:24]))
@@ -227,6 +230,17 @@ def _head(connection: socket.socket, incoming: BufferedReader[socket.SocketIO]) 
             raise ConnectionAbortedError
         head += incoming.read(ready.find(b"\n") + 1 or len(ready))
     return head
+
+
+def _receive(connection: socket.socket, incoming: BufferedReader[socket.SocketIO], block: memoryview) -> int:
+    """Fill ``block``, usually in one system call. With Python's own timeout, each few packets would need two."""
+    count = incoming.readinto(block[: len(incoming.peek(1))]) if len(block) else 0  # what came with the head
+    connection.settimeout(None)
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", int(_STALL_SECONDS), 0))
+    while count < len(block) and (more := connection.recv_into(block[count:], 0, socket.MSG_WAITALL)):
+        count += more
+    connection.settimeout(_STALL_SECONDS)
+    return count
 
 
 def _reply(connection: socket.socket, status: HTTPStatus, length: int) -> None:

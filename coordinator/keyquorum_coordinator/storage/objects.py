@@ -13,6 +13,7 @@ import contextlib
 import re
 import secrets
 import shutil
+import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
@@ -24,6 +25,7 @@ import obstore
 from obstore.exceptions import BaseError
 from obstore.store import AzureStore, GCSStore, LocalStore, ObjectStore, S3Store, from_url
 
+from keyquorum_core.cache import Cache
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.disk.atomic import publish, sync_file, write_staged
 from keyquorum_runtime.disk.files import local_folder
@@ -64,6 +66,9 @@ class Objects:
         """``folder`` is the folder of a store on local disk."""
         self._store = store
         self.folder = folder
+        self._making = threading.Lock()
+        self._synced: Cache[Path, bool] = Cache(1024)
+        """The folders whose names are known to be on the disk."""
         self._sign: Callable[[str, bool], str] = lambda path, write: ""
         self.end_urls: Callable[[str], None] = lambda prefix: None
         """Ends the URLs that write below a prefix, if they come from :meth:`sign_with`."""
@@ -118,7 +123,13 @@ class Objects:
             obstore.put(self._store, path, data, use_multipart=False)
             return
         target = self.folder / path
-        target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        folders = [each for each in target.parents if each.is_relative_to(self.folder) and each != self.folder]
+        with self._making:
+            for folder in folders:
+                if not folder.is_dir():
+                    self._synced.pop(folder, None)
+            target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+            new = [each for each in folders if not self._synced.use(each)]
         stage = target.with_name(f"{target.name}#{secrets.token_hex(8)}")  # like obstore's own temporary files
         try:
             write_staged(stage, data, mode=0o666)
@@ -126,10 +137,10 @@ class Objects:
         except BaseException:
             stage.unlink(missing_ok=True)
             raise
-        for folder in target.parent.parents:  # sync the folders above it too, because any could be new
-            if not folder.is_relative_to(self.folder):
-                break
-            sync_file(folder)
+        for folder in new:
+            sync_file(folder.parent)
+        with self._making:
+            self._synced.update(dict.fromkeys(new, True))
 
     def paths(self, prefix: str) -> list[str]:
         return list(self.sizes(prefix))

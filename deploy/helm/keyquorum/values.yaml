@@ -104,5 +104,6 @@ network:
   peers: [] # NetworkPolicy peers of the other roles, such as ipBlock; empty for all addresses
   custodianPorts: [7443]
   coordinatorPorts: [7443, 7444]
+  blocksPort: 7410 # where workers fetch large files from a coordinator without an object store
   monitoringNamespace: monitoring
   moreEgress: [] # NetworkPolicy rules for a database, object store, witness, collector or jobs' destinations

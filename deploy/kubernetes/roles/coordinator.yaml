@@ -16,6 +16,7 @@ spec:
     - from: []
       ports:
         - port: 7443
+        - port: 7410
         - port: 7444
         - port: 7480
     - from:
@@ -64,6 +65,7 @@ spec:
   selector: {app.kubernetes.io/name: keyquorum-coordinator, app.kubernetes.io/instance: "keyquorum-coordinator"}
   ports:
     - {name: api, port: 7443}
+    - {name: blocks, port: 7410}
     - {name: board, port: 7444}
     - {name: ledger, port: 7480}
 ---

@@ -18,6 +18,7 @@ spec:
       ports:
         - port: 7443
         - port: 7444
+        - port: 7410
     - to:
         - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}
       ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]

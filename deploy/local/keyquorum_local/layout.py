@@ -238,8 +238,6 @@ def _init_coordinator(layout: Layout, ports: Sequence[int], spawn: Spawn) -> Non
             "--ledger-listen", f"127.0.0.1:{ports[2]}",
         ]
     )  # fmt: skip
-    config = layout.coordinator / "coordinator.toml"
-    config.write_text(config.read_text().replace("\nstore = ", '\nblocks_listen = "127.0.0.1:0"\nstore = '))
 
 
 def _sign_roster(layout: Layout, quorum: Mapping[str, object], log_url: str, now: int) -> tuple[Roster, Identity]:

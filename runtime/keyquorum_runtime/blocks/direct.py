@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, ParamSpec, Self, TypeVar
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_runtime.blocks.buffers import Buffers
-from keyquorum_runtime.blocks.signed_urls import StoreConnection
+from keyquorum_runtime.blocks.signed_urls import Pieces, StoreConnection
 
 __all__ = ["BLOCK_SECONDS", "DETOUR_SECONDS", "Direct"]
 
@@ -40,9 +40,7 @@ class Direct:
     async def in_thread(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.wrap_future(self._threads.submit(work, *args, **kwargs))
 
-    async def exchange(
-        self, url: str, path: str, size: int, data: bytes | Sequence[bytes] | None = None
-    ) -> bytes | memoryview:
+    async def exchange(self, url: str, path: str, size: int, data: Pieces | None = None) -> bytes | memoryview:
         """Write ``data`` to the object ``path``, or read at most ``size`` bytes of it, NOT VERIFIED.
 
         Raises :class:`UnavailableError` (``STORAGE``)."""

@@ -8,12 +8,14 @@ from typing import Final
 from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest
 from keyquorum_core.errors import MalformedError, Reason
 
-__all__ = ["MAX_BODY", "PIECE_BYTES", "Layout", "split_digests"]
+__all__ = ["MAX_BODY", "PIECE_BYTES", "SAME_HOST", "Layout", "split_digests"]
 
 MAX_BODY: Final = BLOCK_BYTES // 32 * BLOCK_BYTES
 """2 TiB: the list of the blocks' digests must fit into one block."""
 PIECE_BYTES: Final = 2 << 20
 """The most bytes of a block in one gRPC message."""
+SAME_HOST: Final = "http://:"
+"""How a signed URL begins if its host is the coordinator's."""
 
 
 @dataclass(frozen=True, slots=True)

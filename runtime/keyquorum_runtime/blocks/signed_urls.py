@@ -6,6 +6,7 @@ followed, and no credentials are sent. Errors contain neither the URL's signatur
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Sequence
 from contextlib import suppress
@@ -22,13 +23,15 @@ from keyquorum_runtime.blocks.checks import CHECK_HEADER, check_of
 from keyquorum_runtime.web.blocking import hang_up
 from keyquorum_runtime.web.route import Route
 
-__all__ = ["StoreConnection"]
+__all__ = ["Pieces", "StoreConnection"]
 
 _CONNECT_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 30.0
-_SEND_BYTES: Final = 256 << 10  # the timeout applies to each of these pieces
+_SEND_BYTES: Final = 256 << 10
 _PUT_HEADERS: Final = {"x-ms-blob-type": "BlockBlob"}  # Azure requires it; other stores ignore it
 _tls = cache(ssl.create_default_context)
+
+Pieces = bytes | Sequence[bytes | memoryview]
 
 
 class StoreConnection:
@@ -40,7 +43,7 @@ class StoreConnection:
         self._interrupted = False
         self._http: HTTPConnection | None = None
 
-    def exchange(self, url: str, path: str, size: int, data: bytes | Sequence[bytes] | None) -> bytes | memoryview:
+    def exchange(self, url: str, path: str, size: int, data: Pieces | None) -> bytes | memoryview:
         """Write ``data`` to the object ``path``, or read at most ``size`` bytes of it.
 
         Raises :class:`UnavailableError` (``STORAGE``)."""
@@ -54,7 +57,7 @@ class StoreConnection:
             self.close()
             raise _failed(type(error).__name__) from None
 
-    def _exchange(self, url: str, path: str, size: int, data: bytes | Sequence[bytes] | None) -> bytes | memoryview:
+    def _exchange(self, url: str, path: str, size: int, data: Pieces | None) -> bytes | memoryview:
         parts = urlsplit(url)
         # Google Cloud Storage's URLs encode the slashes in an object's name.
         if parts.scheme not in ("http", "https") or not parts.path.replace("%2F", "/").endswith(f"/{path}"):
@@ -68,10 +71,9 @@ class StoreConnection:
             headers = {**route.headers(), **_PUT_HEADERS, "Content-Length": str(size)}
             if parts.fragment:
                 headers[CHECK_HEADER] = check_of(bytes.fromhex(parts.fragment), given)
-            pieces = (
-                memoryview(each)[at : at + _SEND_BYTES] for each in given for at in range(0, len(each), _SEND_BYTES)
-            )
-            http.request("PUT", target, pieces, headers)
+            http.request("PUT", target, headers=headers)
+            for piece in given:
+                _send(http.sock, memoryview(piece))
         with http.getresponse() as response:
             body: bytes | memoryview
             if data is None and size == BLOCK_BYTES:
@@ -108,6 +110,13 @@ class StoreConnection:
         if self._http is not None:
             self._http.close()
             self._http = None
+
+
+def _send(connected: socket.socket, data: memoryview) -> None:
+    """The timeout applies to each step. Without TLS, a step sends as much as the kernel takes."""
+    most = _SEND_BYTES if isinstance(connected, ssl.SSLSocket) else len(data)
+    while data:
+        data = data[connected.send(data[:most]) :]
 
 
 def _failed(why: str) -> UnavailableError:

@@ -36,6 +36,7 @@ class Coordinator(Protocol):
 
     @property
     def channel(self) -> grpc.aio.Channel: ...
+    def store_url(self, url: str) -> str: ...
     def error(self, error: grpc.aio.AioRpcError) -> KeyquorumError: ...
     def transient(self, error: grpc.aio.AioRpcError) -> bool: ...
 
@@ -162,7 +163,7 @@ class Transfer(Direct):
             return None
         path, size = self.layout.path(block.index, block.digest), self.layout.size(block.index)
         try:
-            return await self.exchange(located.url, path, size, data)
+            return await self.exchange(self._coordinator.store_url(located.url), path, size, data)
         except UnavailableError as error:
             if time.monotonic() >= self._direct_from:
                 self._waits(error)

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 from keyquorum_core.datasets.body import BLOCK_BYTES
@@ -17,11 +19,12 @@ from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.blocks.direct import Direct
 from keyquorum_runtime.caller.connection import CoordinatorConnection
-from keyquorum_runtime.rpc.claimed import Claimed, hint
+from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored
 
 __all__ = ["DetourError", "read_blocks", "write_blocks"]
 
 _LANES: Final = 4
+_RECORD_SECONDS: Final = 0.25  # on a fast link, a call for every few blocks would take longer than they do
 _FOLDER: Final = re.compile(r"jobs/[a-z2-7]{26}/[a-z0-9-]{1,8}/[0-9a-f]{32}")
 
 
@@ -42,23 +45,31 @@ async def write_blocks(
     places = await _places(connection.once(connection.artifacts.Place, request))
     request.generation = places.folder.rpartition("/")[2]
     count, running = -(-request.size // BLOCK_BYTES), deque[asyncio.Task[bytes | memoryview]]()
+    stored, record_at = 0, time.monotonic() + _RECORD_SECONDS
     async with Direct(_LANES) as direct:
         try:
             for number in range(count):
                 pieces = await block(number * BLOCK_BYTES)
                 if len(running) == _LANES:
                     await _first(running)
-                if number - len(running) >= request.stored + _LANES:
-                    request.stored = number - len(running)
+                    stored += 1
+                is_due = stored >= request.stored + _LANES and time.monotonic() >= record_at
+                if is_due or number > places.blocks[-1].number:
+                    request.stored, record_at = stored, time.monotonic() + _RECORD_SECONDS
                     places = await _places(connection.once(connection.artifacts.Place, request))
-                url = next((each.url for each in places.blocks if each.number == number), "")
+                url = connection.store_url(next((each.url for each in places.blocks if each.number == number), ""))
                 path = f"{places.folder}/{number:08d}"
                 running.append(asyncio.create_task(direct.exchange(url, path, sum(map(len, pieces)), pieces)))
             while running:
                 await _first(running)
+                stored += 1
             request.stored, request.sha256 = count, await asyncio.to_thread(sha256)
             return (await _answer(connection.once(connection.artifacts.Place, request))).state
         except DetourError as error:
+            if request.stored < stored:  # so that the stream need not send these blocks again
+                request.stored = stored
+                with suppress(KeyquorumError):
+                    ignored(await connection.once(connection.artifacts.Place, request))
             raise DetourError(error.why, begun=True) from None
         finally:
             await _stop(running)
@@ -71,7 +82,7 @@ async def read_blocks(
     running = deque[asyncio.Task[bytes | memoryview]]()
 
     async def read(folder: str, block: pb.BlockPlace, skip: int) -> bytes | memoryview:
-        data = await direct.exchange(block.url, f"{folder}/{block.number:08d}", block.size)
+        data = await direct.exchange(connection.store_url(block.url), f"{folder}/{block.number:08d}", block.size)
         if len(data) != block.size:
             raise DetourError
         return data[skip:]

@@ -14,6 +14,7 @@ import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1.coordinator_pb2_grpc import ArtifactsStub
+from keyquorum_runtime.blocks.layout import SAME_HOST
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed
 from keyquorum_runtime.rpc.errors import from_rpc_error, sent_status
 from keyquorum_runtime.rpc.retry import Backoff
@@ -52,6 +53,12 @@ class CoordinatorConnection(ABC):
     def reached(self) -> None:
         """Note that the coordinator has answered."""
         self._tls.reached()
+
+    def store_url(self, url: str) -> str:
+        """A signed URL without a host means the host at which this caller reaches the coordinator."""
+        if not url.startswith(SAME_HOST):
+            return url
+        return f"http://{self._tls.address.rpartition(':')[0]}:{url.removeprefix(SAME_HOST)}"
 
     def decided(self, error: grpc.aio.AioRpcError) -> bool:
         """Whether the coordinator itself returned the error."""

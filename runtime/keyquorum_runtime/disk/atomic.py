@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Literal
 
 from keyquorum_core.errors import Reason, StateError, UnavailableError
+from keyquorum_runtime.disk.uncached import write_uncached
 
 __all__ = [
     "StagedFile",
@@ -141,7 +142,7 @@ def write_staged(path: Path, data: bytes | memoryview, *, mode: int = 0o600) -> 
     handle = _create(path, mode)
     try:
         with os.fdopen(handle, "wb") as file:
-            file.write(data)
+            write_uncached(file, data)
             file.flush()
             os.fsync(handle)
     except BaseException:

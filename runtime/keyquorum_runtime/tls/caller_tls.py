@@ -60,7 +60,7 @@ class CallerTls:
         report: Callable[[str], None] = lambda text: None,
     ) -> None:
         self._files = files
-        self._address = address
+        self.address = address
         self._peer = peer
         self._roots = tuple(roots)
         self._remedy = remedy
@@ -75,7 +75,7 @@ class CallerTls:
 
     def move(self, address: str, roots: Sequence[bytes], server_name: str, *, peer: str) -> None:
         """Make new calls to the coordinator that has replaced this one."""
-        self._address, self._peer, self._roots = address, peer, tuple(roots)
+        self.address, self._peer, self._roots = address, peer, tuple(roots)
         self.channel.move(connector(address, server_name), roots)
 
     def expired(self) -> KeyquorumError | None:
@@ -95,7 +95,7 @@ class CallerTls:
 
     def name_proxy(self, error: KeyquorumError) -> KeyquorumError:
         """Add the proxy to the error of a call that failed on the way."""
-        return name_proxy(error, self._address)
+        return name_proxy(error, self.address)
 
     def reached(self) -> None:
         """After a successful call: renew the certificate in the background if it is in the last third of its life."""

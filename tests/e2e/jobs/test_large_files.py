@@ -138,7 +138,7 @@ def test_the_jobs_of_an_array_share_the_input(running, client, folder, moved):
 
 
 def test_streams_continue_where_the_direct_way_fails(running, client, folder, monkeypatch):
-    (folder / "input").write_bytes(os.urandom(1 << 20) * 73)  # some blocks are recorded before the last one fails
+    (folder / "input").write_bytes(os.urandom(1 << 20) * 73)  # only the last block fails
     exchange, reports = StoreConnection.exchange, []
 
     def failing(self, url, path, size, data):
@@ -150,7 +150,7 @@ def test_streams_continue_where_the_direct_way_fails(running, client, folder, mo
     job = client.submit(folder, key=running.key, progress=reports.append)
     sent = [each for each in reports if (each.stage, each.part) == ("upload", "inputs")]
     broke = next(number for number, each in enumerate(sent) if "no route" in each.detail)
-    assert sent[broke + 1].done == 32 << 20
+    assert sent[broke + 1].done == 72 << 20
     runs_with_its_input(client, job, folder)
 
 

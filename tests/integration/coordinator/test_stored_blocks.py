@@ -58,7 +58,10 @@ NAME = pb.DataSetName(name=HEADER.digest)
 
 def link(caller):
     return SimpleNamespace(
-        channel=caller.channel, error=lambda error: from_rpc_error(error, "it"), transient=lambda _: False
+        channel=caller.channel,
+        store_url=str,
+        error=lambda error: from_rpc_error(error, "it"),
+        transient=lambda _: False,
     )
 
 

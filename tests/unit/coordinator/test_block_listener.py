@@ -2,18 +2,23 @@
 
 import asyncio
 import http.client
+import os
 from contextlib import closing, suppress
+from types import SimpleNamespace
 from unittest.mock import Mock
 from urllib.parse import urlsplit
 
 import pytest
 
+from keyquorum_coordinator.cli import node
+from keyquorum_coordinator.config import load_config
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.objects import URL_SECONDS, open_objects
 from keyquorum_core.errors import UnavailableError
 from keyquorum_runtime.blocks.checks import CHECK_HEADER, check_of
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
+from keyquorum_runtime.caller.connection import CoordinatorConnection
 
 PATH = "jobs/a/bundle/b/00000000"
 
@@ -107,3 +112,45 @@ def test_a_url_cannot_write_into_a_replaced_upload_or_a_deleted_job(objects, kin
     asyncio.run(ArtifactStore(Mock(), objects).sweep("a", kind, frozenset()))
     assert not written(url, PATH)
     assert not objects.paths("jobs")
+
+
+def test_a_listener_on_all_addresses_is_reached_at_the_coordinators_host(tmp_path):
+    store, connection = open_objects(str(tmp_path)), StoreConnection()
+    listener = BlockListener(store, tmp_path, "0.0.0.0:0")
+    caller = SimpleNamespace(_tls=SimpleNamespace(address="127.0.0.2:7443"))
+    block = os.urandom((2 << 20) + 5)  # so that it is written in whole pages, and a rest
+    try:
+        url = CoordinatorConnection.store_url(caller, store.signed_url(PATH, write=True))
+        assert urlsplit(url).hostname == "127.0.0.2"
+        connection.exchange(url, PATH, len(block), block)
+    finally:
+        connection.close()
+        listener.stop()
+    assert store.read(PATH, len(block)) == block
+    assert CoordinatorConnection.store_url(caller, "https://store.example/a") == "https://store.example/a"
+
+
+def test_the_name_of_each_folder_is_synced_once_and_again_after_it_was_removed(objects, tmp_path, monkeypatch):
+    synced = []
+    monkeypatch.setattr("keyquorum_coordinator.storage.objects.sync_file", synced.append)
+    objects.put("jobs/a/0", b"block")
+    objects.put("jobs/a/1", b"block")
+    assert synced == [tmp_path / "jobs", tmp_path]
+    objects.clear("jobs/a")
+    objects.put("jobs/a/0", b"block")
+    assert synced[2:] == [tmp_path / "jobs"]
+
+
+@pytest.mark.parametrize(
+    ("given", "listen", "expected"),
+    [
+        ("", "0.0.0.0:7443", "0.0.0.0:7410"),
+        ("", "[::]:443", "[::]:7410"),
+        ("", "127.0.0.1:7443", "127.0.0.1:0"),
+        ("none", "0.0.0.0:7443", ""),
+        ("192.0.2.1:80", "0.0.0.0:7443", "192.0.2.1:80"),
+    ],
+)
+def test_a_new_coordinator_has_a_listener(tmp_path, given, listen, expected):
+    node.init(tmp_path / "main", "demo", listen, blocks_listen=given)
+    assert load_config(tmp_path / "main").blocks_listen == expected

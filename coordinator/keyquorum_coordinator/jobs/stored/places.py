@@ -29,7 +29,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 
 __all__ = ["locate", "place"]
 
-_URLS: Final = 12
+_URLS: Final = 32
 
 
 async def place(

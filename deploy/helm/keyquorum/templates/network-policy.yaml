@@ -39,6 +39,9 @@ spec:
         {{- range eq .Values.role "coordinator" | ternary $network.custodianPorts $network.coordinatorPorts }}
         - port: {{ . }}
         {{- end }}
+        {{- if eq .Values.role "worker" }}
+        - port: {{ $network.blocksPort }}
+        {{- end }}
     - to:
         - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}
       ports: [{port: 53, protocol: UDP}, {port: 53, protocol: TCP}]
