@@ -12,11 +12,13 @@ import operator
 import re
 from collections.abc import Awaitable, Callable, Container, Iterable, Mapping
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.progress import ProgressCallback, silent
+from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.folder import FolderFile, JobFolder, read_folder
 from keyquorum.jobs.job import ARRAY_INDEX
 from keyquorum.jobs.outcomes.verify import OpenedJob
@@ -60,8 +62,8 @@ class ArrayFolder(JobFolder):
     """The subjects of the first job, once there is one."""
 
     @staticmethod
-    def read(path: Path) -> ArrayFolder:
-        found = read_folder(path)
+    def read(path: Path, progress: ProgressCallback = silent) -> ArrayFolder:
+        found = read_folder(path, partial(wheels_for, progress=progress))
         return ArrayFolder(path, found.files, found.settings, read_at=found.read_at)
 
     def __fspath__(self) -> str:
@@ -88,6 +90,7 @@ async def submit_all(
     indexes: tuple[int, ...],
     submit: Callable[[ArrayFolder, dict[str, str]], Awaitable[SubmittedJob]],
     opened: Callable[[str], Awaitable[tuple[OpenedJob, DerivedKey]]],
+    progress: ProgressCallback = silent,
 ) -> dict[int, SubmittedJob]:
     """Call ``submit`` with the variables of each index. After an error, no more jobs are submitted."""
     done: dict[int, SubmittedJob] = {}
@@ -104,7 +107,7 @@ async def submit_all(
             except KeyquorumError as error:
                 errors.append(error)
 
-    whole = await asyncio.to_thread(ArrayFolder.read, path)
+    whole = await asyncio.to_thread(ArrayFolder.read, path, progress)
     await one(whole, next(pending))
     try:
         shared = whole.uploaded_by(*await opened(done[indexes[0]].id))

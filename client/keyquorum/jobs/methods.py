@@ -192,6 +192,7 @@ class JobMethods:
             indexes_of(array),
             lambda read, own: self.submit(read, env={**env, **own}, **options),
             self._opened_job,
+            options.get("progress") or silent,
         )
 
     async def submit_packed(self, file: str | os.PathLike[str], *, progress: ProgressCallback | None = None) -> Job:

@@ -160,8 +160,8 @@ def test_an_input_that_changes_while_an_array_is_submitted_is_not_taken_for_the_
     runs_with_its_input(client, client.submit(folder, key=running.key), folder)
     read = ArrayFolder.read
 
-    def then_changed(path):
-        found = read(path)
+    def then_changed(path, progress):
+        found = read(path, progress)
         with (folder / "input").open("r+b") as file:
             file.write(b"changed")
         return found

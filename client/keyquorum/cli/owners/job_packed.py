@@ -50,13 +50,15 @@ def pack(
     """
     from keyquorum.cluster.arguments import unix_time
     from keyquorum.cluster.files.keyfiles import unlock
+    from keyquorum.jobs.folders.attachments.packages import wheels_for
     from keyquorum.jobs.folders.folder import read_folder
     from keyquorum.jobs.packed import packing as packed
 
     key, key_file = offline(to, identity, operators, profile)
     key.require_current(int(time.time()))
     end = None if not_after is None else unix_time(not_after, "--not-after", time.time())
-    found = read_folder(folder)
+    with bars() as report:  # they end before the question for the passphrase
+        found = read_folder(folder, lambda source, target: wheels_for(source, target, progress=report))
     found = replace(found, settings=found.settings.overridden(classification=classification, regions=region))
     owner = unlock(key_file, "owner", None, output.passphrase_source(passphrase_file))
     with bars() as report:

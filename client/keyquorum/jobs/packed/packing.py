@@ -153,7 +153,8 @@ def pack(
 
     The owner's copy of the job's key goes to the new file ``own_key``; by default it is in the user's state folder.
     """
-    settings, root, subjects = with_digests(folder.settings, {}), secrets.token_bytes(32), folder.subjects()
+    settings, root = with_digests(folder.settings, {}), secrets.token_bytes(32)
+    subjects = folder.subjects(progress=progress)
     if settings.options.data:  # without a network, it is not known whether a grant needs these options
         settings = exactly(folder, settings)
     about = describe(to, owner, "job", settings.classification, settings.export_control, settings.regions)
