@@ -511,23 +511,34 @@ class AsyncMethods:
         return await self._approvals.approve(digest, refuse=refuse)
 
     async def service_create(
-        self, folder: str | os.PathLike[str], *, key: str, until: Time, replicas: int | None = None
+        self,
+        folder: str | os.PathLike[str],
+        *,
+        key: str,
+        until: Time,
+        replicas: int | None = None,
+        progress: ProgressCallback | None = None,
     ) -> ServiceRecord:
         """Sign the service that ``service.toml`` in ``folder`` describes. Agents can then run it without you.
 
         Earlier services with the same name stay in force until you revoke them. :meth:`service_update` replaces them.
         """
-        return await self._services.service_create(folder, key=key, until=until, replicas=replicas)
+        return await self._services.service_create(folder, key=key, until=until, replicas=replicas, progress=progress)
 
     async def service_update(
-        self, folder: str | os.PathLike[str], *, key: str | None = None, until: Time | None = None
+        self,
+        folder: str | os.PathLike[str],
+        *,
+        key: str | None = None,
+        until: Time | None = None,
+        progress: ProgressCallback | None = None,
     ) -> ServiceRecord:
         """Replace a service by the one that ``folder`` describes now, sealed to the key's newest epoch.
 
         Its key, end date and limit of agents stay, unless you give others. Running agents change to the new version,
         and all earlier ones end. Raises ``NOT_FOUND`` if there is no service of this name, and ``NO_QUORUM``.
         """
-        return await self._services.service_update(folder, key=key, until=until)
+        return await self._services.service_update(folder, key=key, until=until, progress=progress)
 
     async def services(self) -> tuple[ServiceRecord, ...]:
         """Return your services, the newest first."""

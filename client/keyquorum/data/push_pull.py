@@ -22,10 +22,12 @@ from keyquorum.data.sealed.file import read_sealed
 from keyquorum.data.store import DataSet, Store
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_runtime.blocks.layout import split_digests
 from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.disk.atomic import publish
+from keyquorum_runtime.disk.uncached import PAGE, write_uncached
 
 __all__ = ["pull", "push"]
 
@@ -46,7 +48,7 @@ async def push(store: Store, path: Path, *, connections: int, verify: bool, prog
             digests = [b""] * layout.count
             differing: list[int] = []
 
-            async def send(index: int, digest: bytes, data: bytes) -> None:
+            async def send(index: int, digest: bytes, data: bytes | memoryview) -> None:
                 if present.get(index) == digest:
                     with suppress(RefusedError, StateError):
                         if verify:
@@ -123,18 +125,25 @@ def _transfer(store: Store, header: DataSetHeader, connections: int, meter: _Met
     return Transfer(store.connection, header, store.connection.backoff, meter.waits, connections=connections)
 
 
-def _read(path: Path, transfer: Transfer, index: int) -> tuple[bytes, bytes]:
+def _read(path: Path, transfer: Transfer, index: int) -> tuple[memoryview, bytes]:
     """A block of the file, and its digest. Each thread opens the file itself, because Windows has no ``pread``."""
     with path.open("rb") as file:
         file.seek(len(MAGIC) + index * BLOCK_BYTES)
-        data = file.read(transfer.layout.size(index))
+        data = transfer.buffer()[: transfer.layout.size(index)]
+        data = data[: fill(file, data)]
     return data, transfer.layout.digest(index, data)
 
 
 def _write(path: Path, data: bytes | memoryview, at: int) -> None:
+    """Write a block at this position. It may change ``data``."""
     with open(path, "r+b", opener=open_unfollowed) as file:
         file.seek(at)
-        file.write(data)
+        block, head = memoryview(data), -at % PAGE
+        if not block.readonly and 0 < head < len(block):
+            file.write(block[:head])
+            block[:-head] = block[head:]  # the rest begins at a page of the file, and now also at one of the memory
+            block = block[:-head]
+        write_uncached(file, block)
         if hasattr(os, "posix_fadvise"):  # Linux then starts to write, so that the final sync is short
             os.posix_fadvise(file.fileno(), at, len(data), os.POSIX_FADV_DONTNEED)
 

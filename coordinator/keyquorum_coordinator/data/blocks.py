@@ -11,11 +11,12 @@ from collections.abc import AsyncGenerator, Sequence
 from typing import Final
 
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
 
 __all__ = ["Blocks"]
 
+_WRITE_URLS: Final = 16
 _NAME: Final = re.compile(r"/([0-9]{1,6})/([0-9a-f]{64})\Z")
 
 
@@ -41,6 +42,14 @@ class Blocks:
 
     async def url(self, index: int, digest: bytes, *, write: bool) -> str:
         return await stored(self._objects.signed_url, self.layout.path(index, digest), write=write)
+
+    async def write_urls(self, blocks: Sequence[tuple[int, bytes]]) -> list[str]:
+        """URLs that write the blocks with these indices and digests. Raises ``TOO_LARGE`` for too many."""
+        if len(blocks) > _WRITE_URLS:
+            message, most = "the call names too many blocks", f"at most {_WRITE_URLS}"
+            raise MalformedError(Reason.TOO_LARGE, message, expected=most, actual=len(blocks))
+        paths = [self.layout.path(index, digest) for index, digest in blocks]
+        return await stored(lambda: [self._objects.signed_url(path, write=True) for path in paths])
 
     async def write(self, index: int, digest: bytes, pieces: Sequence[bytes]) -> None:
         """Store a block durably, in place of any other with this index. Raises ``DIGEST``."""

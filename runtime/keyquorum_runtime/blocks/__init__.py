@@ -3,6 +3,7 @@
 - ``layout``: the names, sizes and digests of its blocks
 - ``signed_urls``: reads and writes an object over HTTP
 - ``buffers``: memory for blocks that is used again
+- ``write_urls``: asks for the URLs of several blocks that are to be written
 - ``checks``: protects a block that is written over plain HTTP
 - ``direct``: the threads and connections that data sets and artifacts use for signed URLs
 - ``transfer``: reads and writes verified blocks, directly or through the coordinator

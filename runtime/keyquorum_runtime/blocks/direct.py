@@ -37,6 +37,10 @@ class Direct:
             connection.close()
         await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
 
+    def buffer(self) -> memoryview:
+        """Memory for one block, with old content."""
+        return self._buffers.take()
+
     async def in_thread(self, work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         return await asyncio.wrap_future(self._threads.submit(work, *args, **kwargs))
 

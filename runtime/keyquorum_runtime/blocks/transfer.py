@@ -11,6 +11,7 @@ import asyncio
 import math
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 from typing import Final, Protocol, TypeVar
 
 import grpc.aio
@@ -21,6 +22,8 @@ from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.blocks.direct import BLOCK_SECONDS, DETOUR_SECONDS, Direct
 from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout
+from keyquorum_runtime.blocks.signed_urls import Pieces
+from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.retry import Backoff, insist
 
 __all__ = ["CONNECTIONS", "Transfer"]
@@ -66,6 +69,7 @@ class Transfer(Direct):
         self._patience = patience
         self._waits = waits
         self._job_id = job_id
+        self._write_urls = WriteUrls(partial(self._stub.Locate, timeout=60), min(connections // 2, 8))
         self._connections = asyncio.Semaphore(connections)
         self._lanes = connections + 1  # so that no connection is idle while a block is hashed, or on its way to disk
         super().__init__(self._lanes)
@@ -87,7 +91,7 @@ class Transfer(Direct):
                 task.cancel()
             await asyncio.gather(*lanes, return_exceptions=True)
 
-    async def write(self, index: int, digest: bytes, data: bytes) -> None:
+    async def write(self, index: int, digest: bytes, data: bytes | memoryview) -> None:
         """Store a block. Raises the coordinator's refusal, or the last error when ``patience`` allows no more
         attempts."""
         block = self._block(index, digest)
@@ -95,11 +99,11 @@ class Transfer(Direct):
         async def pieces() -> AsyncIterator[pb.BlockPiece]:
             yield pb.BlockPiece(block=block)
             for at in range(0, len(data), PIECE_BYTES):
-                yield pb.BlockPiece(data=data[at : at + PIECE_BYTES])
+                yield pb.BlockPiece(data=bytes(data[at : at + PIECE_BYTES]))
 
         async def attempt() -> None:
             async with self._connections:
-                if await self._direct(block, data) is None:
+                if await self._direct(block, [data]) is None:
                     await self._stub.Write(pieces(), timeout=BLOCK_SECONDS)
 
         await self._insist(attempt)
@@ -152,18 +156,18 @@ class Transfer(Direct):
             call.cancel()
         return b"".join(pieces)
 
-    async def _direct(self, block: pb.BlockName, data: bytes | None = None) -> bytes | memoryview | None:
+    async def _direct(self, block: pb.BlockName, data: Pieces | None = None) -> bytes | memoryview | None:
         """The store's answer, or None if the block has to go through the coordinator."""
         if time.monotonic() < self._direct_from:
             return None
         request = pb.LocateBlockRequest(block=block, write=data is not None, sends_check=True)
-        located = await self._stub.Locate(request, timeout=60)
-        if not located.url:
+        url = (data and await self._write_urls.of(block)) or (await self._stub.Locate(request, timeout=60)).url
+        if not url:
             self._direct_from = math.inf
             return None
         path, size = self.layout.path(block.index, block.digest), self.layout.size(block.index)
         try:
-            return await self.exchange(self._coordinator.store_url(located.url), path, size, data)
+            return await self.exchange(self._coordinator.store_url(url), path, size, data)
         except UnavailableError as error:
             if time.monotonic() >= self._direct_from:
                 self._waits(error)

@@ -13,6 +13,7 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
 from urllib.parse import urlsplit
 
+import grpc.aio
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
@@ -34,6 +35,7 @@ from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.blocks.layout import MAX_BODY
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
 from keyquorum_runtime.blocks.transfer import Transfer
+from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.retry import Backoff
 from tests.support.outside import s3
@@ -119,6 +121,24 @@ async def test_blocks_go_directly_or_else_through_the_coordinator(running, alice
         assert "Signature" not in str(said[0])
         assert await reason(blocks.write(1, DIGESTS[1], bytes(1000))) == "DIGEST"
         assert await reason(blocks.write(1, DIGESTS[1], bytes(1001))) == "TOO_LARGE"
+
+
+async def test_one_call_gives_several_urls_for_writing_but_none_for_a_complete_data_set(running, alice):
+    first, second = (pb.BlockName(data_set=HEADER.digest, index=at, digest=DIGESTS[at]) for at in range(2))
+    stub, calls = DataStoreStub(alice.channel), []
+
+    async def locate(request):
+        calls.append(request)
+        return await stub.Locate(request)
+
+    urls = WriteUrls(locate, 2)
+    assert await asyncio.gather(urls.of(first), urls.of(second)) == ["", ""]
+    await running.server.database.write(partial(catalogue.mark, HEADER.digest, False))
+    given = await asyncio.gather(urls.of(first), urls.of(second))
+    assert [url.partition("?")[0][-66:] for url in given] == [f"{at}/{DIGESTS[at].hex()}" for at in range(2)]
+    assert len(calls) == 2
+    with pytest.raises(grpc.aio.AioRpcError, match="too many blocks"):
+        await stub.Locate(pb.LocateBlockRequest(block=first, write=True, sends_check=True, also=[second] * 16))
 
 
 async def test_no_other_block_replaces_one_of_a_complete_data_set(alice, bucket):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum.cli.ui import output
+from keyquorum.cli.ui.bars import bars
 
 if TYPE_CHECKING:
     from keyquorum.jobs.services.record import ServiceRecord
@@ -42,7 +43,8 @@ def create(
 ) -> None:
     """Sign a service, and print its id."""
     with output.client_of(profile, passphrase_file) as client:
-        made = client.service_create(folder, key=key, until=until, replicas=replicas)
+        with bars() as report:
+            made = client.service_create(folder, key=key, until=until, replicas=replicas, progress=report)
         output.emit(made.as_dict()) if as_json else output.line(made.id)
         for each in client.services():
             if (each.name, each.state) == (made.name, "active") and each.id != made.id:
@@ -65,8 +67,8 @@ def update(
 
     Running agents change to the new version, and the earlier ones end. It is sealed to the key's newest epoch.
     """
-    with output.client_of(profile, passphrase_file) as client:
-        made = client.service_update(folder, key=key, until=until)
+    with output.client_of(profile, passphrase_file) as client, bars() as report:
+        made = client.service_update(folder, key=key, until=until, progress=report)
     output.emit(made.as_dict()) if as_json else _show(made)
 
 

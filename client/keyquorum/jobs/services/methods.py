@@ -9,19 +9,21 @@ import shutil
 import tempfile
 from contextlib import closing
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from keyquorum.cluster.arguments import Time, unix_time, wrong
 from keyquorum.cluster.asking import CLOCK_SKEW
 from keyquorum.cluster.heirs import is_own
 from keyquorum.cluster.keys import fetch_key
-from keyquorum.cluster.progress import silent
+from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
 from keyquorum.data.methods import DataMethods
 from keyquorum.data.notices import track
 from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum.data.storage_methods import StorageMethods
+from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.bundling import EncryptedFolder
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.grants.named_data import resolve
@@ -60,24 +62,35 @@ class ServiceMethods:
         self._session = session
 
     async def service_create(
-        self, folder: str | os.PathLike[str], *, key: str, until: Time, replicas: int | None = None
+        self,
+        folder: str | os.PathLike[str],
+        *,
+        key: str,
+        until: Time,
+        replicas: int | None = None,
+        progress: ProgressCallback | None = None,
     ) -> ServiceRecord:
         """Sign the service that ``service.toml`` in ``folder`` describes. Agents can then run it without you.
 
         Earlier services with the same name stay in force until you revoke them. :meth:`service_update` replaces them.
         """
         within(0 if replicas is None else replicas, "replicas", 0, _MAX_REPLICAS)
-        return await self._create(await asyncio.to_thread(read_service, Path(folder)), key, until, replicas)
+        return await self._create(await _read(folder, progress), key, until, replicas)
 
     async def service_update(
-        self, folder: str | os.PathLike[str], *, key: str | None = None, until: Time | None = None
+        self,
+        folder: str | os.PathLike[str],
+        *,
+        key: str | None = None,
+        until: Time | None = None,
+        progress: ProgressCallback | None = None,
     ) -> ServiceRecord:
         """Replace a service by the one that ``folder`` describes now, sealed to the key's newest epoch.
 
         Its key, end date and limit of agents stay, unless you give others. Running agents change to the new version,
         and all earlier ones end. Raises ``NOT_FOUND`` if there is no service of this name, and ``NO_QUORUM``.
         """
-        found = await asyncio.to_thread(read_service, Path(folder))
+        found = await _read(folder, progress)
         assert found.settings.options.service is not None  # noqa: S101 - read_service sets it
         name = found.settings.options.service.name
         listing = await Listing.of(self._session)
@@ -342,3 +355,7 @@ def _pack(folder: JobFolder, to: SealingKey, owner: LoadedKeys, now: int, until:
         while len(bundle) < encrypted.size:
             bundle += encrypted.piece(len(bundle))
     return envelope, bundle
+
+
+async def _read(folder: str | os.PathLike[str], progress: ProgressCallback | None) -> JobFolder:
+    return await asyncio.to_thread(read_service, Path(folder), partial(wheels_for, progress=progress or silent))
