@@ -17,7 +17,7 @@ services:
     <<: *confined
     profiles: [coordinator]
     image: ${COORDINATOR_IMAGE:-localhost/keyquorum-coordinator:0.3.0}
-    ports: ["7443:7443", "7444:7444", "7410:7410", "7480:7480", "127.0.0.1:9464:9464"]
+    ports: ["7410:7410", "7443:7443", "7444:7444", "7480:7480", "127.0.0.1:9464:9464"]
     volumes: ["coordinator:/var/lib/keyquorum"]
 
   custodian:
