@@ -95,6 +95,7 @@ spec:
             - "--cluster=demo"
             - --board-listen=0.0.0.0:7444
             - --ledger-listen=0.0.0.0:7480
+            - --blocks-listen=0.0.0.0:7410
             - "--address=keyquorum-coordinator.default.svc:7443"
             - --update
             - --listen=0.0.0.0:7443

@@ -89,6 +89,8 @@ securityContext: {{ include "keyquorum.podSecurity" . }}
 - --ledger-listen=0.0.0.0:7480
 {{- if gt (int .coordinator.replicas) 1 }}
 - --blocks-listen=none # a replica accepts only the URLs that it has signed
+{{- else if not .coordinator.store }}
+- --blocks-listen=0.0.0.0:7410
 {{- end }}
 {{- if .coordinator.workloads }}
 - --workloads-listen=0.0.0.0:7445
