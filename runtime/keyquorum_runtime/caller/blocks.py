@@ -24,6 +24,7 @@ from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored
 __all__ = ["DetourError", "read_blocks", "write_blocks"]
 
 _LANES: Final = 4
+_WRITERS: Final = 5  # with the blocks that are not yet recorded, they fit into what a sender keeps for another attempt
 _RECORD_SECONDS: Final = 0.25  # on a fast link, a call for every few blocks would take longer than they do
 _FOLDER: Final = re.compile(r"jobs/[a-z2-7]{26}/[a-z0-9-]{1,8}/[0-9a-f]{32}")
 
@@ -46,14 +47,14 @@ async def write_blocks(
     request.generation = places.folder.rpartition("/")[2]
     count, running = -(-request.size // BLOCK_BYTES), deque[asyncio.Task[bytes | memoryview]]()
     stored, record_at = 0, time.monotonic() + _RECORD_SECONDS
-    async with Direct(_LANES) as direct:
+    async with Direct(_WRITERS) as direct:
         try:
             for number in range(count):
                 pieces = await block(number * BLOCK_BYTES)
-                if len(running) == _LANES:
+                if len(running) == _WRITERS:
                     await _first(running)
                     stored += 1
-                is_due = stored >= request.stored + _LANES and time.monotonic() >= record_at
+                is_due = stored >= request.stored + 2 and time.monotonic() >= record_at
                 if is_due or number > places.blocks[-1].number:
                     request.stored, record_at = stored, time.monotonic() + _RECORD_SECONDS
                     places = await _places(connection.once(connection.artifacts.Place, request))

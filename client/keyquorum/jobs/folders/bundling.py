@@ -129,7 +129,7 @@ class EncryptedFolder:
     def _encrypt(self) -> Generator[bool, None, None]:
         """Pauses after each piece of plaintext."""
         files = {file.name: file for file in self._folder.files}
-        buffer = memoryview(bytearray(min(1 << 20, self._total)))
+        buffer = memoryview(bytearray(min(4 << 20, self._total)))  # the cipher copies only segments that span two reads
 
         def report(done: int) -> None:
             self._progress(Progress(Stage.ENCRYPT, done, self._total))
