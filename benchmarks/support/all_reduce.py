@@ -1,18 +1,21 @@
-"""An all-reduce between two machines over TCP: each sums one half, and sends the sum back. It prints its median time.
+"""An all-reduce between two machines over TCP: each sums one half, and sends the sum back.
+
+The benchmark connects to ``CONTROL`` on each machine's loopback. For each byte that it sends, it gets a line with the
+seconds of one all-reduce.
 
 Arguments: the first machine's address, the MiB of the vector, and the rank unless it is in the job's variables.
 """
 
 import os
 import socket
-import statistics
 import sys
 import threading
 import time
 
 import numpy as np
 
-_PORT, _REPEATS = 7000, 5
+CONTROL = ("127.0.0.1", 7001)
+_PORT = 7000
 
 
 def _swap(link: socket.socket, out: np.ndarray, into: np.ndarray) -> None:
@@ -31,18 +34,20 @@ def main(first: str, mib: str, given: str = "") -> None:
         while (link := socket.socket()).connect_ex((first, _PORT)):
             time.sleep(0.02)
     link.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    times = []
-    for _ in range(_REPEATS + 1):
-        halves = np.full((2, int(mib) << 17), rank + 1, np.float32)
-        received = np.zeros_like(halves[0])
+    with socket.create_server(CONTROL) as server:
+        control = server.accept()[0]
+    halves = np.empty((2, int(mib) << 17), np.float32)
+    received = np.zeros_like(halves[0])
+    while control.recv(1):
+        halves.fill(rank + 1)
+        _swap(link, np.zeros(1), np.zeros(1))  # both begin together
         began = time.perf_counter()
         _swap(link, halves[1 - rank], received)
         halves[rank] += received
         _swap(link, halves[rank], halves[1 - rank])
-        times.append(time.perf_counter() - began)
+        seconds = time.perf_counter() - began
         assert (halves == 3).all()
-    if rank == 0:
-        print("seconds", statistics.median(times[1:]))
+        control.sendall(b"%f\n" % seconds)
 
 
 if __name__ == "__main__":
