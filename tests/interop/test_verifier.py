@@ -162,12 +162,15 @@ def test_it_verifies_the_release_to_every_rank(audit, tmp_path):
     assert len({each["evidenceSha256"] for each in audit("result", job, file)["releases"]}) == 2
     proofs, *artifacts = sections(file.read_bytes())
 
-    def refusal_with(change):
+    def refusal_with(change, status=1):
         outcome = Outcome.FromString(proofs)
         change(outcome)
         parts = (outcome.SerializeToString(), *artifacts)
         file.write_bytes(MAGIC + b"".join(len(part).to_bytes(8, "big") + part for part in parts))
-        return audit("result", job, file, status=1)
+        return audit("result", job, file, status=status)
+
+    # The proofs of 64 machines with eight GPUs each are this large. Only rank 0's statement is read.
+    assert refusal_with(lambda outcome: setattr(outcome.ranks[0], "statement", bytes(20 << 20)), 0)["jobId"] == job
 
     assert "one release for each machine" in refusal_with(lambda outcome: outcome.ranks.pop())
     assert "one attempt" in refusal_with(lambda outcome: outcome.ranks[0].ParseFromString(proofs))

@@ -57,13 +57,16 @@ class Ranks:
             expected = f"at most {MOST_KEYS} of {MAX_SEALED_NOTE} bytes"
             raise MalformedError(Reason.TOO_LARGE, "a rank's notes are too large", expected=expected)
 
-        def work(session: Session) -> list[seats.Said]:
-            own = _held(session, job_id, worker, seat)
-            if card or notes:
-                seats.say(own, card, notes, number)
-            return [seats.said(each) for each in seats.of_job(session, job_id)]
+        def store(session: Session) -> None:
+            seats.say(_held(session, job_id, worker, seat), card, notes, number)
 
-        return await (self._database.write if card or notes else self._database.read)(work)
+        def load(session: Session) -> list[seats.Said]:
+            _held(session, job_id, worker, seat)
+            return seats.said(session, job_id)
+
+        if card or notes:  # all writers take turns, so the notes of 64 ranks are read afterwards
+            await self._database.write(store)
+        return await self._database.read(load)
 
     async def asking(self, job_id: str, worker: str, evidence: bytes) -> tuple[StoredJob, tuple[str, ...]]:
         """The job as the rank with this evidence has it, and the member ``ranks`` for its release."""

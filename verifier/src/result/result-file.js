@@ -42,7 +42,7 @@ export function readResultFile(take) {
   };
   need(take(MAGIC.length).equals(MAGIC), "MALFORMED", "the file is not from `keyquorum job fetch`");
   const size = sectionSize();
-  need(size <= 8 * MiB, "TOO_LARGE", "the file's proofs are too large");
+  need(size <= 64 * MiB, "TOO_LARGE", "the file's proofs are too large");
   const outcome = parseOutcome(exactly(size));
   const artifacts = { log: artifact(), result: artifact() };
   need(take(1).length === 0, "MALFORMED", "the file has bytes after its end");

@@ -52,6 +52,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.disk.atomic import write_new
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, to_verify
+from keyquorum_runtime.tls.connections import MAX_MESSAGE
 
 __all__ = ["PackedJob", "fetch_packed", "pack", "submit_packed", "unpack"]
 
@@ -239,7 +240,7 @@ async def unpack(
     with open_file(result) as file:
         proofs, *artifacts = read_sections(file, _RESULT_MAGIC, 3, "job fetch")
         try:
-            message = pb.Outcome.FromString(proofs.read())
+            message = pb.Outcome.FromString(proofs.read(MAX_MESSAGE))  # they have the evidence of up to 64 ranks
         except DecodeError:
             raise MalformedError(Reason.MALFORMED, f"{result} is damaged", next_step="Copy the file again.") from None
         outcome = verify_outcome(

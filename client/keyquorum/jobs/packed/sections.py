@@ -34,13 +34,13 @@ class Section:
     def pieces(self) -> Iterator[bytes]:
         return map(self.piece, range(0, self.size, _PIECE))
 
-    def read(self) -> bytes:
+    def read(self, most: int = _MAX_DOCUMENT) -> bytes:
         """The whole section, for a document. Raises ``TOO_LARGE``."""
-        if self.size > _MAX_DOCUMENT:
+        if self.size > most:
             raise MalformedError(
                 Reason.TOO_LARGE,
                 "a document in the file is too large",
-                expected=f"at most {_MAX_DOCUMENT} bytes",
+                expected=f"at most {most} bytes",
                 actual=self.size,
             )
         return b"".join(self.pieces())

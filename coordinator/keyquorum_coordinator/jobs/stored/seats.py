@@ -92,11 +92,17 @@ def say(seat: SeatRow, card: bytes, notes: Sequence[bytes], number: int) -> None
         seat.number, seat.notes = number, b"".join(map(framed, notes))
 
 
-def said(seat: SeatRow) -> Said:
-    source, notes = io.BytesIO(seat.notes), []
-    while source.tell() < len(seat.notes):
+def said(session: Session, job_id: str) -> list[Said]:
+    """By rank. Every rank asks several times a second, so this loads no whole rows."""
+    query = select(SeatRow.card, SeatRow.notes, SeatRow.done).where(SeatRow.job_id == job_id).order_by(SeatRow.rank)
+    return [Said(card, _unframed(notes), done) for card, notes, done in session.execute(query)]
+
+
+def _unframed(stored: bytes) -> tuple[bytes, ...]:
+    source, notes = io.BytesIO(stored), []
+    while source.tell() < len(stored):
         notes.append(read_frame(source, MAX_SEALED_NOTE))
-    return Said(seat.card, tuple(notes), seat.done)
+    return tuple(notes)
 
 
 def clear(session: Session, job_id: str) -> None:
