@@ -149,7 +149,7 @@ def _last(logs: list[Path], job: str, event: str) -> float:
     return max(datetime.fromisoformat(each).timestamp() for each in times)
 
 
-def measure(scratch: Path, *, rounds: int = 6, turns: int = 20, mib: int = 16) -> dict[str, object]:
+def measure(scratch: Path, *, rounds: int = 6, turns: int = 20, mib: int = 8) -> dict[str, object]:
     if why := lacking() or ("" if shutil.which("wg") else "this needs wireguard-tools"):
         return {"skipped": why}
     folder = scratch / "job"
