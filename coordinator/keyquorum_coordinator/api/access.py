@@ -287,7 +287,7 @@ class JobRequests:
         if job.opening == opening:
             return await self.jobs.commit(job_id, opening)
         small = {"bundle": bundle} if bundle else {}
-        right = self._write_right(peer, job, "bundle") if bundle else None
+        check = self._write_right(peer, job, "bundle").check if bundle else None
         state = states_of(job_id, small).get("bundle") or await self.artifacts.state(job_id, "bundle")
         await asyncio.to_thread(check_opening, job, opening, state)
         if source := facts_of(job).manifest.options.folder_of:
@@ -295,7 +295,7 @@ class JobRequests:
         for kind, source in facts_of(job).manifest.options.apart.items():
             await self.artifacts.reuse(job_id, peer.name, kind, source)
         async with storing(self.artifacts, job_id, small) as record:
-            return await self.jobs.commit(job_id, opening, _all_of(right and right.check, record))
+            return await self.jobs.commit(job_id, opening, _all_of(check, record))
 
     async def watch(self, peer: Peer, job_id: str, after: int) -> AsyncGenerator[StoredJobEvent]:
         """Events after number ``after`` until the job has ended. Raises ``UNAVAILABLE`` when the coordinator stops."""

@@ -1,7 +1,7 @@
 """The committee and quorum rule of each epoch, read from its certificate. They can differ from the current roster's.
 
 Certificates were verified before they were stored, and never change. They can be large, so only the quorum rule and the
-digests are kept in memory.
+digests are kept in memory, and the few certificates that workers got last.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from keyquorum_core.quorum import Quorum
 __all__ = ["Certified", "CertifiedEpochs", "Handed"]
 
 _KEPT = 100_000  # the metrics ask for the active epoch of every key, in turn
+_KEPT_WHOLE = 4
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +55,7 @@ class CertifiedEpochs:
     def __init__(self, database: Database) -> None:
         self._database = database
         self._known: Cache[tuple[str, int], Certified] = Cache(_KEPT)
+        self._handed: Cache[str, Handed] = Cache(_KEPT_WHOLE)
 
     async def of(self, key_id: str, epoch: int) -> Certified | None:
         """The quorum rule of an epoch. None if this coordinator does not have the certificate yet."""
@@ -84,7 +86,12 @@ class CertifiedEpochs:
             rosters = older_rosters(session, roster, certified.roster_digest)
             return None if row is None else Handed(row.certificate, tuple(rosters[:MAX_EARLIER]))
 
-        return await self._database.read(load)
+        if certified.roster_digest != roster.digest:  # an earlier roster may be missing, and come later
+            return await self._database.read(load)
+        handed = self._handed.use(certified.digest) or await self._database.read(load)
+        if handed is not None and not handed.rosters:
+            self._handed[certified.digest] = handed
+        return handed
 
 
 @lru_cache(maxsize=256)

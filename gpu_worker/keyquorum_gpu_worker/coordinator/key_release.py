@@ -61,7 +61,9 @@ def read_windows(statements: Iterable[bytes], roster: Roster, now: int) -> Chall
     windows: dict[str, Window] = {}
     doubts: dict[str, KeyquorumError] = {}
     for statement in list(statements)[:_MAX_STATEMENTS]:
-        for custodian in roster.custodians:
+        for custodian in sorted(
+            roster.custodians, key=lambda each: (each.id in windows, each.id)
+        ):  # the likely one first
             try:
                 window = open_window(
                     statement, custodian.identity, custodian=custodian.id, cluster=roster.cluster, now=now

@@ -10,6 +10,7 @@ import sys
 import sysconfig
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cache
 from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
@@ -115,6 +116,7 @@ def _is_mapped(user: int) -> bool:
     return True
 
 
+@cache
 def interpreter_folders() -> tuple[str, ...]:
     """The folders that Python needs: its installation and the environment's packages, with and without resolved
     links."""

@@ -145,7 +145,7 @@ class Queue:
 
 
 @cache
-def _ready_owners() -> Select[str]:
+def _ready_owners() -> Select[str | None]:
     """This jumps from owner to owner in the index. DISTINCT would read an entry for every job."""
     first = select(func.min(JobRow.owner).label("owner")).where(_READY)
     found = first.cte(recursive=True)

@@ -9,6 +9,7 @@ answers.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
@@ -52,6 +53,7 @@ from keyquorum_runtime.system.logs import logger
 
 __all__ = ["ProvenLeaf", "ReceiptRecord", "ReleaseRecord", "Releases", "load_release"]
 
+_COMMIT_SECONDS = 0.25
 _RECEIPTS = select(ReceiptRow).where(ReceiptRow.job_id == bindparam("job")).order_by(ReceiptRow.custodian)
 _FORGET_RECEIPTS = delete(ReceiptRow).where(ReceiptRow.job_id == bindparam("job"))
 
@@ -129,14 +131,16 @@ class Releases:
         await self._show_start(job, request)
         release = await self._witnesses.release(entry, request, quorum)
         opened: asyncio.Task[None] | None = None
+        patience = _COMMIT_SECONDS
         try:
             async with release:
                 async for arrival in release:
                     yield shown, arrival
+            patience = 0.0  # a caller that reads to the end may rely on the state
         finally:
             self._on_release("owner", release.quorum_after)
             if release.quorum_after is not None and job.state is JobState.SUBMITTED:
-                opened = self._spawn(self._opened(job.job_id))
+                opened = self._spawn(self._opened(job.job_id, patience))
         if opened is not None:
             await asyncio.wait([opened])
         release.conclude()
@@ -323,7 +327,11 @@ class Releases:
         except KeyquorumError as error:  # an audit then lists this release for every machine
             _log.warning("release.evidence_not_kept", job=job_id, reason=str(error.reason))
 
-    async def _opened(self, job_id: str) -> None:
+    async def _opened(self, job_id: str, patience: float) -> None:
+        """The job's next change usually comes within ``patience`` seconds, and then saves this transaction."""
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._jobs.changes(job_id).wait(), patience)
+            return
         try:
             await self._jobs.opened(job_id)
         except KeyquorumError as error:  # not serious: committing the opening moves the job on too

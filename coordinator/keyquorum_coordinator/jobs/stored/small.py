@@ -104,6 +104,7 @@ def _record(session: Session, job_id: str, states: Collection[ArtifactState], ge
         row.generation, row.committed, row.updated_at = generation, each.committed, now
         row.complete, row.sha256 = True, each.sha256
         session.add(row)
+        session.info[each.kind] = row  # the job's leaf needs it, and the session would forget it
     session.flush()
     session.add_all(
         ArtifactPartRow(job_id=job_id, kind=e.kind, number=0, offset=0, size=e.committed, prefix_sha256=e.sha256)
