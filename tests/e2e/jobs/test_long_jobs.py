@@ -156,7 +156,8 @@ def test_a_shared_folder_must_match_the_manifest_of_each_job(running, job, monke
     honest = ArrayFolder.uploaded_by
 
     def lying(folder, *first):
-        return replace(honest(folder, *first), hashed=tuple(Subject(each.name, "0" * 64) for each in folder.hashed))
+        shared = honest(folder, *first)
+        return replace(shared, hashed=tuple(Subject(each.name, "0" * 64) for each in shared.hashed))
 
     monkeypatch.setattr(ArrayFolder, "uploaded_by", lying)
     with running.connect() as client:

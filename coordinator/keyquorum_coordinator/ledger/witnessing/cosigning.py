@@ -191,6 +191,7 @@ class Witnesses:
         self._alarms: set[tuple[str, str]] = set()
         self._prefix = secrets.token_hex(8)
         self._rounds = 0
+        self._kept_back: SignedCheckpoint | None = None  # from a hurried round; releases do not bring it either
         self._cosigning = 0  # the size of the checkpoint in the round that is under way
         self._cosigned_last: set[str] = set()
         self._conflicted = False
@@ -298,7 +299,8 @@ class Witnesses:
         With ``always``, it is sent even if it has nothing new."""
         place, size = self._place(link), target.checkpoint.size
         vouched, note, heard = (None, b"", {}) if cosign else self._vouched()
-        if vouched is None or vouched.checkpoint.size > size:
+        kept_back = vouched is self._kept_back and bool(place.vouched) and not beside
+        if vouched is None or vouched.checkpoint.size > size or kept_back:
             note, heard = place.vouched, {}
         news = note != place.vouched
         wanted = beside or not (cosign or place.heard)
@@ -508,6 +510,7 @@ class Witnesses:
             done, self._cosigning = False, self._sequencer.latest.checkpoint.size
             try:
                 done = await self._round(tell=tell)
+                self._kept_back = self._sequencer.witnessed if done and not tell else None
                 await self._cosignatures.keep()
             except KeyquorumError as error:
                 _log.error("ledger.not_cosigned", reason=str(error.reason), message=error.message)
