@@ -56,6 +56,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "streaming": streaming.measure,
     "memory": memory.measure,
     "job": jobs.measure,
+    "empty-job": jobs.measure_empty,
     "job-start": job_start.measure,
     "nodes": nodes.measure,
     "agent": agent.measure,

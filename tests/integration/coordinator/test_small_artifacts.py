@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -10,8 +11,9 @@ from keyquorum_coordinator.jobs.stored.small import SMALL_BYTES
 from keyquorum_core.errors import Reason
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.integration.coordinator.test_coordinator_telemetry import Teller, running  # noqa: F401 - a fixture
-from tests.support.scenes.coordinator import Owner, claim, refusal, run_job, submit
+from tests.integration.coordinator.test_coordinator_telemetry import Teller
+from tests.support.fakes.fake_ceremonies import start_committee
+from tests.support.scenes.coordinator import Owner, Running, claim, make_folder, refusal, run_job, submit
 
 OUTPUT = {"result": b"the result", "log": b"the log"}
 
@@ -23,7 +25,7 @@ class Scene:
         self.job = ""
 
     async def until_the_end(self):
-        self.job = await run_job(self.owner, self.alice)
+        self.job = self.job or await run_job(self.owner, self.alice)
         await self.teller.get_key(self.job)
         statement = self.teller.worker.statement(self.job, **OUTPUT)
         batch = self.teller.batch(last=True)
@@ -37,7 +39,14 @@ class Scene:
 
 
 @pytest.fixture
-async def scene(running):  # noqa: F811
+async def committee():
+    made, _ = await start_committee()
+    yield made
+    await made.stop()
+
+
+@pytest.fixture
+async def scene(running):
     return Scene(running)
 
 
@@ -111,3 +120,19 @@ async def test_an_owner_who_asks_for_the_outcome_does_not_wait_for_more_leaves(s
         while not (found := await scene.alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=scene.job))).leaf_proof:
             pass
     assert TlogProof.parse(found.leaf_proof).index > 0
+
+
+async def test_a_small_job_goes_through_the_queue_on_postgresql(server, committee, tmp_path):
+    config = replace(make_folder(tmp_path / "coordinator", committee), database=server.database())
+    running = await Running.again(config, committee)
+    try:
+        scene = Scene(running)
+        scene.job = await submit(scene.alice, scene.owner)
+        opening = scene.owner.opening(scene.job, b"bundle")
+        await scene.alice.jobs.Commit(pb.CommitRequest(job_id=scene.job, opening=opening, bundle=b"bundle"))
+        assert (await claim(scene.teller.caller, wait=60)).bundle == b"bundle"
+        await scene.teller.caller.workers.Complete(await scene.until_the_end())
+        outcome = await scene.alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=scene.job, small=list(OUTPUT)))
+        assert dict(outcome.artifacts) == OUTPUT
+    finally:
+        await running.stop()
