@@ -1,6 +1,7 @@
 """Large inputs and results travel as blocks, and an unchanged input is neither read nor sent again."""
 
 import hashlib
+import json
 import os
 import shutil
 
@@ -17,6 +18,7 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_local.layout import REGION
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
+from tests.support.software import image_config, write
 
 SIZE = (17 << 20) + 5
 
@@ -129,6 +131,23 @@ def test_a_large_input_has_a_blake3_digest_which_the_worker_checks(running, clie
     assert [each.blake3 for each in job.job.manifest.subjects] == [found, ""]
     with pytest.raises(KeyquorumError, match="has a different digest than in the manifest"):
         client.result(job, timeout=60)
+
+
+def test_an_unchanged_image_is_neither_read_nor_sent_again(running, client, folder, moved):
+    layer, listing = (folder / "input").read_bytes(), [{"Config": "c.json", "Layers": ["0.tar"]}]
+    (folder / "input").unlink()
+    write(folder / "image", {"0.tar": layer, "c.json": image_config([layer]), "manifest.json": json.dumps(listing)})
+    with (folder / "job.toml").open("a") as settings:
+        settings.write('image = "image"\n')
+    reports = []
+    first = client.submit(folder, key=running.key, evidence="tdx")  # no worker here takes these jobs
+    second = client.submit(folder, key=running.key, evidence="tdx", progress=reports.append)
+    client.cancel(first)
+    client.cancel(second)
+    assert second.job.manifest.options.apart == {"software": first.id}
+    assert second.job.manifest.subjects[-1].blake3 == blake3(layer).hexdigest()
+    assert moved == ["software"] * 3
+    assert any(each.stage == "read" for each in reports) is not bool(stamp_of(read_folder(folder).files[-1]))
 
 
 def test_the_jobs_of_an_array_share_the_input(running, client, folder, moved):

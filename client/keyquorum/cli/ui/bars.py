@@ -60,6 +60,9 @@ def bars() -> Iterator[ProgressCallback]:
             stage = str(progress.stage)
             bar = f"{stage} {progress.part}".rstrip()
             if bar not in tasks:
+                for title, task in tasks.items():  # packages have no total, and end when another stage begins
+                    if title.startswith("packages") and stage != "packages":
+                        display.update(task, total=1, completed=1)
                 title = f"{_TITLES.get(stage, stage)} {progress.part}".rstrip()
                 tasks[bar] = display.add_task(printable(title), total=None, amount="")
             shown = decimal if stage in _BYTES else str
