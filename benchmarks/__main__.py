@@ -54,6 +54,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "data-sets": data_sets.measure,
     "data-store": data_store.measure,
     "streaming": streaming.measure,
+    "streaming-s3": partial(streaming.measure, s3=True),
     "memory": memory.measure,
     "job": jobs.measure,
     "empty-job": jobs.measure_empty,
@@ -103,7 +104,7 @@ def main() -> None:
         progress.print(f"[dim]measuring {name} …[/]")
         with tempfile.TemporaryDirectory(prefix="keyquorum-bench-") as scratch:
             part = partial(growth.measure, scale=arguments.scale) if name == "growth" else PARTS[name]
-            part = partial(streaming.measure, gib=arguments.gib) if name == "streaming" else part
+            part = partial(part, gib=arguments.gib) if name.startswith("streaming") else part
             found[name] = part(Path(scratch))
         table = Table(title=f"{name} ({time.monotonic() - started:.0f} s)", show_header=False)
         for row in flatten(found[name]):

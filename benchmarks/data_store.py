@@ -10,7 +10,6 @@ the floor is its client ``mc``, with the same number of connections. That part n
 from __future__ import annotations
 
 import os
-import secrets
 import shutil
 import subprocess
 import sys
@@ -20,9 +19,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import keyquorum
+from benchmarks.support.minio import minio
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import Layout, create
-from keyquorum_runtime.listeners.ports import choose_port
 
 MIB = int(os.environ.get("KEYQUORUM_BENCH_MIB", "768"))
 _KILLED = """
@@ -107,36 +106,7 @@ def _interrupted(layout: Layout, *call: object) -> int:
 @contextmanager
 def _minio(scratch: Path, layout: Layout, cluster: Cluster) -> Iterator[Callable[..., None]]:
     """Starts MinIO as the coordinator's store. Yields a function that runs ``mc``."""
-    address, secret = f"127.0.0.1:{choose_port()}", secrets.token_hex(16)
-    environment = {
-        "PATH": os.environ["PATH"],
-        "HOME": str(scratch),
-        "MINIO_ROOT_USER": "bench",
-        "MINIO_ROOT_PASSWORD": secret,
-        "MC_HOST_store": f"http://bench:{secret}@{address}",
-        **dict.fromkeys(("MINIO_UPDATE", "MINIO_BROWSER", "MC_UPDATE"), "off"),
-    }
-
-    def mc(*arguments: object) -> None:
-        _run("mc", "--quiet", *arguments, environment=environment)
-
-    command = ["minio", "server", "--quiet", "--address", address, str(scratch / "minio")]
-    with subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL) as server:
-        try:
-            config = layout.coordinator / "coordinator.toml"
-            kept = [line for line in config.read_text().split("\n") if not line.startswith("store ")]
-            config.write_text("\n".join(['store = "s3://bucket"', *kept]))
-            cluster.coordinator.environment |= {
-                "AWS_ENDPOINT": f"http://{address}",
-                "AWS_ALLOW_HTTP": "true",
-                "AWS_ACCESS_KEY_ID": "bench",
-                "AWS_SECRET_ACCESS_KEY": secret,
-                "AWS_REGION": "us-east-1",
-            }
-            cluster.coordinator.stop()
-            cluster.start([cluster.coordinator])
-            mc("ready", "store")
-            mc("mb", "store/bucket")
-            yield mc
-        finally:
-            server.kill()
+    with minio(scratch / "minio", layout, cluster) as (_, access):
+        host = access["AWS_ENDPOINT"].replace("//", f"//bench:{access['AWS_SECRET_ACCESS_KEY']}@")
+        environment = {"PATH": os.environ["PATH"], "HOME": str(scratch), "MC_HOST_store": host, "MC_UPDATE": "off"}
+        yield lambda *arguments: _run("mc", "--quiet", *arguments, environment=environment)
