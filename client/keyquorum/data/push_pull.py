@@ -24,7 +24,6 @@ from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, trailer
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_runtime.blocks.layout import split_digests
 from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.disk.atomic import publish
 from keyquorum_runtime.disk.uncached import PAGE, write_uncached
@@ -86,7 +85,7 @@ async def pull(store: Store, name: str, out: Path, *, connections: int, progress
     with _using(out), _unfinished(file) as earlier:
         async with _transfer(store, header, connections, meter) as transfer:
             layout = transfer.layout
-            digests = split_digests(await transfer.read(layout.count, transfer.root))
+            digests = transfer.expect(await transfer.read(layout.count, transfer.root))
 
             async def one(index: int) -> None:
                 at = len(MAGIC) + index * BLOCK_BYTES

@@ -107,7 +107,8 @@ class DataStoreService(rpc.DataStoreServicer):
             url, *others = await blocks.write_urls([(each.index, each.digest) for each in (block, *request.also)])
             return pb.LocateBlockResponse(url=url, also=others)
         url = await blocks.url(block.index, block.digest, write=request.write)
-        return pb.LocateBlockResponse(url=url if request.sends_check or _known_to_all(url) else "")
+        more = await blocks.urls(block.index + 1, request.following) if url and not request.write else []
+        return pb.LocateBlockResponse(url=url if request.sends_check or _known_to_all(url) else "", following=more)
 
     async def Write(self, request_iterator: AsyncIterator[pb.BlockPiece], context: Context) -> pb.WriteBlockResponse:
         messages = aiter(request_iterator)

@@ -6,6 +6,7 @@ The store itself is the record of which blocks exist, so an upload writes nothin
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import AsyncGenerator, Sequence
 from typing import Final
@@ -13,6 +14,7 @@ from typing import Final
 from keyquorum_coordinator.storage.objects import ObjectStorage, stored
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
 from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
+from keyquorum_runtime.blocks.read_urls import GROUP
 
 __all__ = ["Blocks"]
 
@@ -50,6 +52,20 @@ class Blocks:
             raise MalformedError(Reason.TOO_LARGE, message, expected=most, actual=len(blocks))
         paths = [self.layout.path(index, digest) for index, digest in blocks]
         return await stored(lambda: [self._objects.signed_url(path, write=True) for path in paths])
+
+    async def urls(self, first: int, digests: Sequence[bytes]) -> list[str]:
+        """URLs that read the blocks from ``first`` on. Raises ``TOO_LARGE`` for too many."""
+        if len(digests) >= GROUP:
+            message, most = "the call names too many blocks", f"at most {GROUP}"
+            raise MalformedError(Reason.TOO_LARGE, message, expected=most, actual=1 + len(digests))
+        paths = [self.layout.path(index, digest) for index, digest in enumerate(digests, first)]
+
+        def sign(some: Sequence[str]) -> list[str]:
+            return [self._objects.signed_url(path, write=False) for path in some]
+
+        # With some credentials, each signature is a request to the cloud. So several threads sign.
+        signed = await asyncio.gather(*(stored(sign, paths[at : at + 16]) for at in range(0, len(paths), 16)))
+        return [url for some in signed for url in some]
 
     async def write(self, index: int, digest: bytes, pieces: Sequence[bytes]) -> None:
         """Store a block durably, in place of any other with this index. Raises ``DIGEST``."""

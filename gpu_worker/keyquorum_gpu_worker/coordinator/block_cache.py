@@ -57,6 +57,12 @@ class BlockCache:
             for old in sorted((notes / each[0] for each in self._recent()), key=os.path.getmtime)[:-_RECENT]:
                 old.unlink()
 
+    def digests(self) -> set[bytes]:
+        """The blocks that are here now."""
+        with suppress(OSError):
+            return {bytes.fromhex(name[:64]) for name in os.listdir(self._folder) if _BLOCK.fullmatch(name)}
+        return set()
+
     def get(self, digest: bytes, size: int) -> bytes:
         """At most ``size`` bytes, NOT VERIFIED. Empty if the block is not cached."""
         with suppress(OSError), open(self._folder / _name(digest), "rb", buffering=0, opener=_open) as file:

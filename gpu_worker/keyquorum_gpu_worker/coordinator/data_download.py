@@ -16,7 +16,6 @@ from keyquorum_gpu_worker.config import WorkerConfig
 from keyquorum_gpu_worker.coordinator.block_cache import BlockCache
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.transfer import patient
-from keyquorum_runtime.blocks.layout import split_digests
 from keyquorum_runtime.blocks.transfer import CONNECTIONS, Transfer
 from keyquorum_runtime.caller.transfer import Waits
 
@@ -62,7 +61,7 @@ async def read_body(
                 await transfer.in_thread(kept.put, digest, data, needed)
             return data
 
-        digests = split_digests(await fetch(layout.count, transfer.root))
+        digests = transfer.expect(await fetch(layout.count, transfer.root))
         needed.update(digests)
         await transfer.in_thread(kept.expect, header.digest, [*digests, transfer.root])
         body = _Body(lambda index: fetch(index, digests[index]), len(digests), ahead)

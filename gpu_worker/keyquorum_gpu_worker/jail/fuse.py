@@ -11,9 +11,11 @@ from typing import Final
 
 from keyquorum_gpu_worker.jail import kernel
 
-__all__ = ["mount", "unmount_below", "works"]
+__all__ = ["READ_AHEAD", "mount", "unmount_below", "works"]
 
 _KIND: Final = "fuse.keyquorum"
+READ_AHEAD: Final = 8 << 20
+"""How many bytes of a mapped file the kernel asks for before a program needs them."""
 
 
 def mount(target: Path, *, folder: bool) -> int:
@@ -27,7 +29,15 @@ def mount(target: Path, *, folder: bool) -> int:
     except BaseException:
         os.close(device)
         raise
+    _read_far_ahead(target)
     return device
+
+
+def _read_far_ahead(target: Path) -> None:
+    """Only root may raise this setting. Otherwise a mapped file comes in pieces of 128 KiB, which is slower."""
+    with suppress(OSError):
+        device = kernel.device_of(target)
+        Path(f"/sys/class/bdi/{device}/read_ahead_kb").write_text(str(READ_AHEAD >> 10))
 
 
 def works(target: Path) -> bool:

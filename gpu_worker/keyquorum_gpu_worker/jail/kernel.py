@@ -25,6 +25,7 @@ __all__ = [
     "bind_mount",
     "clear_dumpable",
     "connect",
+    "device_of",
     "die_with_parent",
     "drop_capabilities",
     "enter_namespace",
@@ -81,6 +82,7 @@ _MNT_FORCE, _UMOUNT_NOFOLLOW = 1, 8
 
 _AT_FDCWD = -100
 _AT_EMPTY_PATH = 0x1000
+_AT_STATX_DONT_SYNC = 0x4000
 _SYS_FSTAT, _STAT_BYTES = (5, 144) if os.uname().machine == "x86_64" else (80, 128)
 _AT_RECURSIVE = 0x8000
 _MOUNT_ATTR_RDONLY = 1
@@ -305,6 +307,13 @@ def raw_statx(descriptor: int, mask: int) -> bytes:
     buffer = ctypes.create_string_buffer(256)
     _checked(_libc.statx(descriptor, b"", _AT_EMPTY_PATH, mask, buffer), "statx")
     return buffer.raw
+
+
+def device_of(path: Path) -> str:
+    """The ``major:minor`` of a file system, which is not asked: its server may not run yet."""
+    buffer = ctypes.create_string_buffer(256)
+    _checked(_libc.statx(_AT_FDCWD, os.fsencode(path), _AT_STATX_DONT_SYNC, 0, buffer), "statx")
+    return "{}:{}".format(*struct.unpack_from("=II", buffer, 136))
 
 
 def raw_statfs(descriptor: int) -> bytes:

@@ -21,7 +21,6 @@ from keyquorum_gpu_worker.streaming.server import Server
 from keyquorum_gpu_worker.streaming.tree import read_tree
 from keyquorum_gpu_worker.streaming.window import AbandonedError, Window
 from keyquorum_runtime.blocks.buffers import Buffers
-from keyquorum_runtime.blocks.layout import split_digests
 from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.caller.transfer import Waits
 
@@ -52,24 +51,25 @@ async def mount_data_set(
     cipher = BodyCipher(key, header.description.body_size)
     transfer = Transfer(link, header, partial(patient, until), waits, job_id=job_id)
     layout, ended, errors = transfer.layout, asyncio.Event(), list[KeyquorumError]()
-    fetched, digests, plain = bytearray(layout.count), list[bytes](), Buffers()
+    fetched, digests, plain = bytearray(layout.count), list[bytes](), Buffers(layout.body_size)
+    on_disk = await asyncio.to_thread(kept.digests)
 
-    def cached(index: int) -> bytes:
-        data = kept.get(digests[index], layout.size(index))
-        return data if data and layout.digest(index, data) == digests[index] else b""
+    def from_disk(index: int) -> memoryview | None:
+        block = kept.get(digests[index], layout.size(index))
+        return cipher.decrypt(index, block, plain.take()) if layout.digest(index, block) == digests[index] else None
 
-    def decrypt(index: int, block: bytes | memoryview) -> memoryview:
+    def from_store(index: int, block: bytes | memoryview) -> memoryview:
+        if fetched[index]:  # one pass over the data would gain nothing from the disk
+            kept.put(digests[index], block, ())
+            on_disk.add(digests[index])
+        fetched[index] = True
         return cipher.decrypt(index, block, plain.take())
 
     async def load(index: int) -> memoryview:
-        block: bytes | memoryview
         try:
-            if not (block := await transfer.in_thread(cached, index)):
-                block = await transfer.read(index, digests[index])
-                if fetched[index]:  # one pass over the data would gain nothing from the disk
-                    await transfer.in_thread(kept.put, digests[index], block, ())
-                fetched[index] = True
-            return await transfer.in_thread(decrypt, index, block)
+            if digests[index] in on_disk and (found := await transfer.in_thread(from_disk, index)) is not None:
+                return found
+            return await transfer.read_with(index, digests[index], partial(from_store, index))
         except KeyquorumError as error:
             errors.append(error)
             failed(error)
@@ -91,7 +91,7 @@ async def mount_data_set(
     _SERVING.add(serving := asyncio.create_task(serve()))
     serving.add_done_callback(_SERVING.discard)
     try:
-        digests += split_digests(await transfer.read(layout.count, transfer.root))
+        digests += transfer.expect(await transfer.read(layout.count, transfer.root))
         read = partial(window.read, abandoned=lambda: bool(errors))
         try:
             # An owner could give one digest two plaintexts. Only the first block rules that out.

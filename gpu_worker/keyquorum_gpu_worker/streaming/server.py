@@ -6,6 +6,7 @@ The kernel checks permissions, and builds every request. A job chooses only name
 from __future__ import annotations
 
 import errno
+import mmap
 import os
 import re
 import signal
@@ -19,6 +20,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 from typing import Final
 
+from keyquorum_gpu_worker.jail.fuse import READ_AHEAD
 from keyquorum_gpu_worker.streaming.tree import Node
 from keyquorum_gpu_worker.streaming.window import AbandonedError, Window
 
@@ -127,11 +129,12 @@ class Server:
         raise OSError(errno.ENOSYS, "not supported")
 
     def _agree(self, body: bytes) -> bytes:
-        _, minor, ahead, offered = struct.unpack_from("=4I", body)
+        _, minor, _, offered = struct.unpack_from("=4I", body)
         more = struct.unpack_from("=I", body, 16)[0] & _DIRECT_IO_ALLOW_MMAP if offered & _INIT_EXT else 0
         self._maps_uncached = bool(more)
         flags = offered & (_ASYNC_READ | _MAX_PAGES | _INIT_EXT)
-        return struct.pack("=4I2H2I2HI28x", 7, min(minor, 39), ahead, flags, 16, 12, 4096, 1, 256, 0, more)
+        pages = READ_AHEAD // mmap.PAGESIZE  # the kernel lowers it to fs.fuse.max_pages_limit
+        return struct.pack("=4I2H2I2HI28x", 7, min(minor, 39), READ_AHEAD, flags, 64, 48, 4096, 1, pages, 0, more)
 
     def _mode(self, number: int) -> int:
         node = self._nodes[number - 1]

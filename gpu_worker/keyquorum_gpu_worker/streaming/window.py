@@ -17,6 +17,7 @@ AHEAD: Final = 6
 """How many blocks are fetched before a reader that goes forward needs them."""
 _KEPT: Final = 16
 _LOOK_SECONDS: Final = 0.2
+_NONE: Final = (0, memoryview(b""))
 
 
 class AbandonedError(Exception):
@@ -36,14 +37,21 @@ class Window:
         self._loading: set[Future[memoryview]] = set()
         self._lock = threading.Lock()
         self._closed = threading.Event()
+        self._latest = _NONE
+        """Where the block of the last read begins, and its bytes. Most reads need nothing else."""
 
     def read(self, offset: int, size: int, abandoned: Callable[[], bool]) -> list[memoryview]:
         """The bytes, in pieces. Raises :class:`AbandonedError` once ``abandoned`` says so, or after :meth:`close`."""
+        start, block = self._latest
+        if start <= offset < offset + size <= start + len(block):
+            return [block[offset - start : offset - start + size]]
         pieces, end = [], min(offset + size, self.size)
         while offset < end:
             index = bisect.bisect_right(range(self._count), offset, key=plaintext_before) - 1
-            start = plaintext_before(index)
-            pieces.append(self._wait(self._block(index), abandoned)[offset - start : end - start])
+            start, block = plaintext_before(index), self._wait(self._block(index), abandoned)
+            with self._lock:
+                self._latest = _NONE if self._closed.is_set() else (start, block)
+            pieces.append(block[offset - start : end - start])
             offset += len(pieces[-1])
         return pieces
 
@@ -54,6 +62,7 @@ class Window:
             for block in self._loading.copy():
                 block.cancel()
             self._blocks.clear()
+            self._latest = _NONE
 
     def _block(self, index: int) -> Future[memoryview]:
         with self._lock:

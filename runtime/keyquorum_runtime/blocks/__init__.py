@@ -2,6 +2,7 @@
 
 - ``layout``: the names, sizes and digests of its blocks
 - ``signed_urls``: reads and writes an object over HTTP
+- ``read_urls``: asks for the URLs of many blocks in one call
 - ``buffers``: memory for blocks that is used again
 - ``write_urls``: asks for the URLs of several blocks that are to be written
 - ``checks``: protects a block that is written over plain HTTP

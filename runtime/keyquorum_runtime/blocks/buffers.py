@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import ctypes
+import mmap
 import weakref
+from contextlib import suppress
 from typing import Final
 
 from keyquorum_core.datasets.body import BLOCK_BYTES
@@ -11,21 +13,29 @@ from keyquorum_core.datasets.body import BLOCK_BYTES
 __all__ = ["Buffers"]
 
 _Block: Final = ctypes.c_char * BLOCK_BYTES
+_HUGE_PAGES_FROM: Final = 4 << 30  # they make each pass quicker, but a virtual machine needs long to provide them
 
 
 class Buffers:
-    """Any thread may use it. It keeps as many buffers as were in use at one time."""
+    """Any thread may use it. It keeps as many buffers as were in use at one time.
 
-    def __init__(self) -> None:
-        self._all: list[bytearray] = []
-        self._free: list[bytearray] = []
+    ``passing`` is the number of bytes that will pass through them, if that is known."""
+
+    def __init__(self, passing: int = 0) -> None:
+        self._huge_pages = passing >= _HUGE_PAGES_FROM
+        self._all: list[mmap.mmap] = []
+        self._free: list[mmap.mmap] = []
 
     def take(self) -> memoryview:
         """A buffer of one block, with old content. It comes back when the last view of it is gone."""
         try:
             memory = self._free.pop()
         except IndexError:
-            self._all.append(memory := bytearray(BLOCK_BYTES))
+            # A bytearray would touch all of its pages now, while no other thread may run.
+            self._all.append(memory := mmap.mmap(-1, BLOCK_BYTES, access=mmap.ACCESS_COPY))
+            if self._huge_pages:
+                with suppress(AttributeError, OSError):  # only Linux has them, and not every kernel
+                    memory.madvise(mmap.MADV_HUGEPAGE)
         lent = _Block.from_buffer(memory)
         weakref.finalize(lent, self._free.append, memory)
         return memoryview(lent).cast("B")

@@ -24,10 +24,10 @@ DETOUR_SECONDS: Final = 60.0
 class Direct:
     """Threads and connections to an object store. The end of its ``async with`` block waits for the threads."""
 
-    def __init__(self, threads: int) -> None:
+    def __init__(self, threads: int, passing: int = 0) -> None:
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="blocks")
         self._idle: list[StoreConnection] = []
-        self._buffers = Buffers()
+        self._buffers = Buffers(passing)
 
     async def __aenter__(self) -> Self:
         return self

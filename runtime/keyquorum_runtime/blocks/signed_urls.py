@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import socket
 import ssl
+import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, HTTPResponse
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -28,6 +29,7 @@ __all__ = ["Pieces", "StoreConnection"]
 _CONNECT_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 30.0
 _SEND_BYTES: Final = 256 << 10
+_WAKE_BYTES: Final = 512 << 10
 _PUT_HEADERS: Final = {"x-ms-blob-type": "BlockBlob"}  # Azure requires it; other stores ignore it
 _tls = cache(ssl.create_default_context)
 
@@ -74,11 +76,11 @@ class StoreConnection:
             http.request("PUT", target, headers=headers)
             for piece in given:
                 _send(http.sock, memoryview(piece))
+        connected = http.sock
         with http.getresponse() as response:
             body: bytes | memoryview
             if data is None and size == BLOCK_BYTES:
-                body = self._buffers.take()
-                body = body[: fill(response, body)]
+                body = _receive(connected, response, self._buffers.take())
             else:
                 body = response.read(size)
             if response.will_close or not response.isclosed():
@@ -117,6 +119,17 @@ def _send(connected: socket.socket, data: memoryview) -> None:
     most = _SEND_BYTES if isinstance(connected, ssl.SSLSocket) else len(data)
     while data:
         data = data[connected.send(data[:most]) :]
+
+
+def _receive(connected: socket.socket, response: HTTPResponse, buffer: memoryview) -> memoryview:
+    """Fill ``buffer``. While much is still to come, the kernel wakes this thread only for large pieces."""
+    count, bulk = 0, min(response.length or 0, len(buffer)) - 2 * _WAKE_BYTES
+    if bulk > 0 and sys.platform == "linux":
+        connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _WAKE_BYTES)
+        count = fill(response, buffer[:bulk])
+        if not response.isclosed():
+            connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
+    return buffer[: count + fill(response, buffer[count:])]
 
 
 def _failed(why: str) -> UnavailableError:

@@ -21,7 +21,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.blocks.direct import BLOCK_SECONDS, DETOUR_SECONDS, Direct
-from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout
+from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
+from keyquorum_runtime.blocks.read_urls import ReadUrls
 from keyquorum_runtime.blocks.signed_urls import Pieces
 from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.retry import Backoff, insist
@@ -72,8 +73,19 @@ class Transfer(Direct):
         self._write_urls = WriteUrls(partial(self._stub.Locate, timeout=60), min(connections // 2, 8))
         self._connections = asyncio.Semaphore(connections)
         self._lanes = connections + 1  # so that no connection is idle while a block is hashed, or on its way to disk
-        super().__init__(self._lanes)
+        super().__init__(self._lanes, self.layout.body_size)
         self._direct_from = 0.0
+        self._urls = ReadUrls(self._locate, self._block, ())
+
+    async def __aexit__(self, *how: object) -> None:
+        self._urls.close()
+        await super().__aexit__(*how)
+
+    def expect(self, listed: bytes | memoryview) -> list[bytes]:
+        """The digests in the verified list of blocks. From now on, reads ask for many URLs in one call."""
+        digests = split_digests(listed)
+        self._urls = ReadUrls(self._locate, self._block, digests)
+        return digests
 
     async def each_block(self, work: Callable[[int], Awaitable[None]]) -> None:
         """Run ``work`` for each block of the body, several at a time. The first error ends all of them."""
@@ -111,14 +123,21 @@ class Transfer(Direct):
     async def read(self, index: int, digest: bytes) -> bytes | memoryview:
         """The block with this digest. Raises ``DIGEST`` if the store has changed it, ``NOT_FOUND`` if it has lost it,
         and the errors of :meth:`write`."""
+        return await self.read_with(index, digest, lambda data: data)
+
+    async def read_with(self, index: int, digest: bytes, use: Callable[[bytes | memoryview], T]) -> T:
+        """Like :meth:`read`, but the thread that has verified the block also calls ``use`` with it."""
         block = self._block(index, digest)
 
-        async def attempt() -> bytes | memoryview:
+        def verified(data: bytes | memoryview) -> tuple[T] | None:
+            return (use(data),) if self.layout.digest(index, data) == digest else None
+
+        async def attempt() -> T:
             for way in (self._direct, self._relayed):
                 async with self._connections:
                     data = await way(block)
-                if data is not None and await self.in_thread(self.layout.digest, index, data) == digest:
-                    return data
+                if data is not None and (used := await self.in_thread(verified, data)):
+                    return used[0]
             raise RefusedError(
                 Reason.DIGEST,
                 f"the store has changed block {index} of data set {self._name}",
@@ -130,6 +149,10 @@ class Transfer(Direct):
 
     def _block(self, index: int, digest: bytes) -> pb.BlockName:
         return pb.BlockName(data_set=self.layout.data_set, index=index, digest=digest, job_id=self._job_id)
+
+    async def _locate(self, request: pb.LocateBlockRequest) -> pb.LocateBlockResponse:
+        located: pb.LocateBlockResponse = await self._stub.Locate(request, timeout=60)
+        return located
 
     async def _insist(self, attempt: Callable[[], Awaitable[T]]) -> T:
         async def typed() -> T:
@@ -161,7 +184,8 @@ class Transfer(Direct):
         if time.monotonic() < self._direct_from:
             return None
         request = pb.LocateBlockRequest(block=block, write=data is not None, sends_check=True)
-        url = (data and await self._write_urls.of(block)) or (await self._stub.Locate(request, timeout=60)).url
+        known = await (self._urls.of(block.index) if data is None else self._write_urls.of(block))
+        url = known or (await self._locate(request)).url
         if not url:
             self._direct_from = math.inf
             return None
