@@ -42,6 +42,7 @@ services:
     devices: ["${EVIDENCE_DEVICE:-/dev/sev-guest}"] # user 65532 must own it
     # For jobs on several machines, add the device /dev/net/tun and the ports 51820-51883/udp, and set
     # KEYQUORUM_NODE_ADDRESS to the host's address.
+    # For `stream = true`, add the device /dev/fuse, and allow user namespaces.
     # With GPUs, add `gpus: all`.
 
 volumes:

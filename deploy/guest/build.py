@@ -33,7 +33,7 @@ _CMDLINE = (
 # Emulated firmware hashes the initrd slowly, so it has only the modules that reach the root. NVMe is built in.
 _FOR_THE_ROOT = ("loop", "squashfs", "virtio_blk", "virtio_scsi", "sd_mod", "hv_storvsc", "pci-hyperv")
 _FOR_THE_WORKER = (
-    *("overlay", "vmw_vsock_virtio_transport", "sev-guest", "tdx-guest"),
+    *("overlay", "fuse", "vmw_vsock_virtio_transport", "sev-guest", "tdx-guest"),
     *("aesni-intel", "sha256-ssse3", "xts", "cts", "dm-crypt", "dm-integrity"),
     *("virtio_net", "wireguard"),
     *("hv_netvsc", "mana", "mlx4_en", "mlx5_core"),  # Azure

@@ -140,6 +140,14 @@ def test_workers_for_several_machines_get_their_address_a_tunnel_and_udp():
         assert rule[side][0]["podSelector"]["matchLabels"].items() <= pods["template"]["metadata"]["labels"].items()
 
 
+def test_workers_that_stream_get_the_fuse_device():
+    assert "needs the role worker and worker.namespaces" in helm("worker", "--set=worker.stream=true", fails=True)
+    (pods,) = specs(helm("worker", "--set=worker.stream=true,worker.namespaces=true"), "StatefulSet")
+    pod = pods["template"]["spec"]
+    assert {"name": "fuse", "mountPath": "/dev/fuse"} in pod["containers"][0]["volumeMounts"]
+    assert {"name": "fuse", "hostPath": {"path": "/dev/fuse"}} in pod["volumes"]
+
+
 def test_optional_values_reach_valid_objects(tmp_path):
     values = {
         "imagePullSecrets": [{"name": "registry"}],

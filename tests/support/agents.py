@@ -45,7 +45,7 @@ def push(running, client, source, name):
 class Agent:
     """``keyquorum-worker agent VERB`` with a copy of the worker's folder."""
 
-    def __init__(self, layout, verb, service, *arguments, settings="", instance="", **environment):
+    def __init__(self, layout, verb, service, *arguments, settings="", instance="", under=(), **environment):
         self.home = Path(tempfile.mkdtemp(prefix="agent-test-", dir="/dev/shm"))
         self.config = Path(tempfile.mkdtemp(dir=layout.root.parent))
         self.files, self.socket = self.home / "files", self.home / "agent.sock"
@@ -53,7 +53,7 @@ class Agent:
         own = f'folder = "{self.home}"\ninstance = "{instance or self.home.name}"\n'
         write(self.config, {"agent.toml": own + settings})
         self._command = [*program("keyquorum-worker"), "agent", verb, "--dir", self.config, "--service", service]
-        self._command += arguments
+        self._command = [*under, *self._command, *arguments]
         self._environment = os.environ | environment
         self.start()
 

@@ -39,6 +39,7 @@ worker:
   runAsUser: auto # 0 with a device, which only root can open; otherwise 65532
   namespaces: false # true for jobs with images: the worker then has no seccomp or AppArmor profile
   nodes: false # true for jobs on several machines: /dev/net/tun, and UDP between these pods. It needs namespaces
+  stream: false # true for jobs that read data sets while they arrive: /dev/fuse. It needs namespaces
   scratch: 4Gi # memory for the job's files
   drainSeconds: 25
 webhook: # the members of admission.toml
@@ -59,6 +60,7 @@ webhook: # the members of admission.toml
     runAsUser: 0
     namespaces: false
     nodes: false # true for jobs on several machines; needs namespaces
+    stream: false # true for jobs that read data sets while they arrive; needs namespaces
     limits: {cpu: "8", memory: 16Gi}
 gateway:
   replicas: 2

@@ -54,7 +54,7 @@ class WorkerSettings:
     """The worker's container. ``memory`` is the size of its folder in memory, as a canonical Kubernetes quantity.
 
     ``devices`` has the path of the guest's attestation device, by runtime class. With ``nodes``, workers get the
-    device for the private network of a job on several machines.
+    device for the private network of a job on several machines. With ``stream``, they get /dev/fuse.
     """
 
     image: str
@@ -68,6 +68,7 @@ class WorkerSettings:
     devices: dict[str, str]
     namespaces: bool
     nodes: bool = False
+    stream: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -164,10 +165,13 @@ def _worker(fields: Fields, classes: tuple[str, ...]) -> WorkerSettings:
         devices=_devices(fields, classes, user),
         namespaces=fields.boolean("namespaces") if "namespaces" in fields else False,
         nodes=fields.boolean("nodes") if "nodes" in fields else False,
+        stream=fields.boolean("stream") if "stream" in fields else False,
     )
     fields.done()
     if worker.nodes and not worker.namespaces:
         raise MalformedError(Reason.MALFORMED, "worker.nodes needs namespaces", expected="worker.namespaces = true")
+    if worker.stream and not worker.namespaces:
+        raise MalformedError(Reason.MALFORMED, "worker.stream needs namespaces", expected="worker.namespaces = true")
     return worker
 
 

@@ -24,6 +24,7 @@ data:
     memory = "4Gi"
     namespaces = false # true for jobs with images: the worker then has no seccomp or AppArmor profile
     nodes = false # true for jobs on several machines: the worker then gets /dev/net/tun; needs namespaces
+    stream = false # true for jobs that read data sets while they arrive: the worker then gets /dev/fuse; needs namespaces
     run_as_user = 0 # in Kata's guest, only root can open the attestation device; the worker has no capabilities
 
     [worker.devices]

@@ -21,6 +21,7 @@ from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.agent.settings import Access, Placement
 from keyquorum_gpu_worker.coordinator.data_download import read_body
+from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.streaming.mounting import mount_data_set
 from keyquorum_runtime.disk.data_sets import decrypt_body
 from keyquorum_runtime.system.logs import logger
@@ -92,6 +93,7 @@ async def write_files(
                     header,
                     parts.key(number),
                     target,
+                    mount=fuse.mount,
                     user=user,
                     until=manifest.not_after,
                     waits=_wait,

@@ -19,6 +19,7 @@ from keyquorum_gpu_worker.attempt.outputs import Outputs
 from keyquorum_gpu_worker.attempt.surroundings import Surroundings
 from keyquorum_gpu_worker.coordinator.data_download import read_body
 from keyquorum_gpu_worker.coordinator.documents import JobDocuments
+from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.jail.runner import JobRun
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
 from keyquorum_gpu_worker.keys import wipe
@@ -156,6 +157,7 @@ class JobData:
                     header,
                     parts.key(number),
                     target,
+                    mount=fuse.mount_for_job,
                     user=user,
                     until=manifest.not_after,
                     waits=self._wait,

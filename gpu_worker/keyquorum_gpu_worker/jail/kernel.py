@@ -12,6 +12,7 @@ import ctypes
 import errno
 import os
 import struct
+from collections.abc import Sequence
 from pathlib import Path
 
 __all__ = [
@@ -22,6 +23,7 @@ __all__ = [
     "CLONE_NEWUSER",
     "CLONE_NEWUTS",
     "PR_SET_DUMPABLE",
+    "attach_mount",
     "bind_mount",
     "clear_dumpable",
     "connect",
@@ -35,6 +37,7 @@ __all__ = [
     "landlock_enforce",
     "landlock_ruleset",
     "make_mounts_private",
+    "mount_detached",
     "mount_overlay",
     "mount_proc",
     "mount_read_only",
@@ -85,7 +88,10 @@ _AT_EMPTY_PATH = 0x1000
 _AT_STATX_DONT_SYNC = 0x4000
 _SYS_FSTAT, _STAT_BYTES = (5, 144) if os.uname().machine == "x86_64" else (80, 128)
 _AT_RECURSIVE = 0x8000
-_MOUNT_ATTR_RDONLY = 1
+_MOUNT_ATTR_RDONLY, _MOUNT_ATTR_NOSUID, _MOUNT_ATTR_NODEV = 1, 2, 4
+_FSCONFIG_SET_FLAG, _FSCONFIG_SET_STRING, _FSCONFIG_CMD_CREATE = 0, 1, 6
+_MOVE_MOUNT_F_EMPTY_PATH = 4
+_SYS_MOVE_MOUNT, _SYS_FSOPEN, _SYS_FSCONFIG, _SYS_FSMOUNT = 429, 430, 431, 432
 _SYS_MOUNT_SETATTR = 442
 _SYS_LANDLOCK_CREATE_RULESET = 444
 _SYS_LANDLOCK_ADD_RULE = 445
@@ -184,6 +190,28 @@ def mount_read_only(kind: str, target: str, options: str) -> None:
     _mount(kind, target, kind, _MS_RDONLY | _MS_NOSUID | _MS_NODEV, options)
 
 
+def mount_detached(kind: str, options: Sequence[str]) -> int:
+    """Like :func:`mount_read_only`, but the mount has no place yet. Returns its descriptor (fsmount(2), Linux 5.2)."""
+    main, _, subtype = kind.partition(".")
+    context = system_call("fsopen", _SYS_FSOPEN, main.encode(), 0)
+    try:
+        for option in (f"source={kind}", f"subtype={subtype}", "ro", *options):
+            name, _, value = option.encode().partition(b"=")
+            command = _FSCONFIG_SET_STRING if value else _FSCONFIG_SET_FLAG
+            system_call(f"fsconfig {option}", _SYS_FSCONFIG, context, command, name, value or 0, 0)
+        system_call(f"create {kind}", _SYS_FSCONFIG, context, _FSCONFIG_CMD_CREATE, 0, 0, 0)
+        attributes = _MOUNT_ATTR_RDONLY | _MOUNT_ATTR_NOSUID | _MOUNT_ATTR_NODEV
+        return system_call("fsmount", _SYS_FSMOUNT, context, 0, attributes)
+    finally:
+        os.close(context)
+
+
+def attach_mount(descriptor: int, target: str) -> None:
+    """Give a mount of :func:`mount_detached` its place. This works once."""
+    place = os.fsencode(target)
+    system_call(f"move_mount to {target}", _SYS_MOVE_MOUNT, descriptor, b"", _AT_FDCWD, place, _MOVE_MOUNT_F_EMPTY_PATH)
+
+
 def unmount(target: str) -> None:
     """Remove a mount at once. Where the kernel allows it, its open files stop working too."""
     flags = _MNT_DETACH | _UMOUNT_NOFOLLOW
@@ -251,9 +279,10 @@ def set_read_only(path: str, on: bool, *, recursive: bool) -> None:
     )
 
 
-def system_call(what: str, number: int, *arguments: int) -> int:
-    """Make a call whose number depends on the architecture."""
-    return _checked(_libc.syscall(*map(ctypes.c_long, (number, *arguments))), what)
+def system_call(what: str, number: int, *arguments: int | bytes) -> int:
+    """Make a call by its number."""
+    values = (ctypes.c_long(each) if isinstance(each, int) else each for each in (number, *arguments))
+    return _checked(_libc.syscall(*values), what)
 
 
 def read_memory(process: int, address: int, size: int) -> bytes:

@@ -84,6 +84,14 @@ class JailSpec:
     """An empty place for the files that the supervisor serves to a job without namespaces."""
     network: tuple[int | None, int, str] | None = None
     """For a job on several machines: the descriptors of its user and network namespaces, and its host name."""
+    detached: dict[str, int] = field(default_factory=dict)
+    """The descriptors of those sources of ``mounts`` that are not in their places yet."""
+
+    @property
+    def descriptors(self) -> tuple[int, ...]:
+        """Those that the launcher must inherit."""
+        named = (*(self.network[:2] if self.network else ()), *self.detached.values())
+        return tuple(each for each in named if each is not None)
 
     def to_json(self) -> bytes:
         return json.dumps(asdict(self)).encode()
@@ -152,7 +160,13 @@ class _Launcher:
         if not made.entered:
             if spec.image:
                 raise OSError(errno.EPERM, "an image needs namespaces, which this worker may not create")
+            if spec.detached:  # the job would take the empty place for its data
+                raise OSError(errno.EPERM, "a streamed data set needs namespaces, which this worker may not create")
             return
+        for place, descriptor in spec.detached.items():
+            kernel.make_mounts_private()
+            kernel.attach_mount(descriptor, place)
+            os.close(descriptor)
         writable = {path: spec.sources.get(path, path) for path in spec.writable}
         if spec.environment.get("TMPDIR") in writable:
             writable[_SHORT_TMP], spec.environment["TMPDIR"] = writable[spec.environment["TMPDIR"]], _SHORT_TMP

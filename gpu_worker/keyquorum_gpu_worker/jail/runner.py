@@ -98,7 +98,7 @@ def run_job(
         spared = set(children_of(os.getpid()))
         kernel.set_subreaper(True)
         stack.callback(kernel.set_subreaper, False)
-        launcher = spare.take(setup.network.descriptors if setup.network else ())
+        launcher = spare.take(spec.descriptors)
         stack.enter_context(launcher.report)
         output = _Output(log_bytes, printed)
         watch = Watch(folder, resources, setup.most_files, cancelled, using)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import kernel, landlock, namespaces
+from keyquorum_gpu_worker.jail import fuse, kernel, landlock, namespaces
 from keyquorum_gpu_worker.jail.launcher import OWN_FOLDERS, JailSpec, find_program
 from keyquorum_gpu_worker.jail.own_root import PRIVATE, inside
 from keyquorum_gpu_worker.jail.scratch import MAX_ENTRIES, ScratchFolder
@@ -57,10 +57,6 @@ class JobNetwork:
     """Scripts by their paths in :data:`NETWORK_PROGRAMS`, which comes first in the job's PATH."""
     command: Callable[[tuple[str, ...]], tuple[str, ...]]
     """Returns what to run for an entrypoint."""
-
-    @property
-    def descriptors(self) -> tuple[int, ...]:
-        return tuple(each for each in (self.user_namespace, self.namespace) if each is not None)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -258,6 +254,7 @@ def specify(
         image=str(setup.image or ""),
         listeners=[(addresses[name], int(port)) for name, port in destinations],
         served=str(folder.served),
+        detached=fuse.detached(setup.mounts.values()),
     )
     if setup.network:
         spec = _on_network(spec, setup, setup.network)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from typing import Protocol
 
 from keyquorum_core.datasets.body import BodyCipher
 from keyquorum_core.datasets.header import DataSetHeader
@@ -16,7 +17,6 @@ from keyquorum_gpu_worker.config import WorkerConfig
 from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.data_download import cache_of
 from keyquorum_gpu_worker.coordinator.transfer import patient
-from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.streaming.server import Server
 from keyquorum_gpu_worker.streaming.tree import read_tree
 from keyquorum_gpu_worker.streaming.window import AbandonedError, Window
@@ -29,6 +29,12 @@ __all__ = ["mount_data_set"]
 _SERVING: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
 
 
+class Mount(Protocol):
+    """A function of :mod:`keyquorum_gpu_worker.jail.fuse`."""
+
+    def __call__(self, target: Path, *, folder: bool) -> int: ...
+
+
 async def mount_data_set(
     link: Link,
     config: WorkerConfig,
@@ -37,6 +43,7 @@ async def mount_data_set(
     key: bytes,
     target: Path,
     *,
+    mount: Mount,
     user: int | None,
     until: float,
     waits: Waits,
@@ -100,19 +107,19 @@ async def mount_data_set(
         except AbandonedError:
             raise errors[0] from None
         owner = (os.geteuid(), os.getegid()) if user is None else (user, user)
-        Server(_mount(target, folder=nodes[0].children is not None), nodes, window, owner, end)
+        Server(_mount(mount, target, folder=nodes[0].children is not None), nodes, window, owner, end)
     except BaseException:
         end()
         raise
 
 
-def _mount(target: Path, *, folder: bool) -> int:
+def _mount(mount: Mount, target: Path, *, folder: bool) -> int:
     try:
-        return fuse.mount(target, folder=folder)
+        return mount(target, folder=folder)
     except OSError as error:
         raise RefusedError(
             Reason.SANDBOX,
             "this machine cannot stream a data set",
             actual=error.strerror,
-            next_step="Give the worker /dev/fuse and the right to mount, or remove `stream` from the settings.",
+            next_step="Give it /dev/fuse, and root or user namespaces. Or remove `stream` from the settings.",
         ) from None

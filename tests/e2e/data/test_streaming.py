@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from keyquorum_gpu_worker.jail import fuse
 from keyquorum_local.layout import REGION
 from tests.support.agents import Agent, describe
 from tests.support.cluster import eventually
+from tests.support.machines import platforms
 from tests.support.processes.data_store import sealed_file
 
 WEIGHTS = os.urandom(1 << 20) * 65 + b"end"  # large enough to be read past the kernel's cache
@@ -74,10 +76,26 @@ def test_a_job_starts_without_later_blocks_and_cannot_go_on_after_a_changed_one(
     eventually(lambda: not mounted(running), "the data set is unmounted")
 
 
-def test_a_service_reads_a_folder_from_the_store(running, client, tmp_path):
+@pytest.mark.parametrize(("platform", "name"), [("as it is", "served"), ("user namespaces", "served-by-a-user")])
+def test_a_service_reads_a_folder_from_the_store(running, client, tmp_path, platform, name):
+    platforms.require(platform)
     settings = 'entrypoint = "python main.py"\nlogs = true\nstream = true\ndata = ["model"]'
-    folder = describe(tmp_path / "served", "served", settings, files={"main.py": READER})
+    folder = describe(tmp_path / name, name, settings, files={"main.py": READER})
     client.service_create(folder, key=running.key, until="1h")
-    with Agent(running.layout, "exec", "alice/served") as agent:
+    with Agent(running.layout, "exec", f"alice/{name}", under=platforms.PLATFORMS[platform]) as agent:
         agent.ends(0)
         assert SAID in agent.output
+
+
+def test_a_worker_that_is_not_root_streams_in_a_user_namespace(running, client, tmp_path):
+    platforms.require("user namespaces")
+    worker = running.cluster.worker
+    worker.stop()
+    try:
+        job = submit(running, client, tmp_path, "model", READER + "print(os.getuid())")
+        command = [*platforms.PLATFORMS["user namespaces"], "--die-with-parent", *worker.command, str(job)]
+        subprocess.run(command, env=worker.environment, check=True, timeout=120)
+        with client.result(job, timeout=60) as result:
+            assert result.log.decode() == f"{SAID}65532\n"
+    finally:
+        running.cluster.start([worker])

@@ -7,6 +7,7 @@ import hashlib
 import json
 import os
 import threading
+import time
 from contextlib import closing
 from functools import partial
 from types import SimpleNamespace
@@ -32,7 +33,9 @@ from keyquorum_gpu_worker.coordinator.block_cache import BlockCache
 from keyquorum_gpu_worker.coordinator.data_download import cache_of, read_body
 from keyquorum_protos.v1 import data_store_pb2 as pb
 from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
+from keyquorum_runtime.blocks import read_urls
 from keyquorum_runtime.blocks.layout import MAX_BODY
+from keyquorum_runtime.blocks.read_urls import ReadUrls
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
 from keyquorum_runtime.blocks.transfer import Transfer
 from keyquorum_runtime.blocks.write_urls import WriteUrls
@@ -139,6 +142,37 @@ async def test_one_call_gives_several_urls_for_writing_but_none_for_a_complete_d
     assert len(calls) == 2
     with pytest.raises(grpc.aio.AioRpcError, match="too many blocks"):
         await stub.Locate(pb.LocateBlockRequest(block=first, write=True, sends_check=True, also=[second] * 16))
+
+
+async def test_one_call_gives_the_urls_of_the_following_blocks(alice, bucket):
+    locate = DataStoreStub(alice.channel).Locate
+    first = pb.BlockName(data_set=HEADER.digest, index=0, digest=DIGESTS[0])
+    (url,) = (await locate(pb.LocateBlockRequest(block=first, following=DIGESTS[1:]))).following
+    assert urlsplit(url).path.endswith(f"/{HEADER.digest}/1/{DIGESTS[1].hex()}")
+    for following, expected in ((DIGESTS * 32, "TOO_LARGE"), (DIGESTS * 2, "MALFORMED"), ([b"../x"], "MALFORMED")):
+        assert (await refusal(locate(pb.LocateBlockRequest(block=first, following=following)))).reason == expected
+    async with transfer(alice) as blocks:
+        assert [await blocks.read(*each) for each in enumerate(blocks.expect(b"".join(DIGESTS)))] == BLOCKS
+    assert bucket.signed == 5
+
+
+async def test_urls_are_asked_for_in_groups_and_again_after_a_failure_or_a_minute(monkeypatch):
+    asked = []
+
+    async def locate(request):
+        asked.append(first := request.block.index)
+        if len(asked) == 1:
+            raise ConnectionError
+        more = range(first + 1, first + 1 + len(request.following)) if first < 128 else ()  # then as release 0.2
+        return pb.LocateBlockResponse(url=str(first), following=map(str, more))
+
+    urls = ReadUrls(locate, lambda index, digest: pb.BlockName(index=index), [bytes(32)] * 130)
+    with pytest.raises(ConnectionError):
+        await urls.of(0)
+    assert [await urls.of(index) for index in range(131)] == [*map(str, range(129)), "", ""]
+    assert asked == [0, 0, 64, 128]
+    monkeypatch.setattr(read_urls, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + 61))
+    assert (await urls.of(1), asked[4:]) == ("1", [0])
 
 
 async def test_no_other_block_replaces_one_of_a_complete_data_set(alice, bucket):

@@ -205,11 +205,14 @@ def test_an_own_container_cannot_make_a_node_for_the_device(among, dropped, resu
     assert rules(ask(Seat.VALIDATE, review(made), settings(ROOT))) == {"PRIVILEGE"}
 
 
-def test_only_the_worker_gets_the_tunnel_device_and_only_if_the_settings_say_so():
-    allowing = settings(CONFIG.replace("[worker]", "[worker]\nnamespaces = true\nnodes = true"))
+@pytest.mark.parametrize(
+    ("setting", "name", "path"), [("nodes", "tunnel", "/dev/net/tun"), ("stream", "fuse", "/dev/fuse")]
+)
+def test_only_the_worker_gets_a_device_for_jobs_and_only_if_the_settings_say_so(setting, name, path):
+    allowing = settings(CONFIG.replace("[worker]", f"[worker]\nnamespaces = true\n{setting} = true"))
     made = admitted(pod(), allowing)
-    assert made["spec"]["volumes"][-1] == {"name": "keyquorum-tunnel", "hostPath": {"path": "/dev/net/tun"}}
-    assert "/dev/net/tun" not in str(admitted(service(), allowing))
+    assert made["spec"]["volumes"][-1] == {"name": f"keyquorum-{name}", "hostPath": {"path": path}}
+    assert path not in str(admitted(service(), allowing))
     without = settings(CONFIG.replace("[worker]", "[worker]\nnamespaces = true"))
     assert rules(ask(Seat.VALIDATE, review(made), without)) == {"WORKER"}
     made["spec"]["volumes"][-1]["hostPath"]["path"] = "/"

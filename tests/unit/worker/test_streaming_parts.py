@@ -20,6 +20,7 @@ from keyquorum_gpu_worker.streaming import server
 from keyquorum_gpu_worker.streaming.server import Server
 from keyquorum_gpu_worker.streaming.tree import Node, read_tree
 from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, Window
+from tests.support.machines import platforms
 
 
 def tree(entries, content):
@@ -43,6 +44,16 @@ def test_a_window_reads_ahead_and_forgets_old_blocks():
         window.read(plaintext_before(index), 1, bool)
     window.read(0, 1, bool)
     assert loaded == [*range(100), 0]
+
+
+def test_a_closed_window_gives_no_bytes_of_the_block_that_was_read_last():
+    done = Future()
+    done.set_result(memoryview(b"plain"))
+    window = Window(lambda index: done, 1, 5)
+    assert [window.read(0, 2, bool), window.read(2, 2, bool), window.read(4, 9, bool)] == [[b"pl"], [b"ai"], [b"n"]]
+    window.close()
+    with pytest.raises(AbandonedError):
+        window.read(0, 1, bool)
 
 
 def test_a_reader_learns_of_a_bad_block_only_when_it_is_killed():
@@ -84,7 +95,7 @@ def test_a_shared_service_cannot_stream():
 @pytest.fixture
 def withheld(tmp_path):
     """A mounted file whose blocks never come."""
-    works = fuse.works(tmp_path / "probe")
+    works = not os.geteuid() and fuse.works(tmp_path / "probe")
     fuse.unmount_below(tmp_path)
     if not works:
         pytest.skip("this process may not mount FUSE")
@@ -95,6 +106,43 @@ def withheld(tmp_path):
     window.close()
     fuse.unmount_below(tmp_path)
     assert ended.wait(30)
+
+
+def test_root_makes_the_kernel_read_far_ahead_in_a_mapped_file(withheld):
+    device = withheld.stat().st_dev
+    setting = Path(f"/sys/class/bdi/{os.major(device)}:{os.minor(device)}/read_ahead_kb")
+    if not os.access(setting, os.W_OK):
+        pytest.skip("this process may not write to /sys")
+    assert int(setting.read_text()) << 10 == fuse.READ_AHEAD
+
+
+DETACHED = """
+import os, pathlib, select, sys
+from keyquorum_gpu_worker.jail import fuse
+top = pathlib.Path(sys.argv[1])
+try:
+    device = fuse.mount_for_job(top / "file", folder=False)
+except OSError as error:
+    sys.exit(print(error.strerror))
+poll = select.poll()
+poll.register(device, select.POLLERR)
+print(len(fuse.detached([top / "file"])), len(poll.poll(0)))
+fuse.unmount_below(top)
+print(len(fuse.detached([top / "file"])), len(poll.poll(30_000)))
+"""
+
+
+@pytest.mark.parametrize(
+    ("platform", "said"),
+    [
+        ("user namespaces", "1 0\n0 1\n"),
+        ("restricted pod", "this worker is not root, and may not create a user namespace\n"),
+    ],
+)
+def test_the_mount_of_another_user_needs_a_namespace_and_ends_with_its_folder(withheld, tmp_path, platform, said):
+    platforms.require(platform)
+    command = [*platforms.PLATFORMS[platform], sys.executable, "-c", DETACHED, tmp_path]
+    assert subprocess.check_output(command, text=True) == said
 
 
 def test_a_store_cannot_keep_a_program_from_ending(withheld):

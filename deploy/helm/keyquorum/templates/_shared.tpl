@@ -164,6 +164,9 @@ volumeMounts:
   {{- if .Values.worker.nodes }}
   - {name: tun, mountPath: /dev/net/tun}
   {{- end }}
+  {{- if .Values.worker.stream }}
+  - {name: fuse, mountPath: /dev/fuse}
+  {{- end }}
   {{- range .Values.extraVolumeMounts }}
   - {{ toJson . }}
   {{- end }}

@@ -9,6 +9,9 @@
 {{- if and (eq .role "worker") (or .storage.existingClaim .monitoring.serviceMonitor .monitoring.prometheusRule) }}
 {{- fail "workers have no metrics, and each needs its own volume: unset monitoring and storage.existingClaim" }}
 {{- end }}
+{{- if and .worker.stream (not (and (eq .role "worker") .worker.namespaces)) }}
+{{- fail "worker.stream needs the role worker and worker.namespaces" }}
+{{- end }}
 {{- if and .worker.nodes (not (and (eq .role "worker") .worker.namespaces)) }}
 {{- fail "worker.nodes needs the role worker and worker.namespaces" }}
 {{- end }}

@@ -78,6 +78,9 @@ spec:
         {{- if .Values.worker.nodes }}
         - {name: tun, hostPath: {path: /dev/net/tun}}
         {{- end }}
+        {{- if .Values.worker.stream }}
+        - {name: fuse, hostPath: {path: /dev/fuse}}
+        {{- end }}
         {{- if $pool }}
         - {name: pool, secret: {secretName: {{ quote $pool }}, defaultMode: 0440}}
         {{- end }}

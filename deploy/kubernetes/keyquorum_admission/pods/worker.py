@@ -35,8 +35,8 @@ _CONFIG: Final = "keyquorum-config"
 _MEMORY: Final = "keyquorum-memory"
 _DEVICE: Final = "keyquorum-device"
 _TUNNEL: Final = "keyquorum-tunnel"
-WORKER_VOLUMES: Final = frozenset({_CONFIG, _MEMORY, _DEVICE, _TUNNEL})
-_TUNNEL_PATH: Final = "/dev/net/tun"
+_FUSE: Final = "keyquorum-fuse"
+WORKER_VOLUMES: Final = frozenset({_CONFIG, _MEMORY, _DEVICE, _TUNNEL, _FUSE})
 _CONFIG_PATH: Final = "/etc/keyquorum"
 _MEMORY_PATH: Final = "/run/keyquorum"
 _TOKEN_PATH: Final = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a path
@@ -79,9 +79,10 @@ def device_of(settings: Settings, pod: Node) -> str:
     return settings.worker.devices.get(runtime_class, "")
 
 
-def _has_tunnel(settings: Settings, pod: Node) -> bool:
-    """Whether the pod's worker can take a rank of a job on several machines. An agent runs no jobs."""
-    return settings.worker.nodes and service_of(pod) is None
+def _job_devices(settings: Settings, pod: Node) -> dict[str, str]:
+    """The devices for jobs on several machines and for streamed data sets, by volume. An agent runs no jobs."""
+    known = ((_TUNNEL, "/dev/net/tun", settings.worker.nodes), (_FUSE, "/dev/fuse", settings.worker.stream))
+    return {name: path for name, path, wanted in known if wanted and service_of(pod) is None}
 
 
 def worker_container(settings: Settings, pod: Node) -> dict[str, Any]:
@@ -103,8 +104,7 @@ def worker_container(settings: Settings, pod: Node) -> dict[str, Any]:
     ]
     if device := device_of(settings, pod):
         mounts.append({"name": _DEVICE, "mountPath": device})
-    if _has_tunnel(settings, pod):
-        mounts.append({"name": _TUNNEL, "mountPath": _TUNNEL_PATH})
+    mounts += [{"name": name, "mountPath": path} for name, path in _job_devices(settings, pod).items()]
     return {
         "name": WORKER,
         "image": worker.image,
@@ -142,8 +142,7 @@ def worker_volumes(settings: Settings, pod: Node) -> list[dict[str, Any]]:
     if device := device_of(settings, pod):
         # Kata takes a path below /dev from the guest. It has no type, because the kubelet would look on the host.
         volumes.append({"name": _DEVICE, "hostPath": {"path": device}})
-    if _has_tunnel(settings, pod):
-        volumes.append({"name": _TUNNEL, "hostPath": {"path": _TUNNEL_PATH}})
+    volumes += [{"name": name, "hostPath": {"path": path}} for name, path in _job_devices(settings, pod).items()]
     return volumes
 
 
