@@ -2,7 +2,7 @@
 
 The store is the coordinator's disk, or MinIO. The floor fetches the same blocks over HTTP, and neither verifies nor
 decrypts them. One job calls ``read``; another maps the file and copies from it, as safetensors does. Each begins with
-none of the store's files in the kernel's cache. ``--gib`` sets the size; the disk needs room for that and 2 GiB.
+none of the store's files in the kernel's cache. ``--gib`` sets the size; the disk needs room for one copy.
 
 ``unavoidable`` has the CPU time of the steps that each byte must pass, each measured alone. With the store's own time,
 they limit the speed on a machine whose cores the store, the worker and the job share.
@@ -10,8 +10,8 @@ they limit the speed on a machine whose cores the store, the worker and the job 
 
 from __future__ import annotations
 
+import asyncio
 import json
-import mmap
 import os
 import re
 import shutil
@@ -26,9 +26,11 @@ from unittest.mock import patch
 
 import keyquorum
 from benchmarks.support.minio import STORE, minio
+from keyquorum import aio
+from keyquorum.data.store import Store
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.objects import Objects, open_objects
-from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, block_digest, encrypt_blocks
+from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, BodyCipher, block_digest, encrypt_blocks
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, Layout, create
 from keyquorum_runtime.blocks.buffers import Buffers
@@ -63,10 +65,10 @@ class _Store:
     others: tuple[int, ...] = ()
 
     def forget(self) -> None:
-        os.sync()
         for path in self.folder.glob("data/**/*"):
             if path.is_file():
                 with path.open("rb") as file:
+                    os.fdatasync(file.fileno())
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
@@ -85,7 +87,7 @@ def measure(scratch: Path, gib: float = 2, *, s3: bool = False) -> dict[str, obj
             store = _Store(open_objects(str(folder)), folder, (cluster.coordinator.pid,))
             stack.callback(BlockListener(store.objects, folder, "127.0.0.1:0").stop)
         client = stack.enter_context(keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()))
-        _push(scratch, layout, client, size)
+        _push(layout, client, store, size)
         floor, idle = _floor(store, size), _peak_mib(cluster.worker.pid)
         found = {how: _job(scratch / how, client, cluster.worker.pid, store, size, floor) for how in ("read", "mmap")}
         return {
@@ -98,28 +100,54 @@ def measure(scratch: Path, gib: float = 2, *, s3: bool = False) -> dict[str, obj
         }
 
 
-def _push(scratch: Path, layout: Layout, client: keyquorum.Client, size: int) -> None:
-    plain, file = scratch / "plain", scratch / "model.kqs"
-    with plain.open("wb") as sparse:
-        sparse.truncate(size)
+class _Zeros:
+    def __init__(self, size: int) -> None:
+        self._left, self._piece = size, bytes(1 << 20)
+
+    def read(self, size: int) -> bytes:
+        piece = self._piece[: min(size, self._left)]
+        self._left -= len(piece)
+        return piece
+
+
+class _IntoStore:
+    """Takes a sealed file, block by block, and puts the blocks into ``data/new``. So no second copy needs room."""
+
+    def __init__(self, store: _Store) -> None:
+        self._store = store
+        self.digests: list[bytes] = []
+
+    def write(self, data: memoryview) -> int:
+        if data[-len(MAGIC) :] != MAGIC:  # neither the file's start nor its header
+            self.put(block_digest(data, "blake3"), data)
+        return len(data)
+
+    def put(self, digest: bytes, data: bytes | memoryview) -> None:
+        path = f"data/new/{len(self.digests)}/{digest.hex()}"
+        self.digests.append(digest)
+        if self._store.objects.folder is None:
+            self._store.objects.put_durable(path, data)
+        else:
+            (self._store.folder / path).parent.mkdir(parents=True)
+            (self._store.folder / path).write_bytes(data)
+
+
+def _push(layout: Layout, client: keyquorum.Client, store: _Store, size: int) -> None:
     client.key_create("bench")
     to, identity = client.key_export("bench"), client.profile.principal("owner").key_file
-    passphrase = layout.owner_passphrase.read_text()
-    keyquorum.seal(
-        plain, file, to=to, identity=identity, passphrase=passphrase, name="model", classification="research"
+    passphrase, blocks = layout.owner_passphrase.read_text(), _IntoStore(store)
+    header = keyquorum.seal(
+        _Zeros(size), blocks, to=to, identity=identity, passphrase=passphrase, name="model", classification="research"
     )
-    plain.unlink()
-    with file.open("r+b") as sealed, mmap.mmap(sealed.fileno(), 0) as mapped:
-        freed = 0
+    blocks.put(bytes.fromhex(header.description.body_sha256), b"".join(blocks.digests))
 
-        def free_what_is_stored(progress: keyquorum.Progress) -> None:
-            nonlocal freed
-            if progress.done - freed >= 2 * _GIB:  # blocks do not end in order, so stay far behind
-                mapped.madvise(mmap.MADV_REMOVE, freed, _GIB)
-                freed += _GIB
+    async def register() -> None:
+        async with aio.connect(layout.profile, passphrase=passphrase) as owner:
+            await Store(owner._session).announce(header)
+            (store.folder / "data/new").rename(store.folder / "data" / header.digest)
+            await Store(owner._session).complete(header)
 
-        client.data_push(file, progress=free_what_is_stored)
-    file.unlink()
+    asyncio.run(register())
 
 
 def _floor(store: _Store, size: int) -> dict[str, float]:

@@ -93,7 +93,7 @@ def test_a_worker_that_is_not_root_streams_in_a_user_namespace(running, client, 
     worker.stop()
     try:
         job = submit(running, client, tmp_path, "model", READER + "print(os.getuid())")
-        command = [*platforms.PLATFORMS["user namespaces"], "--die-with-parent", *worker.command, str(job)]
+        command = [*platforms.PLATFORMS["user namespaces"], "--die-with-parent", *worker.command, job.id]
         subprocess.run(command, env=worker.environment, check=True, timeout=120)
         with client.result(job, timeout=60) as result:
             assert result.log.decode() == f"{SAID}65532\n"
