@@ -104,7 +104,8 @@ def main() -> None:
         progress.print(f"[dim]measuring {name} …[/]")
         with tempfile.TemporaryDirectory(prefix="keyquorum-bench-") as scratch:
             part = partial(growth.measure, scale=arguments.scale) if name == "growth" else PARTS[name]
-            part = partial(part, gib=arguments.gib) if name.startswith("streaming") else part
+            if name.startswith("streaming"):
+                part = partial(streaming.measure, gib=arguments.gib, s3=name == "streaming-s3")
             found[name] = part(Path(scratch))
         table = Table(title=f"{name} ({time.monotonic() - started:.0f} s)", show_header=False)
         for row in flatten(found[name]):

@@ -118,7 +118,7 @@ class _IntoStore:
         self.digests: list[bytes] = []
 
     def write(self, data: memoryview) -> int:
-        if data[-len(MAGIC) :] != MAGIC:  # neither the file's start nor its header
+        if bytes(data[-len(MAGIC) :]) != MAGIC:  # neither the file's start nor its header
             self.put(block_digest(data, "blake3"), data)
         return len(data)
 

@@ -54,7 +54,7 @@ def mount_for_job(target: Path, *, folder: bool) -> int:
     with here:
         with there:
             command = [sys.executable, "-I", "-m", __name__, "folder" if folder else "file"]
-            subprocess.run(command, env={}, stdin=there, capture_output=True, check=False)
+            subprocess.run(command, env={}, stdin=there.fileno(), capture_output=True, check=False)
         why, made, _, _ = socket.recv_fds(here, 1024, 2)
     if len(made) != 2:
         raise OSError(errno.EPERM, why.decode() or "the process that mounts has failed")

@@ -36,7 +36,7 @@ class ReadUrls:
         position = index % GROUP
         group, following = self._group(index - position), index - position + GROUP
         if position == GROUP // 2 and following < len(self._digests):
-            self._group(following)  # so that a reader that goes forward never waits for a call
+            _ = self._group(following)  # so that a reader that goes forward never waits for a call
         urls = await asyncio.shield(group)
         return urls[position] if position < len(urls) else ""
 
