@@ -104,7 +104,8 @@ def _key_in_turns(scratch: Path, turns: int, *others: Callable[[], object]) -> l
         for _ in range(turns):
             ours = _timed(cluster, request, 60)["ms"]
             time.sleep(0.7)  # cosigning must not slow the floor down
-            medians.append([ours, *(_timed(cluster, each, 30)["ms"] for each in (floor, *others))])
+            least = _timed(cluster, floor, 30)["ms"]
+            medians.append([ours, least, *(_timed(cluster, each, 30)["ms"] for each in others)])
     return [statistics.median(each) for each in zip(*medians, strict=True)]
 
 

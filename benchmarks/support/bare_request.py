@@ -24,6 +24,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import grpc
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -47,7 +48,7 @@ def bare_requests(scratch: Path) -> Iterator[Callable[[], None]]:
     """Starts a coordinator and a quorum of "3 of 5". Yields a function that makes one request."""
     with asyncio.Runner() as runner:
         coordinator = runner.run(Floor("coordinator", 1, scratch, module=__name__).__aenter__())
-        derive = coordinator.channels[0].unary_stream("/floor.Floor/Derive")
+        derive: Any = coordinator.channels[0].unary_stream("/floor.Floor/Derive")
         verifier = _ANSWER_KEY.public_key()
 
         async def request() -> None:
@@ -108,7 +109,7 @@ async def _coordinator(directory: Path) -> None:
             for _ in range(_QUORUM):
                 yield await answers.get()
 
-        stream = grpc.stream_stream_rpc_method_handler(unused)
+        stream: Any = grpc.stream_stream_rpc_method_handler(unused)
         await listen(directory, {"Derive": grpc.unary_stream_rpc_method_handler(derive), "Stream": stream})
 
 
