@@ -102,6 +102,13 @@ def heading(method: ast.AsyncFunctionDef, returned: str) -> str:
     return f'def {method.name}({ast.unparse(method.args)}) -> {returned}:\n        """{docstring}"""\n'
 
 
+def overloaded(method: ast.AsyncFunctionDef, keyword: str) -> str:
+    """The text of an ``@overload``, which has no body. Empty for every other method."""
+    if "overload" not in map(ast.unparse, method.decorator_list):
+        return ""
+    return f"\n    @overload\n    {keyword} {method.name}({ast.unparse(method.args)}) -> {returned_by(method)}: ...\n"
+
+
 def asynchronous(part: str, method: ast.AsyncFunctionDef) -> str:
     """The method of the asynchronous client."""
     call, returned = call_of(part, method), returned_by(method)
@@ -169,8 +176,8 @@ def generate() -> dict[Path, str]:
     public = [(part, each) for part, each in methods if not each.name.startswith("_") and each.name not in INTERNAL]
     imported = "\n".join(dict.fromkeys(imports))
     attributes = "".join(map(loader, PARTS))
-    passed_on = "".join(asynchronous(part, each) for part, each in public)
-    waited_for = "".join(synchronous(each) for _, each in public)
+    passed_on = "".join(overloaded(each, "async def") or asynchronous(part, each) for part, each in public)
+    waited_for = "".join(overloaded(each, "def") or synchronous(each) for _, each in public)
     texts = {
         CLIENT / "_async_methods.py": ASYNC_HEAD.format(imports=imported) + attributes + passed_on,
         CLIENT / "_sync_methods.py": SYNC_HEAD.format(imports=imported) + waited_for,

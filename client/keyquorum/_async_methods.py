@@ -6,7 +6,7 @@ import os
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, overload
 
 from keyquorum.cluster.opened import opens
 from keyquorum_core.crypto.hpke import Suite
@@ -645,6 +645,12 @@ class AsyncMethods:
             progress=progress,
         )
 
+    @overload
+    async def encrypt(
+        self, key: str, source: bytes, *, classification: str, export_control: str = "", name: str | None = None
+    ) -> bytes: ...
+
+    @overload
     async def encrypt(
         self,
         key: str,
@@ -653,16 +659,46 @@ class AsyncMethods:
         *,
         classification: str,
         export_control: str = "",
-        name: str = "files",
+        name: str | None = None,
         data_key: bool = False,
         progress: ProgressCallback | None = None,
-    ) -> DataFile:
-        """Encrypt ``source`` into the data set ``sink``, under the newest epoch of ``key``.
+    ) -> DataFile: ...
 
+    @overload
+    async def encrypt(
+        self,
+        key: str,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        classification: str,
+        export_control: str = "",
+        name: str | None = None,
+        data_key: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes: ...
+
+    async def encrypt(
+        self,
+        key: str,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        classification: str,
+        export_control: str = "",
+        name: str | None = None,
+        data_key: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes:
+        """Encrypt ``source`` under the newest epoch of ``key``: bytes into bytes, or anything into a data set.
+
+        Without ``sink``, ``source`` is up to 1 MiB of bytes, and the result is 77 bytes longer. This is one call of a
+        :meth:`cipher`, which is faster for many calls, and takes associated data. ``name`` defaults to ``secrets``.
+
+        With ``sink``, this writes a data set there, which has a header of several KiB. ``name`` defaults to ``files``.
         The data is sealed, which needs a recent endorsement of every custodian. With ``data_key``, any quorum is
         enough: then keep the original until the returned :attr:`DataFile.confirmed` is true (see :meth:`confirm`).
-        A data set has a header of several KiB: for a few bytes, use :meth:`cipher`. Raises the errors of
-        :meth:`data_key` and :meth:`DataKey.encrypt`.
+        Raises the errors of :meth:`data_key` and :meth:`DataKey.encrypt`.
         """
         return await self._data.encrypt(
             key,
@@ -675,15 +711,57 @@ class AsyncMethods:
             progress=progress,
         )
 
+    @overload
+    async def decrypt(
+        self, source: bytes, *, key: str, classification: str, export_control: str = "", name: str | None = None
+    ) -> bytes: ...
+
+    @overload
     async def decrypt(
         self, source: DataSource, sink: DataSink, *, progress: ProgressCallback | None = None
-    ) -> DataFile:
-        """Decrypt the data set ``source`` into ``sink``. The header of the file names the key to request.
+    ) -> DataFile: ...
 
-        If ``source`` is an open file, it must be seekable. Raises the errors of :meth:`data_key` and
-        :meth:`DataKey.decrypt`.
+    @overload
+    async def decrypt(
+        self,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        key: str = "",
+        classification: str = "",
+        export_control: str = "",
+        name: str | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes: ...
+
+    async def decrypt(
+        self,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        key: str = "",
+        classification: str = "",
+        export_control: str = "",
+        name: str | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes:
+        """Decrypt what :meth:`encrypt` has made: bytes into bytes, or the data set ``source`` into ``sink``.
+
+        Without ``sink``, give the same ``key``, ``classification``, ``export_control`` and ``name`` that encrypted the
+        bytes: their small header has no room for them. This raises the errors of :meth:`Cipher.decrypt`.
+
+        The header of a data set names the key to request. If ``source`` is an open file, it must be seekable. Raises
+        the errors of :meth:`data_key` and :meth:`DataKey.decrypt`.
         """
-        return await self._data.decrypt(source, sink, progress=progress)
+        return await self._data.decrypt(
+            source,
+            sink,
+            key=key,
+            classification=classification,
+            export_control=export_control,
+            name=name,
+            progress=progress,
+        )
 
     async def rewrap(
         self, path: str | os.PathLike[str], *, to_epoch: int | None = None, progress: ProgressCallback | None = None
@@ -772,7 +850,12 @@ class AsyncMethods:
         return await self._storage.data_register(key, epoch, files)
 
     async def data_deregister(self, key: str, epoch: int, files: Sequence[str] | None) -> None:
-        """Undo :meth:`data_register` for these files, or with None for all files of this owner under the epoch."""
+        """Undo :meth:`data_register` for these files, or with None for all files of this owner under the epoch.
+
+        The ids are trusted, so get those of a file that others gave you from :meth:`data_ids`. The ``file_id`` of a
+        file that is registered by its ``content_id`` works on the machine that encrypted or rewrapped it, unless the
+        owner has had delegates or a transfer. Otherwise this ends the other ids, and raises ``UNSUPPORTED``.
+        """
         return await self._storage.data_deregister(key, epoch, files)
 
     async def data_postpone(self, key: str, epoch: int, until: int) -> None:

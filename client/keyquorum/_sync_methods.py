@@ -12,7 +12,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 
 from keyquorum_core.crypto.hpke import Suite
 
@@ -588,6 +588,12 @@ class SyncMethods(ABC):
             )
         )
 
+    @overload
+    def encrypt(
+        self, key: str, source: bytes, *, classification: str, export_control: str = "", name: str | None = None
+    ) -> bytes: ...
+
+    @overload
     def encrypt(
         self,
         key: str,
@@ -596,16 +602,46 @@ class SyncMethods(ABC):
         *,
         classification: str,
         export_control: str = "",
-        name: str = "files",
+        name: str | None = None,
         data_key: bool = False,
         progress: ProgressCallback | None = None,
-    ) -> DataFile:
-        """Encrypt ``source`` into the data set ``sink``, under the newest epoch of ``key``.
+    ) -> DataFile: ...
 
+    @overload
+    def encrypt(
+        self,
+        key: str,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        classification: str,
+        export_control: str = "",
+        name: str | None = None,
+        data_key: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes: ...
+
+    def encrypt(
+        self,
+        key: str,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        classification: str,
+        export_control: str = "",
+        name: str | None = None,
+        data_key: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes:
+        """Encrypt ``source`` under the newest epoch of ``key``: bytes into bytes, or anything into a data set.
+
+        Without ``sink``, ``source`` is up to 1 MiB of bytes, and the result is 77 bytes longer. This is one call of a
+        :meth:`cipher`, which is faster for many calls, and takes associated data. ``name`` defaults to ``secrets``.
+
+        With ``sink``, this writes a data set there, which has a header of several KiB. ``name`` defaults to ``files``.
         The data is sealed, which needs a recent endorsement of every custodian. With ``data_key``, any quorum is
         enough: then keep the original until the returned :attr:`DataFile.confirmed` is true (see :meth:`confirm`).
-        A data set has a header of several KiB: for a few bytes, use :meth:`cipher`. Raises the errors of
-        :meth:`data_key` and :meth:`DataKey.encrypt`.
+        Raises the errors of :meth:`data_key` and :meth:`DataKey.encrypt`.
         """
         return self._run(
             self._async.encrypt(
@@ -620,13 +656,57 @@ class SyncMethods(ABC):
             )
         )
 
-    def decrypt(self, source: DataSource, sink: DataSink, *, progress: ProgressCallback | None = None) -> DataFile:
-        """Decrypt the data set ``source`` into ``sink``. The header of the file names the key to request.
+    @overload
+    def decrypt(
+        self, source: bytes, *, key: str, classification: str, export_control: str = "", name: str | None = None
+    ) -> bytes: ...
 
-        If ``source`` is an open file, it must be seekable. Raises the errors of :meth:`data_key` and
-        :meth:`DataKey.decrypt`.
+    @overload
+    def decrypt(self, source: DataSource, sink: DataSink, *, progress: ProgressCallback | None = None) -> DataFile: ...
+
+    @overload
+    def decrypt(
+        self,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        key: str = "",
+        classification: str = "",
+        export_control: str = "",
+        name: str | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes: ...
+
+    def decrypt(
+        self,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        key: str = "",
+        classification: str = "",
+        export_control: str = "",
+        name: str | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes:
+        """Decrypt what :meth:`encrypt` has made: bytes into bytes, or the data set ``source`` into ``sink``.
+
+        Without ``sink``, give the same ``key``, ``classification``, ``export_control`` and ``name`` that encrypted the
+        bytes: their small header has no room for them. This raises the errors of :meth:`Cipher.decrypt`.
+
+        The header of a data set names the key to request. If ``source`` is an open file, it must be seekable. Raises
+        the errors of :meth:`data_key` and :meth:`DataKey.decrypt`.
         """
-        return self._run(self._async.decrypt(source, sink, progress=progress))
+        return self._run(
+            self._async.decrypt(
+                source,
+                sink,
+                key=key,
+                classification=classification,
+                export_control=export_control,
+                name=name,
+                progress=progress,
+            )
+        )
 
     def rewrap(
         self, path: str | os.PathLike[str], *, to_epoch: int | None = None, progress: ProgressCallback | None = None
@@ -715,7 +795,12 @@ class SyncMethods(ABC):
         return self._run(self._async.data_register(key, epoch, files))
 
     def data_deregister(self, key: str, epoch: int, files: Sequence[str] | None) -> None:
-        """Undo :meth:`data_register` for these files, or with None for all files of this owner under the epoch."""
+        """Undo :meth:`data_register` for these files, or with None for all files of this owner under the epoch.
+
+        The ids are trusted, so get those of a file that others gave you from :meth:`data_ids`. The ``file_id`` of a
+        file that is registered by its ``content_id`` works on the machine that encrypted or rewrapped it, unless the
+        owner has had delegates or a transfer. Otherwise this ends the other ids, and raises ``UNSUPPORTED``.
+        """
         return self._run(self._async.data_deregister(key, epoch, files))
 
     def data_postpone(self, key: str, epoch: int, until: int) -> None:

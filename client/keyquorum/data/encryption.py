@@ -120,7 +120,7 @@ async def confirm(session: Session, path: Path, progress: ProgressCallback) -> D
 async def ids_of(session: Session, path: Path, *, ending: bool) -> dict[tuple[str, int], list[str]]:
     """See the client's ``data_ids``."""
     from keyquorum.data.age.recipient import SUFFIX, registered_by
-    from keyquorum.data.file_ids import scan
+    from keyquorum.data.file_ids import keeps_header_id, scan
 
     # A recipient's file is public. Under another name, anyone could pass it off as a data set that is not needed.
     if path.suffix == SUFFIX:
@@ -131,7 +131,7 @@ async def ids_of(session: Session, path: Path, *, ending: bool) -> dict[tuple[st
     found = await asyncio.to_thread(read_header, path)
     if ending:
         found, ids = await _ending_ids(session, path)
-    elif found.sealed is None and session.profile.roster.cluster_id:
+    elif found.sealed is None and not await keeps_header_id(session, found):
         found = (await scan(path)).found
         ids = [found.content_id]
     else:

@@ -6,10 +6,13 @@ bytes, or if only the owner can have written it.
 
 from __future__ import annotations
 
+import asyncio
 import logging
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from keyquorum.cluster.files.known_keys import KnownKeys
 from keyquorum.cluster.files.streams import reading
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import Session
@@ -21,10 +24,11 @@ from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest
 from keyquorum_core.datasets.header import Description
 from keyquorum_core.encoding.streams import Source, fill
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.data_file import read_preamble
-from keyquorum_core.job.data_notice import content_file, has_kind
+from keyquorum_core.job.data_notice import HEADER_PREFIX, content_file, has_kind
 
-__all__ = ["Scan", "may_end_header_id", "scan"]
+__all__ = ["Scan", "keeps_header_id", "may_end_header_id", "registered_ids", "remember", "scan"]
 
 _LOG = logging.getLogger("keyquorum")
 
@@ -80,17 +84,64 @@ async def may_end_header_id(session: Session, found: DataFile) -> bool:
     # It could name an age recipient, small secrets, or a file that is registered by its content.
     if has_kind(found.file_id):
         return False
-    if (changes := session.changes("owner")) is None:  # without the ledger, an owner shares its keys with no one
-        return True
-    owner = await session.unlocked("owner")
-    topics = delegations_topic(owner.name, owner.owner_identity), transferred(owner.name)
-    statements = (await changes.read(topics)).statements
     # A delegate or a retired identity has had the data key. It could write the id of any other file into a header.
-    if any(statements.newest(each).digest for each in topics):
+    if await _has_shared_keys(session):
         _LOG.warning(
             "Others can have written the header of this file of %s. If release 0.2 or your own program has registered"
             " the id in that header, key %s epoch %d stays registered for it.",
-            *(owner.name, found.key_id, found.epoch),
+            *(found.owner, found.key_id, found.epoch),
         )
         return False
     return True
+
+
+async def keeps_header_id(session: Session, found: DataFile) -> bool:
+    """Whether a file under a data key is registered under the id in its header, as programs of release 0.2 expect."""
+    return not session.profile.roster.cluster_id or not (has_kind(found.file_id) or await _has_shared_keys(session))
+
+
+async def _has_shared_keys(session: Session) -> bool:
+    if (changes := session.changes("owner")) is None:  # without the ledger, an owner shares its keys with no one
+        return False
+    owner = await session.unlocked("owner")
+    topics = delegations_topic(owner.name, owner.owner_identity), transferred(owner.name)
+    statements = (await changes.read(topics)).statements
+    return any(statements.newest(each).digest for each in topics)
+
+
+async def remember(session: Session, file: DataFile) -> None:
+    """Note the id of a file that is registered by its content, for :func:`registered_ids`.
+
+    Only for a header that this client has written, or that the data key has opened."""
+    if file.content_id:
+        known = KnownKeys(session.profile.state_dir)
+        for epoch in file.epochs:
+            await asyncio.to_thread(known.note_content_id, file.key_id, epoch, file.file_id, file.content_id)
+
+
+async def registered_ids(
+    session: Session, key_id: str, epoch: int, files: Sequence[str]
+) -> tuple[list[str], RefusedError | None]:
+    """The ids that a caller means by ``files``, and an error to raise if some of them cannot be found.
+
+    Programs of release 0.2 name a file by the id in its header, also if it is registered by its content."""
+    known = KnownKeys(session.profile.state_dir)
+    noted = await asyncio.to_thread(lambda: {each: known.content_ids(key_id, epoch, each) for each in files})
+    by_content = [each for each, ids in noted.items() if ids or each.startswith(HEADER_PREFIX)]
+    # A member could give its own file the header of another one. The id would then end the registration of both.
+    if by_content and await _has_shared_keys(session):
+        return list(files), _still_registered(by_content, "others can have written that id into another file")
+    unknown = [each for each in by_content if not noted[each]]
+    error = _still_registered(unknown, "this machine has not registered it under this epoch") if unknown else None
+    return [*files, *(each for ids in noted.values() for each in ids)], error
+
+
+def _still_registered(file_ids: Sequence[str], why: str) -> RefusedError:
+    return RefusedError(
+        Reason.UNSUPPORTED,
+        f"the file_id of a file under a data key does not end its registration here: {why}",
+        expected="the file's content_id",
+        actual=file_ids[0] + (f" and {len(file_ids) - 1} more" if file_ids[1:] else ""),
+        next_step="Run `keyquorum data deregister FILE`, or give the content_id that encrypt or rewrap has returned."
+        " All other ids are deregistered.",
+    )

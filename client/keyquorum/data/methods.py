@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, overload
 
-from keyquorum.cluster.arguments import Time
+from keyquorum.cluster.arguments import Time, wrong
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
@@ -20,9 +20,11 @@ from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
 from keyquorum.data.sealed import opening
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.errors import MalformedError, Reason
 
 if TYPE_CHECKING:
     from keyquorum.data.age.recipient import AgeRecipient
+    from keyquorum.data.small.cipher import AsyncCipher
 
 __all__ = ["DataMethods"]
 
@@ -136,6 +138,12 @@ class DataMethods:
             progress=progress,
         )
 
+    @overload
+    async def encrypt(
+        self, key: str, source: bytes, *, classification: str, export_control: str = "", name: str | None = None
+    ) -> bytes: ...
+
+    @overload
     async def encrypt(
         self,
         key: str,
@@ -144,19 +152,56 @@ class DataMethods:
         *,
         classification: str,
         export_control: str = "",
-        name: str = DEFAULT_NAME,
+        name: str | None = None,
         data_key: bool = False,
         progress: ProgressCallback | None = None,
-    ) -> DataFile:
-        """Encrypt ``source`` into the data set ``sink``, under the newest epoch of ``key``.
+    ) -> DataFile: ...
 
+    @overload
+    async def encrypt(
+        self,
+        key: str,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        classification: str,
+        export_control: str = "",
+        name: str | None = None,
+        data_key: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes: ...
+
+    async def encrypt(
+        self,
+        key: str,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        classification: str,
+        export_control: str = "",
+        name: str | None = None,
+        data_key: bool = False,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes:
+        """Encrypt ``source`` under the newest epoch of ``key``: bytes into bytes, or anything into a data set.
+
+        Without ``sink``, ``source`` is up to 1 MiB of bytes, and the result is 77 bytes longer. This is one call of a
+        :meth:`cipher`, which is faster for many calls, and takes associated data. ``name`` defaults to ``secrets``.
+
+        With ``sink``, this writes a data set there, which has a header of several KiB. ``name`` defaults to ``files``.
         The data is sealed, which needs a recent endorsement of every custodian. With ``data_key``, any quorum is
         enough: then keep the original until the returned :attr:`DataFile.confirmed` is true (see :meth:`confirm`).
-        A data set has a header of several KiB: for a few bytes, use :meth:`cipher`. Raises the errors of
-        :meth:`data_key` and :meth:`DataKey.encrypt`.
+        Raises the errors of :meth:`data_key` and :meth:`DataKey.encrypt`.
         """
         from keyquorum.data import notices
 
+        if sink is None:
+            if data_key:
+                raise wrong("data_key", "False without a sink", data_key, "Give a sink for the data set.")
+            plaintext = _in_memory(source)
+            with self._cipher(key, name, classification, export_control) as cipher:
+                return await cipher.encrypt(plaintext)
+        name = DEFAULT_NAME if name is None else name
         about = {"classification": classification, "export_control": export_control, "name": name}
         return await notices.tracked(
             self._session,
@@ -165,15 +210,73 @@ class DataMethods:
             ),
         )
 
+    @overload
+    async def decrypt(
+        self, source: bytes, *, key: str, classification: str, export_control: str = "", name: str | None = None
+    ) -> bytes: ...
+
+    @overload
     async def decrypt(
         self, source: DataSource, sink: DataSink, *, progress: ProgressCallback | None = None
-    ) -> DataFile:
-        """Decrypt the data set ``source`` into ``sink``. The header of the file names the key to request.
+    ) -> DataFile: ...
 
-        If ``source`` is an open file, it must be seekable. Raises the errors of :meth:`data_key` and
-        :meth:`DataKey.decrypt`.
+    @overload
+    async def decrypt(
+        self,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        key: str = "",
+        classification: str = "",
+        export_control: str = "",
+        name: str | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes: ...
+
+    async def decrypt(
+        self,
+        source: DataSource,
+        sink: DataSink | None = None,
+        *,
+        key: str = "",
+        classification: str = "",
+        export_control: str = "",
+        name: str | None = None,
+        progress: ProgressCallback | None = None,
+    ) -> DataFile | bytes:
+        """Decrypt what :meth:`encrypt` has made: bytes into bytes, or the data set ``source`` into ``sink``.
+
+        Without ``sink``, give the same ``key``, ``classification``, ``export_control`` and ``name`` that encrypted the
+        bytes: their small header has no room for them. This raises the errors of :meth:`Cipher.decrypt`.
+
+        The header of a data set names the key to request. If ``source`` is an open file, it must be seekable. Raises
+        the errors of :meth:`data_key` and :meth:`DataKey.decrypt`.
         """
+        if sink is None:
+            ciphertext = _in_memory(source)
+            if not (key and classification):
+                raise MalformedError(
+                    Reason.MALFORMED,
+                    "decrypting bytes needs the key and the classification that encrypted them",
+                    next_step="Add key= and classification=. For a data set, give a sink instead.",
+                )
+            with self._cipher(key, name, classification, export_control) as cipher:
+                return await cipher.decrypt(ciphertext)
+        # The caller would believe that the data set was checked against them.
+        if key or classification or export_control or name is not None:
+            raise MalformedError(
+                Reason.MALFORMED,
+                "a data set names its own key, labels and name",
+                next_step="Leave these arguments out. To decrypt bytes into bytes, leave the sink out instead.",
+            )
         return await encryption.decrypt(self._session, source, sink, progress or silent)
+
+    def _cipher(self, key: str, name: str | None, classification: str, export_control: str) -> AsyncCipher:
+        """A cipher for one call. It keeps no key."""
+        from keyquorum.data.small import cipher, defaults
+
+        name, labels = defaults.DEFAULT_NAME if name is None else name, (classification, export_control)
+        return cipher.AsyncCipher(self._session, key, name, labels, 0, defaults.DEFAULT_STOCK, cipher.Room())
 
     async def rewrap(
         self, path: str | os.PathLike[str], *, to_epoch: int | None = None, progress: ProgressCallback | None = None
@@ -201,3 +304,9 @@ class DataMethods:
         pass for another one. That raises ``UNKNOWN_OWNER``, ``ARTIFACT``, and the errors of :meth:`decrypt`.
         """
         return await encryption.ids_of(self._session, Path(path), ending=ending)
+
+
+def _in_memory(source: object) -> bytes:
+    if not isinstance(source, bytes | bytearray | memoryview):  # the value may be a secret, so only its type is shown
+        raise wrong("source", "bytes, or a sink", type(source), "Call encode() on a text. For a file, give a sink.")
+    return bytes(source)

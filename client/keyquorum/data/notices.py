@@ -11,7 +11,7 @@ from pathlib import Path
 from keyquorum.cluster.changes import Changes, in_words
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
-from keyquorum.data.file_ids import may_end_header_id, scan
+from keyquorum.data.file_ids import may_end_header_id, remember, scan
 from keyquorum.legacy.receipts import record_notice
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.epochs import ERASED, too_late
@@ -116,6 +116,7 @@ async def tracked(session: Session, write: Callable[[], Awaitable[DataFile]], ch
     """Write a data set, and report its epochs. ``changed`` is the file whose header ``write`` opens and replaces."""
     if changed is None:
         made = await write()
+        await remember(session, made)
         await track(session, made.key_id, made.content_id or made.file_id, made.epochs)
         return made
     old = await scan(changed)
@@ -135,8 +136,10 @@ async def tracked(session: Session, write: Callable[[], Awaitable[DataFile]], ch
             f"{changed} was exchanged while it was rewrapped, so no registration has changed",
             next_step="Check the file, then run `keyquorum data register` on it.",
         )
-    if made.sealed is None and session.profile.roster.cluster_id:
+    # A file whose header's id counts keeps it: a program of release 0.2 may have stored that id.
+    if made.sealed is None and session.profile.roster.cluster_id and found.file_id not in ending:
         made = await asyncio.to_thread(old.rewrapped, changed, made)
+        await remember(session, made)
     now = {(epoch, made.content_id or made.file_id) for epoch in made.epochs}
     await _move(session, made.key_id, now, {(epoch, each) for epoch in found.epochs for each in ending})
     return made

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
+from keyquorum.data.file_ids import registered_ids
 from keyquorum.data.listing import Listing, require_meant
 from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.data.notices import notify
@@ -112,9 +113,19 @@ class StorageMethods:
         await notify(self._session, key, epoch, REGISTER, files)
 
     async def data_deregister(self, key: str, epoch: int, files: Sequence[str] | None) -> None:
-        """Undo :meth:`data_register` for these files, or with None for all files of this owner under the epoch."""
-        if files is None or files:
-            await notify(self._session, key, epoch, DEREGISTER, files or ())
+        """Undo :meth:`data_register` for these files, or with None for all files of this owner under the epoch.
+
+        The ids are trusted, so get those of a file that others gave you from :meth:`data_ids`. The ``file_id`` of a
+        file that is registered by its ``content_id`` works on the machine that encrypted or rewrapped it, unless the
+        owner has had delegates or a transfer. Otherwise this ends the other ids, and raises ``UNSUPPORTED``.
+        """
+        if files is None:
+            await notify(self._session, key, epoch, DEREGISTER)
+        elif files:
+            ids, error = await registered_ids(self._session, key, epoch, files)
+            await notify(self._session, key, epoch, DEREGISTER, ids)
+            if error is not None:
+                raise error
 
     async def data_postpone(self, key: str, epoch: int, until: int) -> None:
         """Ask the custodians to keep an epoch until this time: unix seconds, at most 366 days from now.

@@ -20,6 +20,7 @@ from keyquorum.data.file_ids import scan
 from keyquorum.data.formats import keyed, sealed
 from keyquorum.data.keys import encrypt_by_content
 from keyquorum.data.sealed.sealing import Sealer
+from keyquorum.data.storage_methods import StorageMethods
 from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.header import make_header
@@ -47,6 +48,7 @@ class Owner:
         changes = session.changes("owner")
         session.changes = lambda role: SimpleNamespace(read=changes.read, enter=lambda it: changes.enter(it, False))
         session.profile.cluster, session.certified = "demo", AsyncMock()
+        session.profile.state_dir = folder / "state"
         session.profile.principal = lambda role: self.scene.hospital
 
     def registered(self, epoch=1):
@@ -77,6 +79,9 @@ class Owner:
 
     async def ending(self, path):
         return set((await encryption.ids_of(self.session, path, ending=True))["key-1", 1])
+
+    async def deregister(self, epoch, *ids):
+        await StorageMethods(self.session).data_deregister("key-1", epoch, ids)
 
     def becomes_a_team(self):
         keys = self.scene.hospital
@@ -157,7 +162,39 @@ async def test_an_id_of_release_2_ends_only_if_no_one_else_can_have_written_it(o
     assert (OF_RELEASE_2 in await owner.ending(path)) == (shared_by == "no one")
     moved = await owner.rewrap(path)
     assert (OF_RELEASE_2 not in owner.registered()) == (shared_by == "no one")
+    assert owner.registered(2) == {OF_RELEASE_2 if shared_by == "no one" else moved.content_id}
+    assert await encryption.ids_of(owner.session, path, ending=False) == {("key-1", 2): [*owner.registered(2)]}
+    if shared_by == "no one":
+        owner.session.profile.state_dir = owner.folder / "another machine"
+        await owner.deregister(2, OF_RELEASE_2)
+        assert owner.registered(2) == set()
+    else:
+        assert await refusal(owner.deregister(2, OF_RELEASE_2)) is Reason.UNSUPPORTED
+
+
+async def test_a_program_of_release_2_deregisters_a_new_file_by_the_id_in_its_header(owner):
+    (_, first), (path, second) = await owner.encrypt("first"), await owner.encrypt("second")
+    await owner.register(first.header.file_id)
+    await owner.deregister(1, first.header.file_id)
+    assert owner.registered() == {second.content_id}
+    moved = await owner.rewrap(path)
     assert owner.registered(2) == {moved.content_id}
+    await owner.deregister(2, second.header.file_id)
+    assert owner.registered() == owner.registered(2) == set()
+
+
+@pytest.mark.parametrize("where", ["on another machine", "in a team"])
+async def test_the_id_in_a_header_is_refused_where_it_cannot_end_the_registration(owner, where):
+    _, made = await owner.encrypt("real")
+    await owner.register(OF_RELEASE_2)
+    if where == "in a team":
+        owner.becomes_a_team()
+    else:
+        owner.session.profile.state_dir = owner.folder / where
+    assert await refusal(owner.deregister(1, made.file_id, OF_RELEASE_2)) is Reason.UNSUPPORTED
+    assert owner.registered() == {made.content_id}
+    await owner.deregister(1, made.content_id)
+    assert owner.registered() == set()
 
 
 async def test_a_stranger_cannot_write_an_id_into_a_header(owner, monkeypatch):

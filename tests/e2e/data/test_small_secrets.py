@@ -6,6 +6,7 @@ import io
 import json
 import sys
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
@@ -29,6 +30,19 @@ def reason_of(call, *arguments):
     with pytest.raises(KeyquorumError) as error:
         call(*arguments)
     return error.value.reason
+
+
+def test_the_client_itself_turns_bytes_into_bytes(running, client):
+    encrypt = partial(client.encrypt, running.key, name="single", **RESEARCH)
+    decrypt = partial(client.decrypt, key=running.key, name="single", **RESEARCH)
+    made = encrypt(b"secret")
+    assert len(made) == 6 + OVERHEAD
+    assert decrypt(made) == client.cipher(running.key, name="single", **RESEARCH).decrypt(made) == b"secret"
+    assert reason_of(decrypt, made[:-1]) == "UNSEAL"
+    assert reason_of(partial(decrypt, name=None), made) == "UNKNOWN_KEY"
+    assert reason_of(client.decrypt, made) == reason_of(decrypt, made, io.BytesIO()) == "MALFORMED"
+    assert reason_of(encrypt, "text") == reason_of(partial(encrypt, data_key=True), b"") == "MALFORMED"
+    assert reason_of(encrypt, bytes((1 << 20) + 1)) == "TOO_LARGE"
 
 
 def test_bytes_in_bytes_out(running, client):

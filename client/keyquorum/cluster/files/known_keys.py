@@ -1,7 +1,8 @@
 """Remembers which of the owner's keys are confirmed, and which data files are encrypted under unconfirmed keys.
 
 This is a small SQLite database in the profile's ``state_dir``. It contains no secrets. If it is lost, the keys must be
-confirmed again. Each data file also says in its header whether its key is confirmed.
+confirmed again. Each data file also says in its header whether its key is confirmed. The database also has the ids
+under which this machine has registered files by their content.
 """
 
 from __future__ import annotations
@@ -27,7 +28,9 @@ _WAIT_SECONDS: Final = 10.0
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS keys (certificate TEXT, owner TEXT, purpose TEXT, name TEXT, key_id TEXT, epoch INTEGER,
     key_check TEXT, PRIMARY KEY (certificate, owner, purpose, name)) STRICT;
-CREATE TABLE IF NOT EXISTS files (path TEXT PRIMARY KEY) STRICT
+CREATE TABLE IF NOT EXISTS files (path TEXT PRIMARY KEY) STRICT;
+CREATE TABLE IF NOT EXISTS content_ids (key_id TEXT, epoch INTEGER, file_id TEXT, content_id TEXT,
+    PRIMARY KEY (key_id, epoch, file_id, content_id)) STRICT, WITHOUT ROWID
 """
 
 
@@ -100,6 +103,16 @@ class KnownKeys:
         """Note that a data file was written, so that it is listed until it is confirmed."""
         statement = "DELETE FROM files WHERE path = ?" if confirmed else "INSERT OR IGNORE INTO files VALUES (?)"
         self._run(statement, (os.path.abspath(path),), create=not confirmed)
+
+    def note_content_id(self, key_id: str, epoch: int, file_id: str, content_id: str) -> None:
+        """Note that a file with this id in its header is registered by its content."""
+        values = key_id, epoch, file_id, content_id
+        self._run("INSERT OR IGNORE INTO content_ids VALUES (?, ?, ?, ?)", values, create=True)
+
+    def content_ids(self, key_id: str, epoch: int, file_id: str) -> list[str]:
+        """What :meth:`note_content_id` has noted. Copies of a file that were rewrapped apart have several."""
+        query = "SELECT content_id FROM content_ids WHERE key_id = ? AND epoch = ? AND file_id = ?"
+        return [each for (each,) in self._run(query, (key_id, epoch, file_id))]
 
     def unconfirmed(self) -> tuple[Unconfirmed, ...]:
         """The unconfirmed files that still exist, by key. This reads their headers, which are NOT VERIFIED."""
