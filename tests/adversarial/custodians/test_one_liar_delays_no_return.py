@@ -1,4 +1,4 @@
-"""One lying custodian keeps no other one from its restore or repair, and a custodian that connects gets the ledger."""
+"""One invalid answer blocks no restore or repair, and a custodian that connects gets the ledger."""
 
 import asyncio
 import dataclasses

@@ -143,3 +143,15 @@ def test_a_backup_does_not_choose_what_library_is_loaded(committee: Committee, t
         now=int(committee.clock()), opslimit=1, memlimit=8 << 10,
     )  # fmt: skip
     assert made.config.pkcs11_module == load_config(committee.directory(ME)).pkcs11_module == ""
+
+
+def test_an_address_with_another_port_than_the_kept_listener_gets_a_warning(
+    committee: Committee, tmp_path: Path
+) -> None:
+    wrecked(committee, tmp_path)
+    done = custodian_command(
+        "restore", tmp_path / "backup", "--recipient-key", tmp_path / "vault", "--address", "127.0.0.1:1",
+        "--operators", committee.folder / "operators.json", "--dir", committee.directory(ME),
+        KEYQUORUM_RECIPIENT_PASSPHRASE="vault", KEYQUORUM_PASSPHRASE=PASSPHRASE,
+    )  # fmt: skip
+    assert (done.returncode, "WARNING: --address has another port" in done.stderr) == (0, True), done.stderr
