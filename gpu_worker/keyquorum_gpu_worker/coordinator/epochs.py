@@ -31,12 +31,13 @@ class EpochRules:
     """What an epoch's certificate says. ``terms`` is None if there is no certificate.
 
     ``unconfirmed`` is set if other custodians than the present ones have signed it. Then :func:`confirm` must succeed
-    before any answer is judged by these rules.
+    before any answer is judged by these rules. ``may_be_older`` is false if its roster has a cluster id.
     """
 
     quorum: Quorum
     terms: LeaseTerms | None = None
     unconfirmed: ClaimedEpoch | None = None
+    may_be_older: bool = True
 
 
 def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> EpochRules:
@@ -71,7 +72,8 @@ def rules_of(claimed: Claimed[pb.Job], manifest: Manifest, roster: Roster) -> Ep
     # Without a cluster id, custodians may be of release 0.2, which makes no statements.
     if not roster.cluster_id or (then is not None and same_committee(then, roster)):
         return EpochRules(plan.quorum, terms)
-    return EpochRules(plan.quorum, terms, ClaimedEpoch(plan.key_id, plan.epoch, certificate.digest))
+    epoch = ClaimedEpoch(plan.key_id, plan.epoch, certificate.digest)
+    return EpochRules(plan.quorum, terms, epoch, may_be_older=then is None or not then.cluster_id)
 
 
 async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: float = 30.0) -> None:
@@ -86,7 +88,7 @@ async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: fl
         answer = to_verify(await link.unary(link.changes.State, StateRequest(question=question_message(question))))
         found = await asyncio.to_thread(Statements, roster, question, dict(answer.statements), dict(answer.problems))
         # A quorum of an earlier roster could invent a certificate, with a rule and a lease of its choice.
-        if _is_real(epoch, rules.quorum, found, roster.quorum_of()):
+        if _is_real(epoch, rules.quorum, found, roster.quorum_of(), may_be_older=rules.may_be_older):
             link.confirmed[epoch.digest] = True
             return
         if time.monotonic() + pause > deadline:
@@ -103,10 +105,13 @@ async def confirm(link: Link, rules: EpochRules, roster: Roster, *, patience: fl
         pause = min(5.0, 2 * pause)
 
 
-def _is_real(epoch: ClaimedEpoch, rule: Quorum, found: Statements, present: Quorum) -> bool:
+def _is_real(epoch: ClaimedEpoch, rule: Quorum, found: Statements, present: Quorum, *, may_be_older: bool) -> bool:
     statements = found.under_any_roster  # a worker may be one roster behind, and a real epoch stays real
     if epoch.is_decided(statements, present):
         return True
+    # Nobody objects to an epoch of a key that does not exist yet, and the worker would remember it.
+    if not may_be_older:
+        return False
     # One liar and some new custodians could be a quorum. A release needs these holders anyway.
     has_holders = rule.is_qualified(epoch.holders(statements) & set(rule.ids))
     return has_holders and epoch.is_uncontested(statements, present)

@@ -18,6 +18,7 @@ from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
+from keyquorum_custodian.server.calls import statements
 from keyquorum_gpu_worker.coordinator.epochs import _is_real, confirm, rules_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
@@ -56,7 +57,7 @@ async def test_an_earlier_quorum_cannot_choose_the_rule_or_the_lease(older, monk
     rosters = [committee.roster]
     await next_roster(scene, oldest_release=RELEASE)
     await scene.run(await scene.plan(Kind.ROTATE))
-    invented += [invent(committee, "key-1", 3), invent(committee, "key-1", 4)]
+    invented += [invent(committee, "key-1", 3), invent(committee, "key-1", 4), invent(committee, "next-key", 2)]
     rosters.append(committee.roster)
     await next_roster(scene, rule={"at_least": 3})
     await scene.generate("today")
@@ -78,6 +79,12 @@ async def test_an_earlier_quorum_cannot_choose_the_rule_or_the_lease(older, monk
     behind = await take((await ceremonies.key("key-1", 3)).certificate, rosters[1], [])
     assert behind.terms.seconds == KeyPolicy().lease_seconds
 
+    held, false = statements._held, f"2/{peek_certificate(invented[-1]).digest}"
+
+    def lying(node, name):  # its signers say that they have it, and the third custodian has no such key yet
+        return false if name == "next-key/2" and node.config.id != "ch-1" else held(node, name)
+
+    monkeypatch.setattr(statements, "_held", lying)
     for certificate in invented:
         error = await fails(Reason.NO_QUORUM, take(certificate))
         assert not error.details, "no custodian is blamed"
@@ -112,4 +119,4 @@ def test_a_liar_and_a_new_custodian_confirm_no_epoch_from_before_the_upgrade(sai
     epoch = ClaimedEpoch("key-1", 1, "a" * 64)
     texts = {"same": epoch.held, "none": "", "other": "1/" + "b" * 64}
     stated = {name: SimpleNamespace(decided=(), keys={epoch.name: texts[each]}) for name, each in said.items()}
-    assert _is_real(epoch, then, SimpleNamespace(under_any_roster=stated), present) is real
+    assert _is_real(epoch, then, SimpleNamespace(under_any_roster=stated), present, may_be_older=True) is real
