@@ -462,7 +462,7 @@ class Witnesses:
 
     async def decide_soon(self) -> bool:
         """As :meth:`decide`, but only the fastest custodians that can decide are waited for. The others get the same
-        messages. Returns False if these are not enough."""
+        messages. Returns when the cosignatures are on their way, or False if these custodians are not enough."""
         trust = self._fanout.roster.log_trust()
         if trust is None:
             return False
@@ -476,8 +476,7 @@ class Witnesses:
         await self._sequencer.add_cosignatures(target, [line for name in self._chosen(lines) for line in lines[name]])
         for place in self._places.values():
             place.heard.clear()
-        _, shown = await self._tell(cosign=False, always=True)
-        await shown.wait_for(decides)
+        await self._tell(cosign=False, always=True)
         self._decided_at = time.monotonic()
         return True
 

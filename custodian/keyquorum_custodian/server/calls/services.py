@@ -39,6 +39,7 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["AdminService", "CeremoniesService", "CustodianService"]
 
 _Context = Any
+_OVERTAKEN = (0.003, 0.01, 0.04)  # seconds
 _LISTED = 1000  # ceremonies and leases in one answer, because this thread also releases keys
 
 
@@ -182,9 +183,20 @@ class CeremoniesService(rpc.CeremoniesServicer):
 
     async def Activate(self, request: pb.ActivateRequest, context: _Context) -> pb.ActivateResponse:
         await self._hold(request.ceremony_id)
-        await self._steps.activate(request.ceremony_id, request.certificate)
+        await self._activate_when_decided(request)
         self._log.info("epoch active", ceremony=request.ceremony_id)
         return pb.ActivateResponse(statement=await self._statement(request) if request.nonce else b"")
+
+    async def _activate_when_decided(self, request: pb.ActivateRequest) -> None:
+        """This call can overtake the cosignatures on the release stream. A refusal would cost a round trip."""
+        for pause in _OVERTAKEN:
+            try:
+                return await self._steps.activate(request.ceremony_id, request.certificate)
+            except KeyquorumError as error:
+                if error.reason is not Reason.LEDGER_UNWITNESSED:
+                    raise
+            await asyncio.sleep(pause)
+        return await self._steps.activate(request.ceremony_id, request.certificate)
 
     async def _statement(self, request: pb.ActivateRequest) -> bytes:
         """The answer to the operator's question about the certificate. Without one, the client asks for the reason."""

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from keyquorum_coordinator.background import Followed
 from keyquorum_core.crypto.signing import Identity, open_envelope, sign, sign_to_get_back
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.cosignatures import Cosigner, verify_signature
+from keyquorum_custodian.server.calls.services import CeremoniesService
+from keyquorum_protos.v1 import custodian_pb2 as pb
 
 TYPE = "application/x"
 
@@ -49,3 +53,13 @@ async def test_a_report_is_left_out_only_if_another_one_follows():
     await asyncio.sleep(0)
     reports.add("second")
     assert not await waiting
+
+
+@pytest.mark.parametrize(("refusals", "calls"), [(2, 3), (9, 4)])
+async def test_activate_waits_a_moment_for_the_decision_and_never_does_without_it(refusals, calls):
+    undecided = UnavailableError(Reason.LEDGER_UNWITNESSED, "not decided yet")
+    node, activate = Mock(), AsyncMock(side_effect=[*[undecided] * refusals, None])
+    node.canary.any, node.ceremonies.steps.return_value.activate = False, activate
+    with pytest.raises(UnavailableError) if refusals > calls else contextlib.nullcontext():
+        await CeremoniesService(node).Activate(pb.ActivateRequest(), None)
+    assert activate.await_count == calls
