@@ -65,6 +65,8 @@ RENEW_BEFORE: Final = 425 * DAY
 EARLY: Final = 300
 """Certificates are valid from this many seconds before they are issued, because clocks differ."""
 _MAX_SINGLE: Final = 16 << 10
+_MAX_COMMON_NAME: Final = 64  # RFC 5280, appendix A.1
+_MAX_LABEL: Final = 63  # RFC 1035 §2.3.4
 _UNUSABLE: Final = (
     ValueError,
     TypeError,
@@ -108,7 +110,8 @@ def self_signed(cluster: str, role: str, name: str, *, now: int, days: int = AUT
     """Create a self-signed P-256 certificate, which peers pin through the roster. ``now`` is in Unix seconds.
 
     It is an authority for its own name and for no other (RFC 5280 §4.2.1.10). Releases before 0.2 use it directly in
-    their connections, so it has the extensions of a server's and client's certificate, too.
+    their connections, so it has the extensions of a server's and client's certificate, too. Raises
+    :class:`MalformedError` for a cluster whose name TLS cannot use.
     """
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _subject(role, name)
@@ -161,8 +164,7 @@ class CertificateAuthority:
     def create(cls, cluster: str, *, now: int, days: int = AUTHORITY_DAYS) -> CertificateAuthority:
         key = ec.generate_private_key(ec.SECP256R1())
         # BoringSSL looks at one trusted certificate with each subject, and a successor is trusted together with this.
-        serial = x509.NameAttribute(NameOID.SERIAL_NUMBER, secrets.token_hex(8))
-        name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{cluster} callers"), serial])
+        name = _subject(cluster, "callers")
         certificate = (
             x509.CertificateBuilder()
             .subject_name(name)
@@ -263,7 +265,7 @@ def is_root_of(certificate: bytes, role: str, name: str) -> bool:
         found = _load(certificate)
         found.verify_directly_issued_by(found)
         common = [each.value for each in found.subject.get_attributes_for_oid(NameOID.COMMON_NAME)]
-        return found.version is x509.Version.v3 and len(found.extensions) > 0 and common == [f"{role} {name}"]
+        return found.version is x509.Version.v3 and len(found.extensions) > 0 and common == [_common(role, name)]
     except (MalformedError, *_UNUSABLE):
         return False
 
@@ -381,7 +383,20 @@ def _names(cluster: str, role: str, name: str) -> x509.SubjectAlternativeName:
 
 
 def _uri(cluster: str) -> x509.UniformResourceIdentifier:
+    if any(len(label) > _MAX_LABEL for label in cluster.split(".")):  # every handshake would fail
+        raise MalformedError(
+            Reason.MALFORMED,
+            "the cluster's name is too long for a TLS certificate",
+            expected=f"at most {_MAX_LABEL} characters without a dot",
+            actual=len(cluster),
+            next_step="Choose a shorter name.",
+        )
     return x509.UniformResourceIdentifier(cluster)  # in a constraint: the host, which is all that can be limited
+
+
+def _common(role: str, name: str) -> str:
+    """The common name, cut to its limit. The alternative names are complete, and they identify a peer."""
+    return f"{role} {name}"[:_MAX_COMMON_NAME]
 
 
 def _subject(role: str, name: str) -> x509.Name:
@@ -391,7 +406,7 @@ def _subject(role: str, name: str) -> x509.Name:
     """
     return x509.Name(
         [
-            x509.NameAttribute(NameOID.COMMON_NAME, f"{role} {name}"),
+            x509.NameAttribute(NameOID.COMMON_NAME, _common(role, name)),
             x509.NameAttribute(NameOID.SERIAL_NUMBER, secrets.token_hex(8)),
         ]
     )

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import time
+
+import grpc
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
@@ -14,11 +17,15 @@ from keyquorum_runtime.tls.certificates import (
     TlsIdentity,
     check_pair,
     dates_of,
+    dns_name,
     is_authority,
+    is_root_of,
     issue_own,
+    name_of,
     new_request,
     self_signed,
 )
+from keyquorum_runtime.tls.connections import connector, server_credentials
 
 NOW = 1_800_000_000
 
@@ -131,3 +138,39 @@ def test_halves_of_two_pairs_are_noticed() -> None:
             check_pair(pair, "ch-1")
     with pytest.raises(MalformedError):
         CertificateAuthority(TlsIdentity(one.certificate, two.key))
+
+
+@pytest.mark.parametrize("role", ["worker", "owner", "operator", "workload"])
+async def test_the_longest_names_connect(role: str) -> None:
+    """A common name has at most 64 characters. Peers read the other names, which are complete."""
+    cluster, server, caller = "c" * 62 + ".c", "s" * 64, "n" * 64
+    now = int(time.time())
+    own, callers = self_signed(cluster, "coordinator", server, now=now), CertificateAuthority.create(cluster, now=now)
+    assert is_root_of(own.certificate, "coordinator", server)
+    assert not is_root_of(own.certificate, "custodian", server)
+    key, request = new_request(role, caller)
+    first = callers.certify(cluster, role, caller, request, now=now)
+    renewed = callers.successor(cluster, now=now).renew(cluster, role, caller, first, now=now)
+    assert name_of(renewed) == caller
+
+    async def who(request: bytes, context: grpc.aio.ServicerContext) -> bytes:
+        return b" ".join(context.auth_context()["x509_subject_alternative_name"])
+
+    methods = {"Who": grpc.unary_unary_rpc_method_handler(who)}
+    listener = grpc.aio.server(handlers=[grpc.method_handlers_generic_handler("test", methods)])
+    credentials = server_credentials(issue_own(own, now=now), [callers.identity.certificate])
+    port = listener.add_secure_port("127.0.0.1:0", credentials)
+    await listener.start()
+    try:
+        connect = connector(f"127.0.0.1:{port}", dns_name(cluster, "coordinator", server), direct=True)
+        async with connect(TlsIdentity(first, key), (own.certificate,)) as channel:
+            seen = await channel.unary_unary("/test/Who")(b"", timeout=30)
+    finally:
+        await listener.stop(None)
+    assert f"spiffe://{cluster}/{role}/{caller}".encode() in seen.split()
+
+
+def test_a_cluster_name_that_no_handshake_accepts_is_refused() -> None:
+    assert is_authority(self_signed("c" * 63, "coordinator", "main", now=NOW).certificate)
+    with pytest.raises(MalformedError, match="too long for a TLS certificate"):
+        self_signed("c" * 64, "coordinator", "main", now=NOW)
