@@ -253,8 +253,12 @@ class _Work:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
+            self._data.forget()
         if not lease.over:
             self._stop.lease = None
+        # The coordinator can keep the result waiting, and nobody renews the lease from now on.
+        if meeting is not None:
+            await meeting.close()
         return sealed
 
     async def _attend(self, meeting: Meeting, lease: JobLease) -> None:

@@ -176,6 +176,10 @@ class JobData:
                 waits=waits,
             )
 
+    def forget(self) -> None:
+        """Drop the keys of the data sets, if the job has ended before :meth:`decrypt`."""
+        self._first = None
+
     def _wait(self, error: KeyquorumError) -> None:
         self._with.said("waiting for a data set", error.as_dict())
 

@@ -86,9 +86,14 @@ class Meeting:
 
     def take_keys(self, keys: Sequence[DerivedKey]) -> None:
         """Take the possible keys of the attempt. Only those of the first release count."""
-        self._keys = self._keys or keys
+        if self._closing:
+            self._keys = self._keys or keys
 
     async def close(self) -> None:
+        """Leave the network, and forget the attempt's keys. A second call does nothing."""
+        self._keys = ()
+        with suppress(AttributeError):  # the ranks may not have agreed on any
+            del self.attempt
         while self._closing:
             await asyncio.to_thread(self._closing.pop())
 
