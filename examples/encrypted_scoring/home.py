@@ -1,4 +1,4 @@
-"""What stays at home: the table, and the secret key. That key passes only through pipes, and is never in a file."""
+"""What stays at home: the table, the scores, and the secret key. That key passes only through pipes."""
 
 import argparse
 import json
@@ -10,6 +10,7 @@ from zipfile import ZipFile
 import numpy as np
 import tenseal
 from job.model import PLAIN, SECRET, SIGMOID, logit
+from tenseal import sealapi
 
 BATCH = 4096
 """So many rows of one column fit into one ciphertext."""
@@ -68,13 +69,24 @@ def encrypt(table: Path, public_key: Path, inputs: Path) -> None:
     print(f"encrypted {len(SECRET)} columns of {rows} rows into {size / 1e6:.1f} MB, in {seconds:.2f} s")
 
 
+def decrypt_batch(context: tenseal.Context, part: bytes) -> list[float]:
+    """TenSEAL's own ``decrypt`` believes the size in ``part``. A forged one would copy this process's memory."""
+    vector, seal, plain = tenseal.ckks_vector_from(context, part), context.seal_context().data, sealapi.Plaintext()
+    if len(vector.ciphertext()) != 1 or not 0 < vector.size() <= BATCH:
+        sys.exit("The result is forged or damaged: one of its parts is not one batch.")
+    sealapi.Decryptor(seal, context.secret_key().data).decrypt(vector.ciphertext()[0], plain)
+    return sealapi.CKKSEncoder(seal).decode_double(plain)[: vector.size()]
+
+
 def decrypt(result: Path, scores: Path) -> None:
     """Decrypt the job's result with the secret key from standard input."""
     context = tenseal.context_from(sys.stdin.buffer.read(), n_threads=1)
+    if not context.has_secret_key():
+        sys.exit("Standard input does not have the secret key.")
     started = time.process_time()
     with ZipFile(result) as archive:
         parts = [archive.read(str(number)) for number in range(len(archive.namelist()))]
-    values = np.concatenate([tenseal.ckks_vector_from(context, part).decrypt() for part in parts])
+    values = np.concatenate([decrypt_batch(context, part) for part in parts])
     # The last digits are the encryption's noise. With the ciphertext, they would give away the secret key.
     np.savetxt(scores, values, "%.4f")
     size, seconds = result.stat().st_size, time.process_time() - started

@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from zipfile import ZipFile
 
 import pytest
 
@@ -44,6 +45,13 @@ def test_a_job_scores_columns_that_it_cannot_read(running, tmp_path):
 
     # All that the worker had is not enough to read the scores.
     assert "secret" in shell("python home.py decrypt results/scores.zip stolen.csv < public.key", fails=True)
+    assert not (folder / "stolen.csv").exists()
+    # A broken enclave claims 20,000 values for a batch. TenSEAL would take the rest from the memory around the key.
+    with ZipFile(folder / "results/scores.zip") as honest, ZipFile(folder / "forged.zip", "w") as forged:
+        assert honest.read("0").startswith(b"\x0a\x02\x80\x20")
+        forged.writestr("0", b"\x0a\x03\xa0\x9c\x01" + honest.read("0")[4:])
+    decrypt = "keyquorum data decrypt secret-key.kqs - | python home.py decrypt forged.zip stolen.csv"
+    assert "forged" in shell(decrypt, fails=True)
     assert not (folder / "stolen.csv").exists()
     (folder / "gap.csv").write_text("income,debt,missed_payments,amount,months\n50,,0,10,12\n")
     assert "lack a value" in shell("python home.py encrypt gap.csv public.key gap.zip", fails=True)
