@@ -13,6 +13,7 @@ There are two kinds of authorities:
 from __future__ import annotations
 
 import datetime
+import hashlib
 import secrets
 from collections.abc import Iterable
 from contextlib import suppress
@@ -395,8 +396,14 @@ def _uri(cluster: str) -> x509.UniformResourceIdentifier:
 
 
 def _common(role: str, name: str) -> str:
-    """The common name, cut to its limit. The alternative names are complete, and they identify a peer."""
-    return f"{role} {name}"[:_MAX_COMMON_NAME]
+    """The common name. One that is too long ends with a digest, so that no two members have the same one.
+
+    The alternative names are complete, and they identify a peer."""
+    whole = f"{role} {name}"
+    if len(whole) <= _MAX_COMMON_NAME:
+        return whole
+    end = f" {hashlib.sha256(whole.encode()).hexdigest()[:32]}"  # no name has a space
+    return whole[: _MAX_COMMON_NAME - len(end)] + end
 
 
 def _subject(role: str, name: str) -> x509.Name:

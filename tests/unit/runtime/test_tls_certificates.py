@@ -174,3 +174,12 @@ def test_a_cluster_name_that_no_handshake_accepts_is_refused() -> None:
     assert is_authority(self_signed("c" * 63, "coordinator", "main", now=NOW).certificate)
     with pytest.raises(MalformedError, match="too long for a TLS certificate"):
         self_signed("c" * 64, "coordinator", "main", now=NOW)
+
+
+def test_a_root_does_not_pass_for_that_of_a_long_name_with_the_same_beginning() -> None:
+    """A custodian could then copy the other one's subject, and lock it out of the coordinator's listener."""
+    own, other = "c" * 63 + "1", "c" * 63 + "2"
+    root = self_signed("demo", "custodian", own, now=NOW).certificate
+    assert is_root_of(root, "custodian", own)
+    assert not is_root_of(root, "custodian", other)
+    assert not is_root_of(root, "custodian", "c" * 54)
