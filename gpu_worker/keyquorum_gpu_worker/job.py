@@ -253,12 +253,13 @@ class _Work:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks)
+            # The coordinator can keep a result or an error waiting, and nobody renews the lease from now on.
             self._data.forget()
-        if not lease.over:
+            lasted = not lease.over
+            if self._meeting is not None:
+                await self._meeting.close()
+        if lasted:
             self._stop.lease = None
-        # The coordinator can keep the result waiting, and nobody renews the lease from now on.
-        if meeting is not None:
-            await meeting.close()
         return sealed
 
     async def _attend(self, meeting: Meeting, lease: JobLease) -> None:

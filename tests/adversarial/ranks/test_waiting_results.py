@@ -1,11 +1,12 @@
 """A coordinator can keep a result waiting until the job's window ends. The worker has no lease during that time."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from types import SimpleNamespace
 
 import pytest
 
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
+from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.release.protocol import LeaseTerms
 from keyquorum_gpu_worker import job
 from keyquorum_gpu_worker.job_end import Ending
@@ -34,11 +35,19 @@ class Refusing:
         return {}
 
 
-@pytest.fixture
-async def waiting(monkeypatch):
-    """The work of rank 0 when only its ciphertext should be left."""
+class WithoutRoom(Refusing):
+    """A rank that has no result, and can only report an error. The coordinator can keep that waiting, too."""
+
+    async def run(self, files):
+        await super().run(files)
+        raise UnavailableError(Reason.STORAGE, "the scratch folder is too small")
+
+
+@pytest.fixture(params=[Refusing, WithoutRoom])
+async def waiting(request, monkeypatch):
+    """The work of rank 0 when only its ciphertext or its error should be left."""
     monkeypatch.setattr(meetings.meeting, "Network", Network)
-    monkeypatch.setattr(job, "RankExecution", Refusing)
+    monkeypatch.setattr(job, "RankExecution", request.param)
     monkeypatch.setattr(job, "RankInterim", lambda *_: None)
     board = meetings.Board()
     first, keys = meetings.Rank(board, "0"), JobKeys.generate(suite_of(RecipientKey.generate().public))
@@ -50,8 +59,9 @@ async def waiting(monkeypatch):
         await first.meeting.open(keys)
         first.meeting.take_keys([meetings.key_of(first.meeting.ranks)])
         lease, end = QuorumLease(0, LeaseTerms(600, 300)), Ending(meetings.JOB, keys, 0)
-        await work._make(meetings.DOCUMENTS, keys, meetings.JOB_KEY, lease, end, None, ExitStack())
-    assert first.stop.lease is None
+        with pytest.raises(UnavailableError) if request.param is WithoutRoom else nullcontext():
+            await work._make(meetings.DOCUMENTS, keys, meetings.JOB_KEY, lease, end, None, ExitStack())
+    assert (first.stop.lease is None) == (request.param is Refusing)
     return work
 
 
