@@ -103,12 +103,11 @@ class DataStoreService(rpc.DataStoreServicer):
         blocks = await (self._own(block.data_set, context) if request.write else self._readable(block, context))
         if request.write and await self._writable(block, blocks, context):
             return pb.LocateBlockResponse()  # the store would take any bytes in place of a good block
-        if request.write and request.sends_check and request.also:
-            url, *others = await blocks.write_urls([(each.index, each.digest) for each in (block, *request.also)])
-            return pb.LocateBlockResponse(url=url, also=others)
-        url = await blocks.url(block.index, block.digest, write=request.write)
-        more = await blocks.urls(block.index + 1, request.following) if url and not request.write else []
-        return pb.LocateBlockResponse(url=url if request.sends_check or _known_to_all(url) else "", following=more)
+        named = [(each.index, each.digest) for each in (block, *request.also)]
+        url, *others = await blocks.urls(named, write=request.write)
+        if not (request.sends_check or _known_to_all(url)):
+            return pb.LocateBlockResponse()
+        return pb.LocateBlockResponse(url=url, also=others)
 
     async def Write(self, request_iterator: AsyncIterator[pb.BlockPiece], context: Context) -> pb.WriteBlockResponse:
         messages = aiter(request_iterator)

@@ -42,26 +42,17 @@ class Blocks:
 
         return await stored(work)
 
-    async def url(self, index: int, digest: bytes, *, write: bool) -> str:
-        return await stored(self._objects.signed_url, self.layout.path(index, digest), write=write)
-
-    async def write_urls(self, blocks: Sequence[tuple[int, bytes]]) -> list[str]:
-        """URLs that write the blocks with these indices and digests. Raises ``TOO_LARGE`` for too many."""
-        if len(blocks) > _WRITE_URLS:
-            message, most = "the call names too many blocks", f"at most {_WRITE_URLS}"
-            raise MalformedError(Reason.TOO_LARGE, message, expected=most, actual=len(blocks))
+    async def urls(self, blocks: Sequence[tuple[int, bytes]], *, write: bool) -> list[str]:
+        """URLs for the blocks with these indices and digests. Raises ``TOO_LARGE`` for too many."""
+        most = _WRITE_URLS if write else GROUP
+        if len(blocks) > most:
+            raise MalformedError(
+                Reason.TOO_LARGE, "the call names too many blocks", expected=f"at most {most}", actual=len(blocks)
+            )
         paths = [self.layout.path(index, digest) for index, digest in blocks]
-        return await stored(lambda: [self._objects.signed_url(path, write=True) for path in paths])
-
-    async def urls(self, first: int, digests: Sequence[bytes]) -> list[str]:
-        """URLs that read the blocks from ``first`` on. Raises ``TOO_LARGE`` for too many."""
-        if len(digests) >= GROUP:
-            message, most = "the call names too many blocks", f"at most {GROUP}"
-            raise MalformedError(Reason.TOO_LARGE, message, expected=most, actual=1 + len(digests))
-        paths = [self.layout.path(index, digest) for index, digest in enumerate(digests, first)]
 
         def sign(some: Sequence[str]) -> list[str]:
-            return [self._objects.signed_url(path, write=False) for path in some]
+            return [self._objects.signed_url(path, write=write) for path in some]
 
         # With some credentials, each signature is a request to the cloud. So several threads sign.
         signed = await asyncio.gather(*(stored(sign, paths[at : at + 16]) for at in range(0, len(paths), 16)))

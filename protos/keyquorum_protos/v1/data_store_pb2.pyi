@@ -207,7 +207,6 @@ class LocateBlockRequest(_message.Message):
     BLOCK_FIELD_NUMBER: _builtins.int
     WRITE_FIELD_NUMBER: _builtins.int
     SENDS_CHECK_FIELD_NUMBER: _builtins.int
-    FOLLOWING_FIELD_NUMBER: _builtins.int
     ALSO_FIELD_NUMBER: _builtins.int
     write: _builtins.bool
     """For PUT instead of GET."""
@@ -216,12 +215,8 @@ class LocateBlockRequest(_message.Message):
     @_builtins.property
     def block(self) -> Global___BlockName: ...
     @_builtins.property
-    def following(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
-        """Only for GET: the digests of up to 63 blocks that come next. Release 0.2 ignores them."""
-
-    @_builtins.property
     def also(self) -> _containers.RepeatedCompositeFieldContainer[Global___BlockName]:
-        """Only for PUT: up to 15 further blocks of the same data set. Release 0.2 ignores them."""
+        """Further blocks of the same data set: up to 63 for GET, 15 for PUT. Release 0.2 ignores them."""
 
     def __init__(
         self,
@@ -229,12 +224,11 @@ class LocateBlockRequest(_message.Message):
         block: Global___BlockName | None = ...,
         write: _builtins.bool = ...,
         sends_check: _builtins.bool = ...,
-        following: _abc.Iterable[_builtins.bytes] | None = ...,
         also: _abc.Iterable[Global___BlockName] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["block", b"block"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "block", b"block", "following", b"following", "sends_check", b"sends_check", "write", b"write"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "block", b"block", "sends_check", b"sends_check", "write", b"write"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -245,14 +239,9 @@ class LocateBlockResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     URL_FIELD_NUMBER: _builtins.int
-    FOLLOWING_FIELD_NUMBER: _builtins.int
     ALSO_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """Empty if the store has no signed URLs."""
-    @_builtins.property
-    def following(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """One URL for each of the request's `following`."""
-
     @_builtins.property
     def also(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """One URL for each of the request's `also`."""
@@ -261,12 +250,11 @@ class LocateBlockResponse(_message.Message):
         self,
         *,
         url: _builtins.str = ...,
-        following: _abc.Iterable[_builtins.str] | None = ...,
         also: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "following", b"following", "url", b"url"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["also", b"also", "url", b"url"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -57,6 +57,6 @@ class ReadUrls:
         return group
 
     async def _ask(self, first: int) -> list[str]:
-        digest, *following = self._digests[first : first + GROUP]
-        located = await self._locate(pb.LocateBlockRequest(block=self._name(first, digest), following=following))
-        return [located.url, *located.following]
+        block, *others = (self._name(*each) for each in enumerate(self._digests[first : first + GROUP], first))
+        located = await self._locate(pb.LocateBlockRequest(block=block, sends_check=True, also=others))
+        return [located.url, *located.also]

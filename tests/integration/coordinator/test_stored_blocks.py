@@ -147,10 +147,12 @@ async def test_one_call_gives_several_urls_for_writing_but_none_for_a_complete_d
 async def test_one_call_gives_the_urls_of_the_following_blocks(alice, bucket):
     locate = DataStoreStub(alice.channel).Locate
     first = pb.BlockName(data_set=HEADER.digest, index=0, digest=DIGESTS[0])
-    (url,) = (await locate(pb.LocateBlockRequest(block=first, following=DIGESTS[1:]))).following
+    second = pb.BlockName(data_set="0" * 64, index=1, digest=DIGESTS[1])
+    (url,) = (await locate(pb.LocateBlockRequest(block=first, also=[second]))).also
     assert urlsplit(url).path.endswith(f"/{HEADER.digest}/1/{DIGESTS[1].hex()}")
-    for following, expected in ((DIGESTS * 32, "TOO_LARGE"), (DIGESTS * 2, "MALFORMED"), ([b"../x"], "MALFORMED")):
-        assert (await refusal(locate(pb.LocateBlockRequest(block=first, following=following)))).reason == expected
+    beyond, outside = pb.BlockName(index=4, digest=DIGESTS[1]), pb.BlockName(index=1, digest=b"../x")
+    for also, expected in (([second] * 64, "TOO_LARGE"), ([beyond], "MALFORMED"), ([outside], "MALFORMED")):
+        assert (await refusal(locate(pb.LocateBlockRequest(block=first, also=also)))).reason == expected
     async with transfer(alice) as blocks:
         assert [await blocks.read(*each) for each in enumerate(blocks.expect(b"".join(DIGESTS)))] == BLOCKS
     assert bucket.signed == 5
@@ -163,8 +165,9 @@ async def test_urls_are_asked_for_in_groups_and_again_after_a_failure_or_a_minut
         asked.append(first := request.block.index)
         if len(asked) == 1:
             raise ConnectionError
-        more = range(first + 1, first + 1 + len(request.following)) if first < 128 else ()  # then as release 0.2
-        return pb.LocateBlockResponse(url=str(first), following=map(str, more))
+        assert request.sends_check  # otherwise a URL without a host is withheld
+        more = request.also if first < 128 else ()  # then as release 0.2
+        return pb.LocateBlockResponse(url=str(first), also=[str(each.index) for each in more])
 
     urls = ReadUrls(locate, lambda index, digest: pb.BlockName(index=index), [bytes(32)] * 130)
     with pytest.raises(ConnectionError):
