@@ -23,6 +23,7 @@ __all__ = [
     "Job",
     "JobEvent",
     "event_from_wire",
+    "in_words",
     "job_from_wire",
     "name_of",
     "own_manifest",
@@ -118,6 +119,16 @@ class JobEvent:
             "detail": self.detail,
             "error": None if self.error is None else self.error.as_dict(),
         }
+
+
+def in_words(event: JobEvent) -> str:
+    """The event for a person who waits. A worker's steps after the attestation are details of that state."""
+    state, detail = event.state, event.detail
+    if state == "attesting" and detail.startswith("downloading"):
+        return detail.replace("downloading: installing", "installing", 1)
+    if state in ("attesting", "running", "uploading") and detail:
+        return f"{state}: {detail}"
+    return f"{state} {detail}".strip()
 
 
 def own_manifest(envelope: bytes, owner: PublicIdentity, expected_id: str | None) -> tuple[Manifest, bytes]:

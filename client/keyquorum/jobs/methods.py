@@ -29,7 +29,7 @@ from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.folders.regions import Regions
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.grants.named_data import resolve
-from keyquorum.jobs.job import Job, JobEvent, job_from_wire, own_manifest
+from keyquorum.jobs.job import Job, JobEvent, in_words, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
 from keyquorum.jobs.outcomes.held import fetch_held
 from keyquorum.jobs.outcomes.logs import read_log
@@ -371,7 +371,7 @@ class JobMethods:
             async with asyncio.timeout(limit), aclosing(self.watch(job_id)) as events:
                 async for event in events:
                     state = event.state
-                    report(Progress(Stage.WAIT, event.sequence, 0, f"{event.state} {event.detail}".strip()))
+                    report(Progress(Stage.WAIT, event.sequence, 0, in_words(event)))
         except TimeoutError:
             raise UnavailableError(
                 Reason.TIMEOUT, f"job {job_id} has not ended yet", expected=f"within {duration(limit)}", actual=state

@@ -13,6 +13,7 @@ import pytest
 import keyquorum
 from keyquorum.aio import AsyncClient
 from keyquorum.cluster.progress import Progress, Stage
+from keyquorum.jobs.job import JobEvent, in_words
 from keyquorum.jobs.outcomes.results import JobFailedError
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -286,3 +287,17 @@ async def test_small_artifacts_need_no_calls_of_their_own(world: World, tmp_path
         with await client.result(job.id) as result:
             assert (result.files["result.json"], result.log) == (b'{"files": 2}', b"ran\n")
     assert downloads == ([] if way == "honest" else ["log", "result"])
+
+
+@pytest.mark.parametrize(
+    ("state", "detail", "words"),
+    [
+        ("attesting", "", "attesting"),
+        ("attesting", "downloading", "downloading"),
+        ("attesting", "downloading: installing the packages", "installing the packages"),
+        ("attesting", "downloading: waiting to try again", "downloading: waiting to try again"),
+        ("uploading", "waiting to try again", "uploading: waiting to try again"),
+    ],
+)
+def test_the_line_for_a_person_who_waits_names_one_step(state: str, detail: str, words: str) -> None:
+    assert in_words(JobEvent(1, 0, state, detail)) == words
