@@ -44,7 +44,7 @@ from keyquorum_coordinator.jobs.stored.held import decisions_for, note_held
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, checkpoints_of, pieces_after
 from keyquorum_coordinator.jobs.stored.moves import not_held, row_of
 from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, job_of
-from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, storing
+from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, store_with
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, JobState
 from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
@@ -294,8 +294,11 @@ class JobRequests:
             await self.artifacts.share(job_id, peer.name, source)
         for kind, source in facts_of(job).manifest.options.apart.items():
             await self.artifacts.reuse(job_id, peer.name, kind, source)
-        async with storing(self.artifacts, job_id, small) as record:
+
+        async def change(record: Also) -> StoredJob:
             return await self.jobs.commit(job_id, opening, _all_of(check, record))
+
+        return await store_with(self.artifacts, job_id, small, change)
 
     async def watch(self, peer: Peer, job_id: str, after: int) -> AsyncGenerator[StoredJobEvent]:
         """Events after number ``after`` until the job has ended. Raises ``UNAVAILABLE`` when the coordinator stops."""
@@ -616,11 +619,14 @@ class JobRequests:
         if is_held(said):
             await note_held(self.artifacts, job_id)
         detail = "" if failure else said.reason  # what a completed job's result lacks
-        async with storing(self.artifacts, job_id, more.artifacts) as record:
+
+        async def change(record: Also) -> StoredJob:
             also = _all_of(record, batch)
             return await self.jobs.finish(
                 job_id, worker, state, statement, failure or error, said.worker, detail, more.passed, also
             )
+
+        return await store_with(self.artifacts, job_id, more.artifacts, change)
 
     async def report(
         self,

@@ -75,7 +75,8 @@ def start(
         if not (directory / CONFIG_NAME).exists():
             ledger = ledger_listen or f"{host}:7480"
             new = CoordinatorConfig(directory.absolute(), "main", cluster, listen, metrics_listen, ledger_listen=ledger)
-            new = replace(new, blocks_listen="" if store else blocks_address(blocks_listen, listen))
+            if blocks_listen or not store:
+                new = replace(new, blocks_listen=blocks_address(blocks_listen, listen))
             initialise(replace(new, workloads_listen=workloads_listen, **places), now=int(time.time()))
         config, memory = load_config(directory), JoiningStore(directory)
         check_same(directory, config.cluster, cluster)

@@ -100,6 +100,8 @@ def run_job(
         stack.callback(kernel.set_subreaper, False)
         launcher = spare.take(spec.descriptors)
         stack.enter_context(launcher.report)
+        # A template that was stopped is gone now. A process of the job could get its number, and outlive the job.
+        spared &= set(children_of(os.getpid())) - {launcher.pid}
         output = _Output(log_bytes, printed)
         watch = Watch(folder, resources, setup.most_files, cancelled, using)
         events = _Events(confined, setup.egress.values())

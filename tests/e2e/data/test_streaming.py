@@ -87,12 +87,23 @@ def test_a_service_reads_a_folder_from_the_store(running, client, tmp_path, plat
         assert SAID in agent.output
 
 
+RIGHTS = """
+import ctypes, errno
+assert not os.path.exists("/dev/fuse")
+held = [f"/proc/self/fd/{number}" for number in range(3, 64)]
+assert not [each for each in held if os.path.exists(each) and (os.path.isdir(each) or "fuse" in os.readlink(each))]
+assert "CapEff:\\t0000000000000000" in open("/proc/self/status").read()
+libc = ctypes.CDLL(None, use_errno=True)
+assert libc.syscall(430, b"fuse", 0) < 0 and ctypes.get_errno() in (errno.EPERM, errno.ENOSYS)  # fsopen
+"""
+
+
 def test_a_worker_that_is_not_root_streams_in_a_user_namespace(running, client, tmp_path):
     platforms.require("user namespaces")
     worker = running.cluster.worker
     worker.stop()
     try:
-        job = submit(running, client, tmp_path, "model", READER + "print(os.getuid())")
+        job = submit(running, client, tmp_path, "model", READER + RIGHTS + "print(os.getuid())")
         command = [*platforms.PLATFORMS["user namespaces"], "--die-with-parent", *worker.command, job.id]
         subprocess.run(command, env=worker.environment, check=True, timeout=120)
         with client.result(job, timeout=60) as result:

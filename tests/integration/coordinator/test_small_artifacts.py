@@ -72,6 +72,39 @@ async def test_a_bundle_comes_with_the_opening_and_goes_with_the_job(scene):
     assert len(claimed.window_statements) == len(challenge.window_statements)
 
 
+async def test_a_caller_that_hangs_up_leaves_no_object_without_a_record(scene, monkeypatch):
+    job = scene.job = await submit(scene.alice, scene.owner)
+    await scene.alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
+    requests, store = scene.running.server.job_requests, scene.running.server.artifacts
+    put, delete, commit = store.put, store.delete, requests.commit
+    stored, hung_up, deleted = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    async def slow_put(path, data):
+        await put(path, data)
+        stored.set()
+        await hung_up.wait()
+
+    async def watched_delete(path):
+        await delete(path)
+        deleted.set()
+
+    async def watched_commit(*arguments):
+        try:
+            return await commit(*arguments)
+        finally:
+            hung_up.set()
+
+    monkeypatch.setattr(store, "put", slow_put)
+    monkeypatch.setattr(store, "delete", watched_delete)
+    monkeypatch.setattr(requests, "commit", watched_commit)
+    call = scene.alice.jobs.Commit(pb.CommitRequest(job_id=job, opening=scene.owner.opening(job, b"b"), bundle=b"b"))
+    async with asyncio.timeout(60):
+        await stored.wait()
+        call.cancel()
+        await deleted.wait()
+    assert not scene.objects("bundle")
+
+
 async def test_one_call_ends_a_job_and_one_returns_all_of_it(scene):
     request = await scene.until_the_end()
     report = pb.ReportRequest(job_id=scene.job, state="running", passed=["attesting", "downloading"])

@@ -9,8 +9,8 @@ import threading
 import pytest
 
 from keyquorum_core.job.manifest import Resources
-from keyquorum_gpu_worker.jail import spare
-from keyquorum_gpu_worker.jail.processes import children_of
+from keyquorum_gpu_worker.jail import runner, spare
+from keyquorum_gpu_worker.jail.processes import children_of, end_all
 from keyquorum_gpu_worker.jail.runner import CHECK_SECONDS, run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
 from keyquorum_gpu_worker.jail.specification import choose_user
@@ -60,6 +60,9 @@ def test_copies_confine_as_a_new_launcher_does(template, monkeypatch):
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
 def test_a_job_runs_without_the_template(template, number, monkeypatch):
     monkeypatch.setattr(spare, "_ANSWER_SECONDS", 0.1)
+    spared = []
+    monkeypatch.setattr(runner, "end_all", lambda kept: spared.extend(kept) or end_all(kept))
     os.kill(template, number)
     assert run()[0] == "completed"
+    assert template not in spared  # a process of the job can get this number
     assert template not in children_of(os.getpid())

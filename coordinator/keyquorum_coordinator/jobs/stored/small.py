@@ -10,8 +10,8 @@ import asyncio
 import contextlib
 import hashlib
 import secrets
-from collections.abc import AsyncIterator, Callable, Collection, Mapping
-from typing import Final
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from typing import Final, TypeVar
 
 from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
@@ -22,7 +22,9 @@ from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, object_path
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 
-__all__ = ["SMALL_BYTES", "Places", "places_of", "read_small", "states_of", "storing"]
+__all__ = ["SMALL_BYTES", "Places", "places_of", "read_small", "states_of", "store_with"]
+
+T = TypeVar("T")
 
 SMALL_BYTES: Final = 64 << 10
 _READ_SECONDS: Final = 1.0
@@ -51,12 +53,29 @@ def states_of(job_id: str, small: Mapping[str, bytes]) -> dict[str, ArtifactStat
     return {k: ArtifactState(job_id, k, len(data), True, hashlib.sha256(data).digest()) for k, data in small.items()}
 
 
+async def store_with(
+    store: ArtifactStore,
+    job_id: str,
+    small: Mapping[str, bytes],
+    change: Callable[[Callable[[Session], None]], Awaitable[T]],
+) -> T:
+    """Store the objects, and run ``change``. It gets the function that records them, and calls it in a transaction that
+    has checked the caller's right to write. Objects that no record names afterwards are deleted."""
+
+    async def work() -> T:
+        async with _storing(store, job_id, small) as record:
+            return await change(record)
+
+    task = asyncio.create_task(work())
+    task.add_done_callback(lambda done: done.cancelled() or done.exception())
+    # By hanging up before the record, a caller could fill the store with objects that no limit counts.
+    return await asyncio.shield(task)
+
+
 @contextlib.asynccontextmanager
-async def storing(
+async def _storing(
     store: ArtifactStore, job_id: str, small: Mapping[str, bytes]
 ) -> AsyncIterator[Callable[[Session], None]]:
-    """Store the objects. Yields the function that records them: call it in a transaction that has checked the caller's
-    right to write. Objects that no record names afterwards are deleted."""
     states, generation = states_of(job_id, small), secrets.token_hex(16)
     paths = {kind: object_path(job_id, kind, generation, 0) for kind in small}
     replaced: list[str] | None = None
