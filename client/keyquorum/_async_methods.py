@@ -854,7 +854,8 @@ class AsyncMethods:
 
         The ids are trusted, so get those of a file that others gave you from :meth:`data_ids`. The ``file_id`` of a
         file that is registered by its ``content_id`` works on the machine that encrypted or rewrapped it, unless the
-        owner has had delegates or a transfer. Otherwise this ends the other ids, and raises ``UNSUPPORTED``.
+        owner has had delegates or a transfer. Otherwise this ends the other ids, and raises ``UNSUPPORTED``. An id that
+        matches no registration gets a warning in the log, so a call can be repeated.
         """
         return await self._storage.data_deregister(key, epoch, files)
 

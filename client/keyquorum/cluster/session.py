@@ -59,6 +59,7 @@ class Session:
         self.certificates: dict[str, KeyRecord] = {}  # verified epochs, by the digest of their certificate
         self.delegates = KnownDelegates()
         self.inherited: set[PublicIdentity] = set()  # retired identities whose heir the owner is
+        self.other_id: dict[str, str] = {}  # the two ids of each verified file, until they are deregistered
 
     async def __aenter__(self) -> Self:
         return self

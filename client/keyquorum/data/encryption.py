@@ -6,11 +6,10 @@ import asyncio
 import os
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Protocol, cast
+from typing import TYPE_CHECKING, BinaryIO, Protocol, cast
 
 from keyquorum.cluster.files.streams import DataSink, DataSource, reading
 from keyquorum.cluster.heirs import require_own
-from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
@@ -19,6 +18,9 @@ from keyquorum.data.formats.epochs import kept_epoch
 from keyquorum.data.sealed.file import is_sealed
 from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+
+if TYPE_CHECKING:
+    from keyquorum.data.file_ids import BodyCheck
 
 __all__ = ["confirm", "decrypt", "encrypt", "ids_of", "read_header", "rewrap"]
 
@@ -30,17 +32,6 @@ class _Format(Protocol):
 
     async def decrypt(
         self, session: Session, found: DataFile, source: DataSource, sink: DataSink, progress: ProgressCallback
-    ) -> DataFile: ...
-
-    async def rewrap(
-        self,
-        session: Session,
-        found: DataFile,
-        path: Path,
-        target: KeyRecord,
-        progress: ProgressCallback,
-        *,
-        newest: bool,
     ) -> DataFile: ...
 
 
@@ -90,9 +81,9 @@ async def decrypt(session: Session, source: DataSource, sink: DataSink, progress
 
 async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: ProgressCallback) -> DataFile:
     """Move the file to a later epoch, by default the newest, and tell the custodians."""
-    from keyquorum.data.notices import tracked
+    from keyquorum.data.notices import tracked_move
 
-    module, found = await _own_file(session, path)
+    _, found = await _own_file(session, path)
     target = await kept_epoch(session, found.key_id, to_epoch)
     if target.epoch == found.epoch:
         return found
@@ -103,18 +94,23 @@ async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: P
             expected=f"an epoch after {found.epoch}",
             actual=target.epoch,
         )
-    write = partial(module.rewrap, session, found, path, target, progress, newest=to_epoch is None)
-    return await tracked(session, write, path)
+
+    async def write(body: BodyCheck | None) -> DataFile:
+        if found.sealed is not None:
+            return await sealed.rewrap(session, found, path, target, progress)
+        return await keyed.rewrap(session, found, path, target, progress, body, newest=to_epoch is None)
+
+    return await tracked_move(session, write, path)
 
 
 async def confirm(session: Session, path: Path, progress: ProgressCallback) -> DataFile:
     """Move the file to the confirmed key of its epoch. Only a data key can be unconfirmed."""
-    from keyquorum.data.notices import tracked
+    from keyquorum.data.notices import tracked_move
 
     _, found = await _own_file(session, path)
     if found.confirmed:
         return found
-    return await tracked(session, partial(keyed.confirm, session, found, path, progress), path)
+    return await tracked_move(session, partial(keyed.confirm, session, found, path, progress), path)
 
 
 async def ids_of(session: Session, path: Path, *, ending: bool) -> dict[tuple[str, int], list[str]]:
@@ -140,7 +136,7 @@ async def ids_of(session: Session, path: Path, *, ending: bool) -> dict[tuple[st
 
 
 async def _ending_ids(session: Session, path: Path) -> tuple[DataFile, list[str]]:
-    from keyquorum.data.file_ids import may_end_header_id, scan
+    from keyquorum.data.file_ids import Nowhere, may_end_header_id, scan
 
     read = await scan(path)
     found = read.found
@@ -159,21 +155,17 @@ async def _ending_ids(session: Session, path: Path) -> tuple[DataFile, list[str]
     ids = [found.content_id] if session.profile.roster.cluster_id else []
     if await may_end_header_id(session, found):
         # Anyone can write an id into a header. Only the key shows who did.
-        opened = await keyed.decrypt(session, found, path, _Nowhere(), silent)
+        opened = await keyed.decrypt(session, found, path, Nowhere(), silent)
         if opened.header != found.header:
             raise RefusedError(Reason.DIGEST, f"{path} was exchanged while it was verified")
         ids.append(found.file_id)
+        session.other_id |= {found.content_id: found.file_id, found.file_id: found.content_id}
     # A notice without files would deregister all of them.
     if not ids:
         raise RefusedError(
             Reason.MALFORMED, f"the id in the header of {path} is not that of a file", actual=found.file_id
         )
     return found, ids
-
-
-class _Nowhere:
-    def write(self, data: memoryview, /) -> int:
-        return len(data)
 
 
 async def _own_file(session: Session, source: DataSource, *, granted: bool = False) -> tuple[_Format, DataFile]:

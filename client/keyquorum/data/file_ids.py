@@ -18,17 +18,32 @@ from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats.threads import in_thread
+from keyquorum.data.keys import DataKey
 from keyquorum.data.sealed.file import is_sealed, read_sealed
 from keyquorum_core.changes.delegations import delegations_topic
 from keyquorum_core.changes.transfers import transferred
 from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest
 from keyquorum_core.datasets.header import Description
+from keyquorum_core.encoding.names import KEY_ID, SHA256_HEX, check, within
 from keyquorum_core.encoding.streams import Source, fill
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.data_file import read_preamble
-from keyquorum_core.job.data_notice import HEADER_PREFIX, content_file, has_kind
+from keyquorum_core.job.data_notice import HEADER_PREFIX, MAX_FILES, content_file, has_kind
+from keyquorum_protos.v1.data_notices_pb2 import ListDependentsRequest
+from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
+from keyquorum_runtime.rpc.claimed import shown
 
-__all__ = ["Scan", "keeps_header_id", "may_end_header_id", "registered_ids", "remember", "scan"]
+__all__ = [
+    "BodyCheck",
+    "Nowhere",
+    "Scan",
+    "keeps_header_id",
+    "may_end_header_id",
+    "registered_ids",
+    "remember",
+    "scan",
+    "unmatched",
+]
 
 _LOG = logging.getLogger("keyquorum")
 
@@ -47,6 +62,33 @@ class Scan:
         """``made`` with its id, after this file under a data key has got a new preamble."""
         with reading(path) as opened:
             return replace(made, content_id=content_file(read_preamble(opened).to_bytes(), self.artifact))
+
+
+class Nowhere:
+    """A sink for a file that is decrypted only to verify it."""
+
+    def write(self, data: memoryview, /) -> int:
+        return len(data)
+
+
+@dataclass(slots=True)
+class BodyCheck:
+    """Verifies the body of a file under a data key. A rewrap runs it with its own key, which saves a release."""
+
+    path: Path
+    found: DataFile
+    is_whole: bool = False
+
+    def run(self, key: DataKey, report: ProgressCallback) -> None:
+        """Blocks. A damaged body is no error: its rewrap keeps readable what is left of it."""
+        try:
+            opened = key.decrypt(self.path, Nowhere(), progress=lambda each: report(replace(each, stage=Stage.REWRAP)))
+        except (RefusedError, MalformedError) as error:
+            if error.reason is not Reason.ARTIFACT:
+                raise
+        else:
+            # Someone could put another, whole file there for this moment.
+            self.is_whole = opened.header == self.found.header
 
 
 async def scan(path: Path) -> Scan:
@@ -134,6 +176,25 @@ async def registered_ids(
     unknown = [each for each in by_content if not noted[each]]
     error = _still_registered(unknown, "this machine has not registered it under this epoch") if unknown else None
     return [*files, *(each for ids in noted.values() for each in ids)], error
+
+
+async def unmatched(session: Session, key_id: str, epoch: int, files: Sequence[str]) -> list[str]:
+    """Those of ``files`` that name no registered file. This guards against mistakes, not attacks."""
+    check(KEY_ID, key_id, "key id")
+    within(epoch, "epoch", 1)
+    known, same = KnownKeys(session.profile.state_dir), dict[str, set[str]]()
+    for each in filter(SHA256_HEX.fullmatch, files):
+        # Only one of a file's ids is registered.
+        same[each] = {each, session.other_id.pop(each, "") or each}
+    noted = await asyncio.to_thread(lambda: {each: known.content_ids(key_id, epoch, each) for each in same})
+    same = {each: ids.union(noted[each]) for each, ids in same.items()}
+    asked, absent = sorted(set[str]().union(*same.values())), set[str]()
+    connection = session.connection("owner")
+    for first in range(0, len(asked), MAX_FILES):
+        request = ListDependentsRequest(key_id=key_id, epoch=epoch, files=asked[first : first + MAX_FILES])
+        answer = await connection.unary(DataNoticesStub(connection.channel).List, request, patient=False)
+        absent.update(shown(answer).unregistered)
+    return [each for each, ids in same.items() if ids <= absent]
 
 
 def _still_registered(file_ids: Sequence[str], why: str) -> RefusedError:

@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, overload
+from weakref import WeakValueDictionary
 
 from keyquorum.cluster.arguments import Time, wrong
 from keyquorum.cluster.opened import opens
@@ -34,6 +35,7 @@ class DataMethods:
 
     def __init__(self, session: Session) -> None:
         self._session = session
+        self._ciphers: WeakValueDictionary[tuple[str, ...], AsyncCipher] = WeakValueDictionary()
 
     async def key_export(self, key_id: str) -> SealingKey:
         """Return the verified sealing key of the newest epoch. Its ``encoded`` bytes are the ``.kqpub`` file.
@@ -199,8 +201,7 @@ class DataMethods:
             if data_key:
                 raise wrong("data_key", "False without a sink", data_key, "Give a sink for the data set.")
             plaintext = _in_memory(source)
-            with self._cipher(key, name, classification, export_control) as cipher:
-                return await cipher.encrypt(plaintext)
+            return await self._cipher(key, name, classification, export_control).encrypt(plaintext)
         name = DEFAULT_NAME if name is None else name
         about = {"classification": classification, "export_control": export_control, "name": name}
         return await notices.tracked(
@@ -260,8 +261,7 @@ class DataMethods:
                     "decrypting bytes needs the key and the classification that encrypted them",
                     next_step="Add key= and classification=. For a data set, give a sink instead.",
                 )
-            with self._cipher(key, name, classification, export_control) as cipher:
-                return await cipher.decrypt(ciphertext)
+            return await self._cipher(key, name, classification, export_control).decrypt(ciphertext)
         # The caller would believe that the data set was checked against them.
         if key or classification or export_control or name is not None:
             raise MalformedError(
@@ -272,11 +272,12 @@ class DataMethods:
         return await encryption.decrypt(self._session, source, sink, progress or silent)
 
     def _cipher(self, key: str, name: str | None, classification: str, export_control: str) -> AsyncCipher:
-        """A cipher for one call. It keeps no key."""
+        """A cipher that keeps no key. Simultaneous calls share it: each would else fill the stock, from the quota."""
         from keyquorum.data.small import cipher, defaults
 
         name, labels = defaults.DEFAULT_NAME if name is None else name, (classification, export_control)
-        return cipher.AsyncCipher(self._session, key, name, labels, 0, defaults.DEFAULT_STOCK, cipher.Room())
+        made = cipher.AsyncCipher(self._session, key, name, labels, 0, defaults.DEFAULT_STOCK, cipher.Room())
+        return self._ciphers.setdefault((key, name, *labels), made)
 
     async def rewrap(
         self, path: str | os.PathLike[str], *, to_epoch: int | None = None, progress: ProgressCallback | None = None

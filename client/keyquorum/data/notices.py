@@ -11,7 +11,7 @@ from pathlib import Path
 from keyquorum.cluster.changes import Changes, in_words
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
-from keyquorum.data.file_ids import may_end_header_id, remember, scan
+from keyquorum.data.file_ids import BodyCheck, may_end_header_id, remember, scan
 from keyquorum.legacy.receipts import record_notice
 from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.epochs import ERASED, too_late
@@ -22,7 +22,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job.data_notice import DEREGISTER, MAX_FILES, REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 
-__all__ = ["notify", "track", "tracked"]
+__all__ = ["notify", "track", "tracked", "tracked_move"]
 
 _LOG = logging.getLogger("keyquorum")
 
@@ -112,23 +112,25 @@ async def _move(session: Session, key_id: str, now: set[tuple[int, str]], before
         )
 
 
-async def tracked(session: Session, write: Callable[[], Awaitable[DataFile]], changed: Path | None = None) -> DataFile:
-    """Write a data set, and report its epochs. ``changed`` is the file whose header ``write`` opens and replaces."""
-    if changed is None:
-        made = await write()
-        await remember(session, made)
-        await track(session, made.key_id, made.content_id or made.file_id, made.epochs)
-        return made
+async def tracked(session: Session, write: Callable[[], Awaitable[DataFile]]) -> DataFile:
+    """Write a new data set, and report its epochs."""
+    made = await write()
+    await remember(session, made)
+    await track(session, made.key_id, made.content_id or made.file_id, made.epochs)
+    return made
+
+
+async def tracked_move(
+    session: Session, write: Callable[[BodyCheck | None], Awaitable[DataFile]], changed: Path
+) -> DataFile:
+    """Move the registration of the file whose header ``write`` opens and replaces. ``write`` runs the given check."""
     old = await scan(changed)
     found, ending = old.found, list[str]()
+    body: BodyCheck | None = None
     if found.sealed is None:
         ending += [found.content_id] if session.profile.roster.cluster_id else []
-        ending += [found.file_id] if await may_end_header_id(session, found) else []
-    elif old.is_whole:
-        ending.append(found.file_id)
-    else:  # anyone could put the header of a registered file behind other bytes
-        _LOG.warning("%s is damaged, so epoch %d stays registered for its other copies.", changed, found.epoch)
-    made = await write()
+        body = BodyCheck(changed, found) if await may_end_header_id(session, found) else None
+    made = await write(body)
     # The key has opened another header than the one that was read: someone has exchanged the file.
     if (made.header.binding(), made.sealed is None) != (found.header.binding(), found.sealed is None):
         raise RefusedError(
@@ -136,8 +138,14 @@ async def tracked(session: Session, write: Callable[[], Awaitable[DataFile]], ch
             f"{changed} was exchanged while it was rewrapped, so no registration has changed",
             next_step="Check the file, then run `keyquorum data register` on it.",
         )
+    if found.sealed is not None or body is not None:
+        # Anyone could put the header of a registered file beside other bytes.
+        if old.is_whole if body is None else body.is_whole:
+            ending.append(found.file_id)
+        else:
+            _LOG.warning("%s is damaged, so epoch %d stays registered for its other copies.", changed, found.epoch)
     # A file whose header's id counts keeps it: a program of release 0.2 may have stored that id.
-    if made.sealed is None and session.profile.roster.cluster_id and found.file_id not in ending:
+    if made.sealed is None and session.profile.roster.cluster_id and body is None:
         made = await asyncio.to_thread(old.rewrapped, changed, made)
         await remember(session, made)
     now = {(epoch, made.content_id or made.file_id) for epoch in made.epochs}

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from pathlib import Path
 
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
-from keyquorum.data.file_ids import registered_ids
+from keyquorum.data.file_ids import registered_ids, unmatched
 from keyquorum.data.listing import Listing, require_meant
 from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.data.notices import notify
 from keyquorum.data.push_pull import pull, push
 from keyquorum.data.sealed.opening import rewrap_header
 from keyquorum.data.store import DataSet, Store
-from keyquorum.data.uses import require_unused
+from keyquorum.data.uses import require_unused, some_of
+from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_runtime.blocks.transfer import CONNECTIONS
 
 __all__ = ["StorageMethods"]
+
+_LOG = logging.getLogger("keyquorum")
 
 
 class StorageMethods:
@@ -117,13 +121,23 @@ class StorageMethods:
 
         The ids are trusted, so get those of a file that others gave you from :meth:`data_ids`. The ``file_id`` of a
         file that is registered by its ``content_id`` works on the machine that encrypted or rewrapped it, unless the
-        owner has had delegates or a transfer. Otherwise this ends the other ids, and raises ``UNSUPPORTED``.
+        owner has had delegates or a transfer. Otherwise this ends the other ids, and raises ``UNSUPPORTED``. An id that
+        matches no registration gets a warning in the log, so a call can be repeated.
         """
         if files is None:
             await notify(self._session, key, epoch, DEREGISTER)
         elif files:
             ids, error = await registered_ids(self._session, key, epoch, files)
+            unknown: list[str] = []
+            with suppress(KeyquorumError):  # the notice reports a bad argument, or a cluster that is away
+                unknown = await unmatched(self._session, key, epoch, files)
             await notify(self._session, key, epoch, DEREGISTER, ids)
+            if unknown:
+                _LOG.warning(
+                    "warning: nothing was registered under key %s epoch %d as %s. If a file was rewrapped, it can have"
+                    " another epoch or id: run `keyquorum data deregister FILE`.",
+                    *(key, epoch, some_of(unknown)),
+                )
             if error is not None:
                 raise error
 

@@ -38,6 +38,9 @@ class DataNoticesService(notices_rpc.DataNoticesServicer):
         self, request: notices_pb.ListDependentsRequest, context: Context
     ) -> notices_pb.ListDependentsResponse:
         peer = peer_of(context)
+        if request.files:
+            absent = await self._notices.unregistered(peer.name, request.key_id, request.epoch, request.files)
+            return notices_pb.ListDependentsResponse(unregistered=absent)
         found = await self._notices.dependents(request.key_id)
         return notices_pb.ListDependentsResponse(
             dependents=[each for each in found if peer.role == "operator" or each.owner == peer.name]

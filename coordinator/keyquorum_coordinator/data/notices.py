@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
@@ -23,7 +23,7 @@ from keyquorum_coordinator.data.catalogue import services_under_epochs, under_ep
 from keyquorum_coordinator.storage.data_tables import NoticeCursorRow, NoticeRow
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.data_notice import DataNotice
+from keyquorum_core.job.data_notice import MAX_FILES, DataNotice
 from keyquorum_core.legacy.signed_notices import read_notice
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticeKeeperStub
@@ -79,6 +79,14 @@ class Notices:
         if time.monotonic() >= self._retired[0]:
             self._retired = time.monotonic() + _FRESH, await self._ask_retired.get()
         return self._retired[1]
+
+    async def unregistered(self, owner: str, key_id: str, epoch: int, files: Sequence[str]) -> list[str]:
+        """Those of ``files`` that no answering custodian has under this owner's name. Raises if none answers."""
+        request = pb.ListDependentsRequest(key_id=key_id, epoch=epoch, owner=owner, files=files[:MAX_FILES])
+        answers, _ = await self._ask_all(
+            lambda link: DataNoticeKeeperStub(link.channel).List(request, timeout=_TIMEOUT)
+        )
+        return sorted(set(request.files).intersection(*(each.unregistered for each in answers.values())))
 
     async def relay(self, link: Link) -> None:
         """Send a custodian the next notices that it has missed. Raises its error if it may take them later."""

@@ -15,8 +15,9 @@ from keyquorum_core.ceremony.plan import MAX_SKIPPED, CeremonyPlan
 from keyquorum_core.ceremony.states import PLAN_LIFETIME, PLAN_SKEW, Kind, State
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, PublicIdentity
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.job.data_notice import LONGEST_POSTPONEMENT, POSTPONE, REGISTER, SLOTS_PREFIX, DataNotice
+from keyquorum_core.job.data_notice import LONGEST_POSTPONEMENT, MAX_FILES, POSTPONE, REGISTER, SLOTS_PREFIX, DataNotice
 from keyquorum_core.legacy.signed_notices import read_notice, sign_receipt
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.revocations import Revocations
@@ -26,7 +27,15 @@ from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.control import Control
 from keyquorum_runtime.timestamps import utc
 
-__all__ = ["DataNotices", "RegisteredOwner", "dependents", "release_in_words", "require_no_slots", "require_unneeded"]
+__all__ = [
+    "DataNotices",
+    "RegisteredOwner",
+    "dependents",
+    "release_in_words",
+    "require_no_slots",
+    "require_unneeded",
+    "unregistered",
+]
 
 _MAX_FILES: Final = 100_000
 """Files of one owner under one key. They include files that are no longer registered, until the epoch is destroyed."""
@@ -260,6 +269,17 @@ def dependents(keystore: Keystore, key_id: str = "", epoch: int = 0) -> tuple[Re
     group = "GROUP BY key_id, epoch, owner HAVING files > 0 OR until > 0 ORDER BY key_id, epoch, owner"
     rows = keystore.select(f"SELECT {columns} FROM data_notices WHERE {where} {group}", *values)  # noqa: S608
     return tuple(RegisteredOwner(*row) for row in rows)  # type: ignore[arg-type]
+
+
+def unregistered(keystore: Keystore, key_id: str, epoch: int, owner: str, files: Sequence[str]) -> list[str]:
+    """Those of the first 1000 ``files`` that are not registered under this epoch and this owner's name."""
+    query = (
+        "SELECT subject FROM data_notices WHERE key_id = ? AND owner = ? AND epoch = ? AND value = 1"
+        " AND subject IN (SELECT each.value FROM json_each(?) AS each)"
+    )
+    asked = list(files[:MAX_FILES])
+    found = {row[0] for row in keystore.select(query, key_id, owner, min(epoch, MAX_INTEGER), json.dumps(asked))}
+    return [each for each in asked if each not in found]
 
 
 def require_unneeded(keystore: Keystore, key_id: str, epoch: int, now: int) -> None:

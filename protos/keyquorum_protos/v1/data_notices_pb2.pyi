@@ -129,16 +129,29 @@ class ListDependentsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     KEY_ID_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    EPOCH_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
     key_id: _builtins.str
     """Empty for the retired epochs of all keys. Otherwise all epochs of this key."""
+    epoch: _builtins.int
+    owner: _builtins.str
+    """Only from a coordinator, which names its caller."""
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """With at most 1000 files, the answer has only `unregistered`, for this epoch and owner."""
+
     def __init__(
         self,
         *,
         key_id: _builtins.str = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
+        epoch: _builtins.int = ...,
+        owner: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["key_id", b"key_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epoch", b"epoch", "files", b"files", "key_id", b"key_id", "owner", b"owner"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -149,16 +162,22 @@ class ListDependentsResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     DEPENDENTS_FIELD_NUMBER: _builtins.int
+    UNREGISTERED_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def dependents(self) -> _containers.RepeatedCompositeFieldContainer[Global___Dependent]: ...
+    @_builtins.property
+    def unregistered(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Those of the request's files that are not registered. Release 0.2 names none."""
+
     def __init__(
         self,
         *,
         dependents: _abc.Iterable[Global___Dependent] | None = ...,
+        unregistered: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependents", b"dependents"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["dependents", b"dependents", "unregistered", b"unregistered"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -28,6 +28,8 @@ from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.artifact import encrypt_stream
 from keyquorum_core.job.data_file import PREAMBLE_BYTES, Preamble
 from keyquorum_core.job.data_notice import REGISTER, recipient_file, slots_file
+from keyquorum_custodian.server.calls.data_notices import DataNoticesService
+from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.adversarial.owners.test_transfers import Scene
 from tests.adversarial.owners.test_unwanted_transfers import session_of
 from tests.support.samples.data_files import data_key
@@ -50,6 +52,12 @@ class Owner:
         session.profile.cluster, session.certified = "demo", AsyncMock()
         session.profile.state_dir = folder / "state"
         session.profile.principal = lambda role: self.scene.hospital
+        session.other_id, session.connection("owner").unary = {}, self._list
+
+    async def _list(self, method, request, patient):
+        self.scene.passes(1)
+        request.owner = "hospital"
+        return as_claimed(await DataNoticesService(self.scene.node).List(request, None))
 
     def registered(self, epoch=1):
         self.scene.passes(1)
@@ -75,7 +83,10 @@ class Owner:
         return path
 
     async def rewrap(self, path):
-        return await notices.tracked(self.session, AsyncMock(side_effect=lambda: OLD.rewrap(path, NEW)), path)
+        async def write(body):
+            return keyed._rewrap(path, OLD, NEW, body, silent)
+
+        return await notices.tracked_move(self.session, write, path)
 
     async def ending(self, path):
         return set((await encryption.ids_of(self.session, path, ending=True))["key-1", 1])
@@ -197,6 +208,55 @@ async def test_the_id_in_a_header_is_refused_where_it_cannot_end_the_registratio
     assert owner.registered() == set()
 
 
+@pytest.mark.parametrize("damage", [lambda it: it[:-1], lambda it: it[:-1] + bytes([it[-1] ^ 1]), lambda it: it + b"x"])
+async def test_a_damaged_copy_does_not_end_an_id_of_release_2(owner, monkeypatch, caplog, damage):
+    await owner.register(OF_RELEASE_2)
+    path, copy = owner.written_with(OF_RELEASE_2, monkeypatch), owner.folder / "copy"
+    copy.write_bytes(damage(path.read_bytes()))
+    assert await refusal(owner.ending(copy)) is Reason.ARTIFACT
+    assert (await owner.rewrap(copy)).epoch == 2
+    assert owner.registered() == owner.registered(2) == {OF_RELEASE_2}
+    assert "copy is damaged" in caplog.text
+    await owner.rewrap(path)
+    assert owner.registered() == set()
+
+
+async def test_the_body_of_another_file_does_not_verify_a_damaged_copy(owner, monkeypatch):
+    await owner.register(OF_RELEASE_2)
+    path, other = owner.written_with(OF_RELEASE_2, monkeypatch), owner.written_with("cd" * 32, monkeypatch)
+    damaged = path.read_bytes()[:-1]
+
+    async def write(body):
+        other.replace(path)
+        body.run(OLD, silent)
+        path.write_bytes(damaged)
+        return OLD.rewrap(path, NEW)
+
+    await notices.tracked_move(owner.session, write, path)
+    assert owner.registered() == {OF_RELEASE_2}
+
+
+async def test_an_id_that_another_machine_has_replaced_gets_a_warning(owner, monkeypatch, caplog):
+    await owner.register(OF_RELEASE_2)
+    owner.becomes_a_team()
+    moved = await owner.rewrap(owner.written_with(OF_RELEASE_2, monkeypatch))
+    owner.session.profile.state_dir = owner.folder / "another machine"
+    await owner.deregister(2, OF_RELEASE_2)
+    assert f"nothing was registered under key key-1 epoch 2 as {OF_RELEASE_2}." in caplog.text
+    assert owner.registered(2) == {moved.content_id}
+
+
+async def test_a_file_with_two_ids_gets_a_warning_only_if_neither_is_registered(owner, monkeypatch, caplog):
+    _, new = await owner.encrypt("new")
+    await owner.register(OF_RELEASE_2)
+    path = owner.written_with(OF_RELEASE_2, monkeypatch)
+    await owner.deregister(1, new.file_id, *await owner.ending(path))
+    assert owner.registered() == set()
+    assert "nothing was registered" not in caplog.text
+    await owner.deregister(1, *await owner.ending(path))
+    assert "nothing was registered" in caplog.text
+
+
 async def test_a_stranger_cannot_write_an_id_into_a_header(owner, monkeypatch):
     path = owner.written_with("cd" * 32, monkeypatch)
     path.write_bytes(path.read_bytes().replace(b"cd" * 32, OF_RELEASE_2.encode()))
@@ -207,10 +267,10 @@ async def test_a_file_that_is_exchanged_during_its_rewrap_ends_nothing(owner):
     path, real = await owner.encrypt("real")
     bait, other = await owner.encrypt("bait")
 
-    async def write():
+    async def write(body):
         return OLD.rewrap(bait.replace(path), NEW)
 
-    assert await refusal(notices.tracked(owner.session, write, path)) is Reason.DIGEST
+    assert await refusal(notices.tracked_move(owner.session, write, path)) is Reason.DIGEST
     assert owner.registered() == {real.content_id, other.content_id}
 
 
@@ -227,10 +287,10 @@ async def test_a_sealed_file_ends_its_id_only_with_its_owners_header_and_its_own
 
     bait.write_bytes(body[:-4] + b"bait" + trailer(header.encoded, about.body_size))
     assert await refusal(owner.ending(bait)) is Reason.ARTIFACT
-    await notices.tracked(owner.session, moved, bait)
+    await notices.tracked_move(owner.session, moved, bait)
     assert owner.registered() == await owner.ending(path) == {header.digest}
 
-    await notices.tracked(owner.session, moved, path)
+    await notices.tracked_move(owner.session, moved, path)
     assert (owner.registered(), owner.registered(2)) == (set(), {header.digest})
 
 
@@ -241,7 +301,7 @@ async def test_a_header_with_another_key_than_its_bodys_is_not_rewrapped(owner, 
     monkeypatch.setattr(f"{opening}.warn_if_recoverable", AsyncMock())
     monkeypatch.setattr(f"{opening}.fetch_sealing_key", AsyncMock(return_value=SimpleNamespace(confirmed=True)))
     monkeypatch.setattr(f"{opening}.open_header", AsyncMock(return_value=bytes(32)))
-    call = sealed.rewrap(owner.session, DataFile.of(header), path, SimpleNamespace(epoch=2), silent, newest=True)
+    call = sealed.rewrap(owner.session, DataFile.of(header), path, SimpleNamespace(epoch=2), silent)
     assert await refusal(call) is Reason.ARTIFACT
     assert path.read_bytes() == before
 

@@ -72,6 +72,23 @@ def test_an_epoch_stays_until_its_last_file_is_rewrapped(running, tmp_path, caps
         assert late.value.reason == "KEY_STATE"
 
 
+def test_a_damaged_copy_ends_nothing_and_an_unknown_id_gets_a_warning(running, tmp_path, caplog):
+    real, copy = tmp_path / "real", tmp_path / "copy"
+    with running.connect() as client:
+        client.key_create("copied")
+        with client.data_key("copied", classification="research") as key:
+            file_id = key.encrypt(b"patients", real).file_id
+        client.data_register("copied", 1, [file_id])
+        client.key_rotate("copied")
+        copy.write_bytes(real.read_bytes()[:-1])
+        client.rewrap(copy)
+        assert [each.epoch for each in client.key_dependents("copied")] == [1, 2]
+        client.rewrap(real)
+        eventually(lambda: [each.epoch for each in client.key_dependents("copied")] == [2], "epoch 1 is free")
+        client.data_deregister("copied", 2, [file_id, "ab" * 32])
+        assert f"nothing was registered under key copied epoch 2 as {'ab' * 32}." in caplog.text
+
+
 async def test_statements_about_another_notice_do_not_count(running):
     async with connect(running) as client:
         connection, answers = client._session.connection("owner"), []

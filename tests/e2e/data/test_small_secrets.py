@@ -12,6 +12,8 @@ import pytest
 
 import keyquorum.aio
 from keyquorum.cli import run
+from keyquorum.data.small.defaults import DEFAULT_STOCK
+from keyquorum.data.small.source import Source
 from keyquorum_core.errors import KeyquorumError, RefusedError, UnavailableError
 from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.release.ciphertext import OVERHEAD, Header, epoch_of
@@ -43,6 +45,20 @@ def test_the_client_itself_turns_bytes_into_bytes(running, client):
     assert reason_of(client.decrypt, made) == reason_of(decrypt, made, io.BytesIO()) == "MALFORMED"
     assert reason_of(encrypt, "text") == reason_of(partial(encrypt, data_key=True), b"") == "MALFORMED"
     assert reason_of(encrypt, bytes((1 << 20) + 1)) == "TOO_LARGE"
+
+
+async def test_simultaneous_calls_of_the_client_fill_the_stock_once(running, monkeypatch):
+    asked, ask = [], Source._ask
+
+    async def counting(self, record, slots, **options):
+        asked.append(len(slots))
+        return await ask(self, record, slots, **options)
+
+    monkeypatch.setattr(Source, "_ask", counting)
+    passphrase = running.layout.owner_passphrase.read_text()
+    async with keyquorum.aio.connect(running.layout.profile, passphrase=passphrase) as client:
+        await asyncio.gather(*(client.encrypt(running.key, b"x", name="together", **RESEARCH) for _ in range(3)))
+    assert asked.count(DEFAULT_STOCK) == 1
 
 
 def test_bytes_in_bytes_out(running, client):

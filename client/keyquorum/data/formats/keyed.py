@@ -24,6 +24,7 @@ from keyquorum_core.job.data_file import PREAMBLE_BYTES, PURPOSE, DataHeader, re
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
+    from keyquorum.data.file_ids import BodyCheck
 
 __all__ = ["confirm", "decrypt", "encrypt", "open_key", "read", "rewrap"]
 
@@ -71,7 +72,14 @@ async def decrypt(
 
 
 async def rewrap(
-    session: Session, found: DataFile, path: Path, target: KeyRecord, progress: ProgressCallback, *, newest: bool
+    session: Session,
+    found: DataFile,
+    path: Path,
+    target: KeyRecord,
+    progress: ProgressCallback,
+    body: BodyCheck | None,
+    *,
+    newest: bool,
 ) -> DataFile:
     """Request the data keys of both epochs, then rewrap. With ``newest``, custodians refuse a retired ``target``."""
     await warn_if_recoverable(session, found.key_id, found.epoch, target.epoch)
@@ -79,10 +87,12 @@ async def rewrap(
         await _open(session, found.header, progress) as old,
         await _open_key_of(session, found.header, target.epoch, (), progress, new_data=newest) as new,
     ):
-        return await in_thread(lambda report: old.rewrap(path, new, progress=report), progress)
+        return await in_thread(partial(_rewrap, path, old, new, body), progress)
 
 
-async def confirm(session: Session, found: DataFile, path: Path, progress: ProgressCallback) -> DataFile:
+async def confirm(
+    session: Session, found: DataFile, path: Path, progress: ProgressCallback, body: BodyCheck | None
+) -> DataFile:
     """Request the confirmed key, and if it does not open the file, also the key that does. Then rewrap the file."""
     header = found.header
     with ExitStack() as keys:
@@ -97,7 +107,13 @@ async def confirm(session: Session, found: DataFile, path: Path, progress: Progr
                 details=dict.fromkeys(new.missing, "no answer"),
             )
         old = new if new.opens(header) else keys.enter_context(await _open(session, header, progress))
-        return await in_thread(lambda report: old.rewrap(path, new, progress=report), progress)
+        return await in_thread(partial(_rewrap, path, old, new, body), progress)
+
+
+def _rewrap(path: Path, old: DataKey, new: DataKey, body: BodyCheck | None, report: ProgressCallback) -> DataFile:
+    if body is not None:
+        body.run(old, report)
+    return old.rewrap(path, new, progress=report)
 
 
 async def open_key(

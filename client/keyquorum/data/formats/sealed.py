@@ -66,9 +66,9 @@ async def decrypt(
 
 
 async def rewrap(
-    session: Session, found: DataFile, path: Path, target: KeyRecord, progress: ProgressCallback, *, newest: bool
+    session: Session, found: DataFile, path: Path, target: KeyRecord, progress: ProgressCallback
 ) -> DataFile:
-    """Seal the body's key to ``target``, and replace the header. ``newest`` has no effect in this format."""
+    """Seal the body's key to ``target``, and replace the header."""
 
     def check_key(key: bytes) -> None:
         # A former member could sign a header with another key for a copy of the body. The old epoch would be given up

@@ -6,7 +6,7 @@ from dataclasses import asdict
 from typing import Any
 
 from keyquorum_custodian.node import Node
-from keyquorum_custodian.trust.data_notices import dependents
+from keyquorum_custodian.trust.data_notices import dependents, unregistered
 from keyquorum_protos.v1 import data_notices_pb2 as pb
 from keyquorum_protos.v1 import data_notices_pb2_grpc as rpc
 
@@ -25,5 +25,8 @@ class DataNoticesService(rpc.DataNoticeKeeperServicer):
         return pb.KeepNoticeResponse(receipt=self._node.data_notices.keep(request.notice))
 
     async def List(self, request: pb.ListDependentsRequest, context: _Context) -> pb.ListDependentsResponse:
+        if request.files:
+            absent = unregistered(self._node.keystore, request.key_id, request.epoch, request.owner, request.files)
+            return pb.ListDependentsResponse(unregistered=absent)
         found = dependents(self._node.keystore, request.key_id)
         return pb.ListDependentsResponse(dependents=[pb.Dependent(**asdict(each)) for each in found])
