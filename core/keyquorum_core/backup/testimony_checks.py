@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
 from typing import Final
 
 from keyquorum_core.backup.testimony import (
@@ -24,8 +23,9 @@ from keyquorum_core.backup.testimony import (
 from keyquorum_core.ceremony.plan import MAX_SKIPPED
 from keyquorum_core.crypto.signing import Unverified, peek_type
 from keyquorum_core.deciding import meets_deciding_sets
-from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
 
 __all__ = ["Proof", "UnprovenError", "judge", "open_testimony"]
@@ -79,27 +79,36 @@ def judge(
     roster: Roster,
     known: Known,
     without: Collection[str] | None = None,
+    doubted: Collection[str] = (),
 ) -> Proof:
     """Evaluates testimonies for a restored custodian that knows ``known``. This function changes nothing.
 
     ``without`` has the custodians without whose testimony the operator approved the return, or is None without an
-    approval. Raises :class:`MalformedError`; ``SIGNATURE…``; ``UNKNOWN_CUSTODIAN`` for an author who is not in the
-    roster; :class:`UnprovenError`; :class:`RefusedError` (``RESTORED``) for a testimony to another question, or one
-    that contradicts ``known``; :class:`StateError` (``RESTORED``) while another custodian knows something newer.
+    approval. ``doubted`` has those whose objections have had time to be proven. If they still object, they are missing.
+
+    Raises :class:`MalformedError`; ``SIGNATURE…``; ``UNKNOWN_CUSTODIAN`` for an author who is not in the roster;
+    :class:`UnprovenError`; :class:`RefusedError` (``RESTORED``) for a testimony to another question, or one that
+    contradicts ``known``; :class:`StateError` (``RESTORED``) while another custodian knows something newer. The error
+    for an objection names its author in the detail ``peer``.
     """
     if len(envelopes) > _MAX_TESTIMONIES:
         raise MalformedError(Reason.TOO_LARGE, "too many testimonies", expected=f"at most {_MAX_TESTIMONIES}")
     given = _open(envelopes, subject, nonce, now, roster)
+    quorum = roster.quorum_of()
+    numbers, objections = _numbers(given, known, quorum)
+    objections |= _objections(given, known)
     missing = _missing(given, subject, roster)
-    if meets_deciding_sets(roster.quorum_of(), given.keys() - missing.keys()):
+    # Liars could object for ever. But one of a quorum is honest.
+    if not quorum.is_qualified(objections.keys()):
+        for name in sorted(objections.keys() & set(doubted)):
+            missing[name] = f"objects, but no proof has arrived: {objections.pop(name).message}"
+    if meets_deciding_sets(quorum, given.keys() - missing.keys()):
         missing = {}
     elif without is None or not missing.keys() <= set(without):
         raise UnprovenError(missing)
-    for name, each in given.items():
-        _check_roster(name, each.known, known)
-        _check_ledger(name, each.known, known)
-        _check_documents(name, each.known, known)
-    return _epochs(given, tuple(missing), known)
+    if objections:
+        raise objections[min(objections)]
+    return _epochs(given, tuple(sorted(missing)), known, numbers)
 
 
 def open_testimony(envelope: bytes, subject: str, nonce: bytes, roster: Roster) -> Testimony:
@@ -158,6 +167,19 @@ def _missing(given: Mapping[str, Testimony], subject: str, roster: Roster) -> di
     return missing
 
 
+def _objections(given: Mapping[str, Testimony], mine: Known) -> dict[str, KeyquorumError]:
+    """For each author that knows something newer or different, the first such thing."""
+    found = {}
+    for name, each in given.items():
+        try:
+            for check in (_check_roster, _check_ledger, _check_documents, _check_certificates):
+                check(name, each.known, mine)
+        except KeyquorumError as error:
+            error.details = {**error.details, "peer": name}
+            found[name] = error
+    return found
+
+
 def _check_roster(name: str, theirs: Known, mine: Known) -> None:
     if theirs.roster_version < mine.roster_version:
         return  # its testimony does not count, but what it knows is still used
@@ -205,33 +227,53 @@ def _check_documents(name: str, theirs: Known, mine: Known) -> None:
             raise _refused(f"{name} accepted a different {kind} with version {version}", own[1], digest)
 
 
-def _numbers(given: Mapping[str, Testimony]) -> dict[str, int]:
-    """For each key, the highest epoch number that a custodian holds or signed a certificate for.
+def _check_certificates(name: str, theirs: Known, mine: Known) -> None:
+    for (key_id, number), epoch in theirs.epochs.items():
+        own = mine.epochs.get((key_id, number), epoch).certificate
+        if own != epoch.certificate:
+            raise _refused(
+                f"{name} has a different certificate for epoch {number} of key {key_id}", own, epoch.certificate
+            )
 
-    Raises ``RESTORED`` if the custodians' numbers are far apart. A very high number from a liar would keep this
-    custodian from taking part in the key's next epoch, because other custodians refuse a plan that skips so many
-    numbers.
+
+def _highest(known: Known) -> dict[str, int]:
+    """For each key, the highest epoch number that this custodian holds or signed a certificate for."""
+    return dict(sorted([*(known.signed or {}).items(), *known.epochs]))
+
+
+def _numbers(
+    given: Mapping[str, Testimony], mine: Known, quorum: Quorum
+) -> tuple[dict[str, int], dict[str, KeyquorumError]]:
+    """For each key, the highest credible epoch number. Also an objection for each author that names a higher one.
+
+    A very high number from a liar would keep this custodian from taking part in the key's next epoch, because other
+    custodians refuse a plan that skips so many numbers.
     """
     said: dict[str, dict[str, int]] = {}
     for name, testimony in given.items():
-        for key_id, number in (*(testimony.known.signed or {}).items(), *testimony.known.epochs):
-            numbers = said.setdefault(key_id, {})
-            numbers[name] = max(number, numbers.get(name, 0))
+        for key_id, number in _highest(testimony.known).items():
+            said.setdefault(key_id, {})[name] = number
+    own, credible = _highest(mine), dict[str, int]()
+    objections: dict[str, KeyquorumError] = {}
     for key_id, numbers in sorted(said.items()):
-        for low, high in pairwise(sorted(numbers.values())):
-            if high - low > _MAX_APART:
-                raise StateError(
+        for name, number in sorted(numbers.items(), key=lambda each: each[1]):
+            is_near = number - max(own.get(key_id, 0), credible.get(key_id, 0)) <= _MAX_APART
+            if is_near or quorum.is_qualified([other for other, theirs in numbers.items() if theirs >= number]):
+                credible[key_id] = number
+            elif name not in objections:
+                objections[name] = StateError(
                     Reason.RESTORED,
                     f"custodians disagree about the epoch numbers of key {key_id}",
                     expected=f"gaps of at most {_MAX_APART} between custodians",
-                    actual=", ".join(f"{name}: {number}" for name, number in sorted(numbers.items())),
+                    actual=", ".join(f"{other}: {theirs}" for other, theirs in sorted(numbers.items())),
                     next_step="Compare `keyquorum-custodian status` at each custodian. If one is behind, repair it."
                     " If one lies, remove it from the roster.",
+                    details={"peer": name},
                 )
-    return {key_id: max(numbers.values()) for key_id, numbers in said.items()}
+    return credible, objections
 
 
-def _epochs(given: Mapping[str, Testimony], missing: tuple[str, ...], mine: Known) -> Proof:
+def _epochs(given: Mapping[str, Testimony], missing: tuple[str, ...], mine: Known, signed: Mapping[str, int]) -> Proof:
     retire: dict[tuple[str, int], int] = {}
     withhold: dict[tuple[str, int], list[str]] = {}
     lacking: set[tuple[str, int]] = set()
@@ -242,13 +284,7 @@ def _epochs(given: Mapping[str, Testimony], missing: tuple[str, ...], mine: Know
                 if theirs.state != "destroyed":
                     lacking.add(where)
                 continue
-            if own.certificate != theirs.certificate:
-                raise _refused(
-                    f"{name} has a different certificate for epoch {where[1]} of key {where[0]}",
-                    own.certificate,
-                    theirs.certificate,
-                )
-            if own.state == "destroyed":
+            if own.state == "destroyed" or own.certificate != theirs.certificate:
                 continue
             if theirs.state == "destroyed":
                 withhold.setdefault(where, []).append(name)
@@ -260,7 +296,7 @@ def _epochs(given: Mapping[str, Testimony], missing: tuple[str, ...], mine: Know
         retire=retire,
         withhold={where: tuple(names) for where, names in withhold.items()},
         lacking=tuple(sorted(lacking)),
-        signed=_numbers(given),
+        signed=signed,
     )
 
 

@@ -48,6 +48,7 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["Restoration"]
 
 _QUESTIONS: Final = 8  # open at a time, because there can be several coordinators
+_PROOF_SECONDS: Final = 60  # for a coordinator to bring the roster, ledger or document that a testimony names
 _MAX_DOCUMENTS: Final = 64
 _MAX_HANDED: Final = 40 << 20  # bytes of documents in one answer
 
@@ -92,6 +93,7 @@ class Restoration:
         self._questions: Cache[bytes, int] = Cache(_QUESTIONS)
         self._digests: dict[str, str] = {}
         self._refused = ""
+        self._objected_at: dict[str, int] = {}
 
     # -- as the restored custodian ---------------------------------------------------------------------------------
 
@@ -132,6 +134,8 @@ class Restoration:
             proof = self._judge(mark, nonce, now, testimonies)
         except KeyquorumError as error:
             self._refused = error.message
+            if "peer" in error.details:
+                self._objected_at.setdefault(error.details["peer"], now)
             raise
         self._take(mark, proof, now)
         self._questions.clear()
@@ -171,6 +175,7 @@ class Restoration:
                 roster=self._roster,
                 known=self.known(),
                 without=without,
+                doubted=[name for name, at in self._objected_at.items() if now - at >= _PROOF_SECONDS],
             )
         except UnprovenError as error:
             if not mark.proved_at:

@@ -9,12 +9,14 @@ import pytest
 
 from keyquorum_coordinator.ceremonies import rejoin
 from keyquorum_coordinator.keys.certificates import fetch_certificate
-from keyquorum_core.backup.testimony import sign_testimony
+from keyquorum_core.backup.testimony import KnownEpoch, sign_testimony
 from keyquorum_core.backup.testimony_checks import open_testimony
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.crypto.signing import Identity, sign_many
+from keyquorum_core.errors import Reason
 from keyquorum_protos.v1 import custodian_pb2, restoration_pb2
+from tests.support.ceremonies import refused
 from tests.support.custodian import build_committee
 from tests.support.scenes.ceremony_scene import open_scene
 from tests.support.scenes.restoring import approve, wreck_and_restore
@@ -79,6 +81,55 @@ async def test_a_bad_testimony_only_makes_its_author_missing(committee, monkeypa
     restored.ceremonies.approvals.decide(row.request_id, row.subject, approve=True)
     await vouching.vouch("ch-1")
     assert not restored.restore_state.restored
+
+
+CLAIMS = {
+    "newer roster": {"roster_version": 99},
+    "other roster": {"roster_digest": "ab" * 32},
+    "other log": {"log": "ab" * 32},
+    "longer ledger": {"ledger_size": 10**9, "ledger_root": "ab" * 32},
+    "newer document": {"documents": {"inventory": (99, "ab" * 32)}},
+    "other certificate": {"epochs": {("key-1", 1): KnownEpoch("destroyed", "ab" * 32)}},
+    "high number": {"signed": {"key-1": 10**9}},
+    "high number of a future key": {"signed": {"next-key": 10**9}},
+}
+
+
+@pytest.mark.parametrize("claim", CLAIMS)
+def test_an_objection_without_proof_makes_its_author_missing_unless_a_quorum_objects(original, tmp_path, claim):
+    now = [int(original.clock())]
+    committee = original.copy(tmp_path / "all", lambda: now[0])
+    try:
+        wreck_and_restore(committee, "ch-1")
+        nodes = {name: committee.open(name) for name in committee.ids}
+        restored, approvals = nodes["ch-1"], nodes["ch-1"].ceremonies.approvals
+        approve(restored)
+
+        def vouch(**claims):
+            nonce, given = restored.restoration.challenge()[0], []
+            for name in ("is-1", "no-1"):
+                honest = nodes[name].restoration.testify("ch-1", nonce, {})[0]
+                said = open_testimony(honest, "ch-1", nonce, committee.roster)
+                known = dataclasses.replace(said.known, **claims.get(name[:2], {}))
+                given.append(sign_testimony(dataclasses.replace(said, known=known), nodes[name].keystore.identity()))
+            return restored.restoration.vouch(nonce, given)
+
+        refused(Reason.RESTORED, lambda: vouch(no=CLAIMS[claim]))
+        assert not approvals.pending(), "the proof may still arrive"
+        now[0] += 60
+        refused(Reason.RESTORED, lambda: vouch(no=CLAIMS[claim]))
+        (row,) = approvals.pending()
+        assert row.difference[1].startswith("- no-1 objects, but no proof has arrived: ")
+        approvals.decide(row.request_id, row.subject, approve=True)
+        for _ in range(2):
+            refused(Reason.RESTORED, lambda: vouch(no=CLAIMS[claim], **{"is": CLAIMS["newer roster"]}))
+            now[0] += 60
+        assert not approvals.pending(), "no approval overrides a quorum"
+        proof = vouch(no=CLAIMS[claim])
+        assert (proof.missing, proof.signed, proof.withhold) == (("no-1",), {"key-1": 1}, {})
+        assert not restored.restore_state.restored
+    finally:
+        committee.close()
 
 
 @pytest.mark.parametrize("knows_roster", [True, False])
