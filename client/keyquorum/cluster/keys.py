@@ -39,6 +39,7 @@ __all__ = [
     "if_still_newest",
     "list_epochs",
     "list_keys",
+    "may_be_older",
     "open_certificate",
     "record",
 ]
@@ -220,7 +221,7 @@ async def get_key(connection: Connection, profile: Profile, key_id: str, epoch: 
 async def _ask(connection: Connection, profile: Profile, records: Sequence[KeyRecord]) -> Statements:
     topics = [topic for each in records for topic in (key_topic(each.key_id), epoch_topic(each.key_id, each.epoch))]
     digests, keys = (each.certificate_sha256 for each in records), [each.key_id for each in records]
-    keys += [_claimed(each).name for each in records if _may_be_older(each, profile)]
+    keys += [_claimed(each).name for each in records if may_be_older(each, profile)]
     return await Changes(connection, profile).about_keys(topics, digests, keys)
 
 
@@ -248,7 +249,7 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     span = Span.parse(statements.newest(key_topic(found.key_id)).means)
     claimed, current = _claimed(found), statements.current
     real = in_ledger = claimed.is_decided(current, profile.quorum)
-    if not in_ledger and _may_be_older(found, profile):
+    if not in_ledger and may_be_older(found, profile):
         # A quorum of an earlier roster could invent a whole key.
         has_key = span.first > 0 or any(each.keys.get(found.key_id) for each in current.values())
         real = has_key and claimed.is_uncontested(current, profile.quorum)
@@ -276,7 +277,7 @@ def _claimed(found: KeyRecord) -> ClaimedEpoch:
     return ClaimedEpoch(found.key_id, found.epoch, found.certificate_sha256)
 
 
-def _may_be_older(found: KeyRecord, profile: Profile) -> bool:
+def may_be_older(found: KeyRecord, profile: Profile) -> bool:
     """Whether the epoch can be from the time before the ledger decided."""
     made_under = profile.roster_of(found.roster_digest)
     return made_under.digest != found.roster_digest or not made_under.cluster_id

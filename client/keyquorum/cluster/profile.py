@@ -131,6 +131,8 @@ class Profile:
         members = {"earlier": {**self.earlier, **earlier}, "quorum": newest.quorum_of(), "roster_envelope": envelope}
         for name, value in (*members.items(), ("roster", newest)):
             object.__setattr__(self, name, value)
+        # Replaced keys could have signed a certificate that names the new roster, which was unknown until now.
+        self.verified.clear()
         if self.path is not None:
             with suppress(KeyquorumError):  # it is read-only, or another process was faster
                 follow_profile(self.path, envelopes)

@@ -18,6 +18,8 @@ from sqlalchemy import delete, func, select
 import keyquorum.aio
 from keyquorum.admin.operators.ceremonies import Ceremonies
 from keyquorum.cli.ui.cluster import view
+from keyquorum.cluster.keys import record
+from keyquorum.cluster.profile import load_profile
 from keyquorum.data.key_requests import derive
 from keyquorum_coordinator.api.messages import ceremony_event
 from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
@@ -34,8 +36,9 @@ from keyquorum_core.ceremony.states import Kind, Step
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.datasets.grantee import identity_of
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
-from keyquorum_core.operators.roster import RELEASE
+from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.v1.coordinator_pb2 import Key
 from keyquorum_runtime.rpc.claimed import to_verify
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.client_world import job_folder
@@ -409,3 +412,40 @@ async def test_one_custodian_neither_hides_a_certificate_nor_fills_the_database(
     await server.tending._learn_one("key-1", 1)
     learned = await server.database.read(lambda session: session.scalar(select(KeyRow.certificate)))
     assert (learned == real, 0 < stored < 1 << 20) == (True, True)
+
+
+async def test_the_status_lists_a_key_from_before_the_upgrade_until_it_is_rotated(scene):
+    await scene.generate("today")
+    await next_roster(scene)
+    async with connect(scene) as client:
+        assert "keyquorum key rotate key-1" in printed(await client.status())
+    for each in (scene.committee.folder / "rosters").iterdir():  # as in the profile of someone who joined later
+        each.rename(each.parent.parent / f"hidden-{each.name}")
+    async with connect(scene) as client:
+        assert (await client.status()).older_keys == ("key-1",)
+        await client.key_rotate("key-1")
+        assert (await client.status()).not_promised == ()
+
+
+async def test_a_profile_that_advances_verifies_certificates_again(scene):
+    """Replaced keys can sign a certificate that names a roster which the profile does not have yet."""
+    committee = scene.committee
+    async with connect(scene):
+        profile = load_profile(committee.folder / "profile.toml")
+    real = peek_certificate((await scene.epochs())[0].certificate)
+    stolen = [committee.nodes[name].keystore.identity() for name in committee.ids]
+    first, *others = committee.roster.custodians
+    renewed = dataclasses.replace(first, identity=Identity.generate().public)
+    later = dataclasses.replace(
+        committee.roster,
+        version=committee.roster.version + 1,
+        previous=committee.roster.digest,
+        first_roster=committee.roster.cluster_id,
+        custodians=(renewed, *others),
+    )
+    false = dataclasses.replace(real, plan=dataclasses.replace(real.plan, roster_digest=later.digest))
+    message = Key(key_id="key-1", epoch=1, certificate=sign_many(stolen, CERTIFICATE_TYPE, false.to_payload()))
+    record(message, profile)
+    profile.advance([sign_roster(later, [committee.operator.identity])])
+    with pytest.raises(KeyquorumError, match="sign"):
+        record(message, profile)

@@ -17,6 +17,7 @@ from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.ends import calendar_of
 from keyquorum.admin.status.findings import Finding, find, outlook_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
+from keyquorum.admin.status.keys import older_keys
 from keyquorum.admin.status.prospects import Judged, ask, judge, prospect_findings
 from keyquorum.admin.status.stated import Stated
 from keyquorum.admin.status.verified import VerifiedEpochs
@@ -43,6 +44,10 @@ _NOT_PROMISED = (
     "The health of custodians and keys is only the coordinator's word.",
 )
 _RAISE = "When every node runs release 0.3, operators run: keyquorum roster change --oldest-release 0.3"
+_ROTATE = (
+    "Key {key_id} is not in the ledger, so a retired epoch can look active. An operator runs:"
+    " keyquorum key rotate {key_id}"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +92,8 @@ class ClusterStatus:
     prospects: tuple[Prospect, ...] = ()
     """Whether each key, classification, stored data set, grant and service would be released. An operator gets those of
     all owners. Empty with a roster that names no oldest release."""
+    older_keys: tuple[str, ...] = ()
+    """The keys that were not rotated since the roster named an oldest release, so that the ledger lacks them."""
 
     @property
     def headline(self) -> str:
@@ -104,8 +111,10 @@ class ClusterStatus:
 
     @property
     def not_promised(self) -> tuple[str, ...]:
-        """With a roster that names no oldest release: the promises that do not hold yet, and then the remedy."""
-        return () if self.verified else (*_NOT_PROMISED, _RAISE)
+        """The promises that do not hold yet in an upgraded cluster, with the commands that end this."""
+        if not self.verified:
+            return (*_NOT_PROMISED, _RAISE)
+        return tuple(_ROTATE.format(key_id=each) for each in self.older_keys)
 
     @property
     def healthy(self) -> bool:
@@ -225,6 +234,7 @@ async def cluster_status(
         *prospect_findings(judged.prospects, now),
         *outlook_findings(custodians, others, profile.quorum, now, message.quarantined[:100]),
     )
+    older = () if stated is None else await older_keys(Changes(connection, profile), profile, keys, ask=reachable)
     skew = 1000 * (message.now - now)
     return ClusterStatus(
         now=now,
@@ -233,6 +243,7 @@ async def cluster_status(
         roster_pinned=pinned,
         quorum_reachable=reachable,
         verified=stated is not None,
+        older_keys=older,
         roster=roster,
         custodians=custodians,
         keys=keys,

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, MutableMapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
 from keyquorum.admin.status.findings import Finding, idle_findings, key_findings
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth, custodian_health
 from keyquorum.admin.status.stated import Listed, Stated, StatedEpoch
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.keys import KeyRecord, fetch_epochs
+from keyquorum.cluster.keys import KeyRecord, fetch_epochs, may_be_older
 from keyquorum.cluster.profile import Profile
+from keyquorum_core.changes.epochs import key_topic
+from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["KeysStatus"]
+__all__ = ["KeysStatus", "older_keys"]
 
 _SETTLING = 30  # seconds, for the end of a ceremony and for differences between clocks
 _MAX_FETCHED = 50  # keys; if no custodian answers, the status must not verify every certificate
@@ -100,6 +104,21 @@ class KeysStatus:
         settled = not any(key.problem or _TOO_NEW in key.lacking.values() for key in keys)
         digest = message.keys_digest[:64]
         return KeysStatus(digest, epochs, custodians, tuple(keys), tuple(findings), settled, lists, list_of)
+
+
+async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealth], *, ask: bool) -> tuple[str, ...]:
+    """The keys whose active epoch may be from before the upgrade, unless a quorum states that the ledger has the key.
+
+    A profile can lack the roster of an epoch, so only custodians can tell. Without ``ask``, they are not asked."""
+    records = (each.record for each in keys if each.active and not each.canary)
+    names = sorted({each.key_id for each in records if each is not None and may_be_older(each, profile)})
+    entered = set[str]()
+    for first in range(0, len(names) if ask else 0, MAX_ASKED):
+        some = names[first : first + MAX_ASKED]
+        with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
+            statements = (await changes.ask(map(key_topic, some))).statements
+            entered.update(each for each in some if statements.decided(key_topic(each)).digest)
+    return tuple(each for each in names if each not in entered)
 
 
 def _stated_health(

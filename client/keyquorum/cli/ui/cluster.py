@@ -97,7 +97,8 @@ def _parts(status: ClusterStatus, *, everything: bool = False) -> Iterator[Rende
         mark = Text("! ", style="bold red") if finding.critical else Text("· ", style="yellow")
         yield Text.assemble(mark, (printable(finding.about), "bold"), f": {printable(finding.text)}")
     if status.not_promised:
-        yield Text("The roster names no oldest release, so some promises do not hold yet:", style="yellow")
+        lead = "Some" if status.verified else "The roster names no oldest release, so some"
+        yield Text(f"{lead} promises do not hold yet:", style="yellow")
         yield from (Text(f"  {each}") for each in status.not_promised)
     yield Text(_SIGNED if status.verified else _SOURCES, style="dim")
 
