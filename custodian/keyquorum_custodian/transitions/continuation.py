@@ -139,6 +139,11 @@ class NewLog:
             problems.append(f"it lacks a change of {f'{topic.kind} {topic.name}'.strip()}: {digest}")
         if len(missing) > _NAMED:
             problems.append(f"it lacks {len(missing) - _NAMED} more changes")
+        # A restriction is in force before it is decided. What it has cancelled could be put in front of it.
+        if not self._changes.knows(earlier.history):  # check
+            problems.append(
+                "it lacks changes or has them in another order, which can undo a revocation or cancellation"
+            )
         return problems
 
     def _accept(self, earlier: Changes, evidence: bytes) -> None:

@@ -676,3 +676,26 @@ def test_a_new_log_that_has_lost_a_certificate_takes_no_keys_from_their_holder(s
 def test_the_status_knows_that_an_heir_counts_only_while_the_members_have_it(scene):
     scene.transfer(heir=scene.member("aa"))
     assert "members" in Judge(scene.node)._of_members(["hospital"])[1]
+
+
+def test_a_new_log_cannot_end_a_waiting_period_before_the_revocation_that_cancelled_it(scene):
+    """The revocation is in force, but not decided. The coordinator has kept back what the custodians offered."""
+    committee, old = scene.committee, scene.committee.ledger
+    scene.announce()
+    scene.passes(PERIOD)
+    held, revocation = scene.offers(), scene.revocation(scene.hospital)
+    old.enter(revocation)
+    for node in committee.nodes.values():
+        node.witness.update(old.update(node.witness.size))
+    digest, last = name_of(revocation).digest, old.checkpoint().checkpoint
+    assert ask(committee, changes=[digest]).confirmation(digest, restricts=True).outcome == "in force"
+    assert scene.node.changes.index_of(digest) >= scene.node.changes.decided_size
+    *first, revoked = old.contents
+    for each in held:
+        old.enter(each)
+    continue_log(committee, last, [*first, *(each for each in old.contents if each > revoked), revoked])
+    refusals = vouch(committee)
+    scene.node = committee.nodes["ch-1"]
+    assert scene.asks(scene.heir, scene.header) != "ok", "the thief's heir gets the data"
+    assert set(refusals) == set(committee.ids)
+    assert any("another order" in each for each in asked(scene.node, "continuation")[0].difference)
