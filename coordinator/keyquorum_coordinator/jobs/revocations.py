@@ -298,10 +298,12 @@ class Withdrawals:
         self._entered = present.digest
 
 
+_VERSION: Final = select(BulletinRow.version, BulletinRow.digest).where(BulletinRow.kind == REVOCATIONS.name)
+
+
 def _version(session: Session) -> tuple[int, str] | None:
     """Version and digest of the document in force. The document itself can be megabytes long."""
-    query = select(BulletinRow.version, BulletinRow.digest).where(BulletinRow.kind == REVOCATIONS.name)
-    row = session.execute(query).one_or_none()
+    row = session.execute(_VERSION).one_or_none()
     return None if row is None else (row.version, row.digest)
 
 

@@ -28,6 +28,7 @@ _RETRY_SECONDS = 1.0
 _TIDY_SECONDS = 1.0
 _NAMED = select(OutboxRow.leaf).where(OutboxRow.request_id == bindparam("name"))
 _OLDEST = select(OutboxRow.request_id, OutboxRow.leaf).order_by(OutboxRow.number).limit(_AT_ONCE)
+_FORGET = delete(OutboxRow).where(OutboxRow.request_id.in_(bindparam("names")))
 
 _log = logger()
 
@@ -153,5 +154,4 @@ class Outbox:
             # again.
 
     async def _forget(self, names: list[bytes]) -> None:
-        gone = delete(OutboxRow).where(OutboxRow.request_id.in_(names))
-        await self._database.write(lambda session: session.execute(gone))
+        await self._database.write(lambda session: session.connection().execute(_FORGET, {"names": names}))

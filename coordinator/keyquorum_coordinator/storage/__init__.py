@@ -2,7 +2,8 @@
 
 - ``database``: tables, and transactions for the event loop
 - ``engine``: connections to SQLite and PostgreSQL, and single transactions
-- ``plain``: the statements of a release, as plain SQL
+- ``plain``: the most frequent statements, as plain SQL
+- ``rows``: reading rows with little work
 - ``collateral_table``: the vendors' files for workers and custodians
 - ``data_tables``: tables about owners' data
 - ``evidence_tables``: the table of workers' evidence

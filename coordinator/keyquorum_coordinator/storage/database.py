@@ -43,6 +43,7 @@ from keyquorum_coordinator.storage.engine import (
     transaction,
     writing,
 )
+from keyquorum_coordinator.storage.plain import Statements, run_plain
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, MAX_CERTIFICATE
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
@@ -468,6 +469,10 @@ class Database:
     async def read(self, work: Callable[[Session], T]) -> T:
         """Run ``work`` on a consistent view. Raises :class:`UnavailableError` (``STORAGE``)."""
         return await self._on(self._readers, self.run_read, work)
+
+    async def read_plain(self, work: Callable[[Statements], T]) -> T:
+        """As :meth:`read`, with plain SQL in place of a session."""
+        return await self._on(self._readers, run_plain, self.engine, work)
 
     async def call(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a longer function that uses :meth:`run_read` on a thread of its own. Threads that other work needs must

@@ -1,22 +1,24 @@
-"""Runs the few SQL statements that every release needs, as plain text.
+"""Runs the few SQL statements that every release needs, and the most frequent reads of jobs, as plain text.
 
-SQLAlchemy needs about ten times as long to build and run a short statement as SQLite needs for it. Everything that is
-not on the path of a release uses SQLAlchemy. Statements mark their values with ``?``.
+SQLAlchemy needs about ten times as long to build and run a short statement as SQLite needs for it. Everything else
+uses SQLAlchemy. Statements mark their values with ``?``.
 """
 
 from __future__ import annotations
 
 import contextlib
 import sqlite3
-from collections.abc import Iterator, Sequence
-from typing import Any, Protocol
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Protocol, TypeVar
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
 
 from keyquorum_coordinator.storage.engine import failed, is_writing
 
-__all__ = ["Statements", "look_up", "marks", "plain_transaction"]
+__all__ = ["Statements", "look_up", "marks", "plain_transaction", "run_plain"]
+
+T = TypeVar("T")
 
 
 class Result(Protocol):
@@ -68,8 +70,13 @@ def plain_transaction(engine: Engine) -> Iterator[Statements]:
 
 def look_up(engine: Engine, query: str, *values: object) -> Sequence[Any]:
     """The rows of one query. Blocking. Raises :class:`UnavailableError` (``STORAGE``)."""
+    return run_plain(engine, lambda database: database.execute(query, values).fetchall())
+
+
+def run_plain(engine: Engine, work: Callable[[Statements], T]) -> T:
+    """Run ``work``, which only reads, on a consistent view. Blocking. Raises as :func:`look_up`."""
     try:
         with plain_transaction(engine) as database:
-            return database.execute(query, values).fetchall()
+            return work(database)
     except DBAPIError as error:
         raise failed(error) from None

@@ -10,7 +10,7 @@ import secrets
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
-from sqlalchemy import delete, select
+from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import moves, seats
@@ -25,6 +25,8 @@ LOOK_SECONDS: Final = 0.5
 """How often a coordinator whose workers have made offers looks whether another one has started a job with them."""
 _OFFER_SECONDS: Final = 4
 _MOST_JOBS: Final = 256
+_LEFT: Final = seats.at_work().where(SeatRow.worker == bindparam("worker"), SeatRow.job_id.not_in(bindparam("running")))
+_ANY_LEFT: Final = _LEFT.limit(1)
 
 
 class Gathering:
@@ -93,13 +95,13 @@ class Gathering:
     async def resume(self, worker: str, running: Collection[str]) -> StoredJob | None:
         """The rank that waits for this worker of the queue. If it had begun one and is not ``running`` it, the worker
         was restarted, and the job starts again."""
-        own = seats.at_work().where(SeatRow.worker == worker, SeatRow.job_id.not_in(running))
-        if await self._database.read(lambda session: session.scalars(own.limit(1)).first() is None):
+        values = {"worker": worker, "running": list(running)}
+        if await self._database.read(lambda session: session.scalars(_ANY_LEFT, values).first() is None):
             return None
 
         def work(session: Session) -> tuple[StoredJob | None, list[StoredJob]]:
-            changed = _abandon(session, session.scalars(own).all(), int(self._clock()))
-            seat = session.scalars(own).first()
+            changed = _abandon(session, session.scalars(_LEFT, values).all(), int(self._clock()))
+            seat = session.scalars(_LEFT, values).first()
             return None if seat is None else seats.as_seated(session, seat), changed
 
         job, changed = await self._database.write(work)

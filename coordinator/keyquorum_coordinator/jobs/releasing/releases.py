@@ -35,6 +35,7 @@ from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
 from keyquorum_coordinator.storage.database import Database, JobRow, ReceiptRow, ReleaseRow
 from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.crypto.signing import PublicIdentity
@@ -55,6 +56,7 @@ __all__ = ["ProvenLeaf", "ReceiptRecord", "ReleaseRecord", "Releases", "load_rel
 
 _COMMIT_SECONDS = 0.25
 _RECEIPTS = select(ReceiptRow).where(ReceiptRow.job_id == bindparam("job")).order_by(ReceiptRow.custodian)
+_ADD_RECEIPT = insert(ReceiptRow)
 _FORGET_RECEIPTS = delete(ReceiptRow).where(ReceiptRow.job_id == bindparam("job"))
 
 _log = logger()
@@ -429,7 +431,7 @@ def _store(session: Session, record: _Record, receipts: Sequence[ReceiptRecord],
     job = record.job
     if job.seat and not _store_rank(session, record, receipts):
         return
-    present = session.get(JobRow, job.job_id)
+    present = by_key(session, JobRow, job.job_id)
     if present is None or present.worker != job.worker:
         return  # the job was taken from this worker meanwhile, so another worker's release will count
     session.connection().execute(_FORGET_RECEIPTS, {"job": job.job_id})
@@ -444,13 +446,13 @@ def _store(session: Session, record: _Record, receipts: Sequence[ReceiptRecord],
         )
     )
     session.flush()
-    session.connection().execute(insert(ReceiptRow), [{"job_id": job.job_id, **asdict(each)} for each in receipts])
+    session.connection().execute(_ADD_RECEIPT, [{"job_id": job.job_id, **asdict(each)} for each in receipts])
 
 
 def _store_rank(session: Session, record: _Record, receipts: Sequence[ReceiptRecord]) -> bool:
     """Record the release in its rank's seat. Returns whether it is also the job's own release."""
     job = record.job
-    seat = session.get(SeatRow, (job.job_id, job.rank))
+    seat = by_key(session, SeatRow, job.job_id, job.rank)
     if seat is None or seat.seat != job.seat:
         return False  # another attempt has begun
     seat.leaf, seat.leaf_index, seat.evidence = record.leaf, record.leaf_index, record.evidence
@@ -475,7 +477,7 @@ def _load_ranks(session: Session, job_id: str) -> dict[int, ReleaseRecord]:
 
 def load_release(session: Session, job_id: str) -> ReleaseRecord | None:
     """The latest recorded release to a worker."""
-    row = session.get(ReleaseRow, job_id)
+    row = by_key(session, ReleaseRow, job_id)
     if row is None:
         return None
     return ReleaseRecord(row.worker, row.leaf, row.leaf_index, row.evidence, tuple(_load_receipts(session, job_id)))

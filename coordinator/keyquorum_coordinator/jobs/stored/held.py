@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 from contextlib import aclosing
 
-from sqlalchemy import delete, select
+from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
@@ -13,6 +13,8 @@ from keyquorum_coordinator.storage.review_tables import HeldRow
 from keyquorum_core.datasets.review import Lock, read_start
 
 __all__ = ["decisions_for", "lock_of", "note_held"]
+
+_DECISIONS = select(HeldRow.decision).filter_by(job_id=bindparam("job"), reader=bindparam("reader"))
 
 
 async def lock_of(artifacts: ArtifactStore, job_id: str) -> Lock:
@@ -40,5 +42,4 @@ async def note_held(artifacts: ArtifactStore, job_id: str) -> None:
 
 def decisions_for(session: Session, job_id: str, reader: str) -> list[bytes]:
     """The signed decisions about a job's result for this reader."""
-    query = select(HeldRow.decision).filter_by(job_id=job_id, reader=reader)
-    return [each for each in session.scalars(query) if each]
+    return [each for each in session.scalars(_DECISIONS, {"job": job_id, "reader": reader}) if each]

@@ -12,6 +12,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.storage.database import ArtifactRow, JobRow, ReleaseRow
+from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
 from keyquorum_core.encoding.names import SHA256_HEX
@@ -140,11 +141,11 @@ def result_leaf(session: Session, row: JobRow, now: int, error: KeyquorumError |
     digests = {"result": NOTHING, "log": NOTHING}
     evidence = None
     if row.statement:
-        release = session.get(ReleaseRow, row.job_id)
+        release = by_key(session, ReleaseRow, row.job_id)
         if release is not None and release.worker == row.worker:
             evidence = release.evidence
         for kind in digests:
-            artifact = session.get(ArtifactRow, (row.job_id, kind))
+            artifact = by_key(session, ArtifactRow, row.job_id, kind)
             if artifact is not None and artifact.complete:
                 digests[kind] = (artifact.sha256 or b"").hex()
     leaf: Callable[..., Result] = Result

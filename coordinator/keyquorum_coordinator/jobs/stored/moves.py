@@ -27,6 +27,7 @@ from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import EventRow, JobRow, QuarantineRow
 from keyquorum_coordinator.storage.errors import dump_error
 from keyquorum_coordinator.storage.rank_tables import SeatRow
+from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.times import duration, moment
 from keyquorum_runtime import tracing
@@ -42,6 +43,7 @@ __all__ = [
     "is_news",
     "lose_rank",
     "move",
+    "not_found",
     "not_held",
     "pass_through",
     "quarantine_of",
@@ -87,11 +89,15 @@ def claim(session: Session, row: JobRow, worker: str, now: int, others: Sequence
 
 
 def row_of(session: Session, job_id: str) -> JobRow:
-    row = session.get(JobRow, job_id)
+    row = by_key(session, JobRow, job_id)
     if row is None:
-        raise StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26])
+        raise not_found(job_id)
     session.info["job"] = row  # a session forgets a row that no one refers to, and would read it again
     return row
+
+
+def not_found(job_id: str) -> StateError:
+    return StateError(Reason.NOT_FOUND, "no such job", actual=job_id[:26])
 
 
 def move(
@@ -145,7 +151,7 @@ def is_news(session: Session, row: JobRow, detail: str) -> bool:
         return False
     last = session.info.get("event")
     if last is None or (last.job_id, last.sequence) != (row.job_id, row.last_event):
-        last = session.get(EventRow, (row.job_id, row.last_event))
+        last = by_key(session, EventRow, row.job_id, row.last_event)
     return last is None or (last.state, last.detail) != (row.state, detail[:MAX_DETAIL])
 
 

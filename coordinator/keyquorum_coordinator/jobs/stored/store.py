@@ -32,6 +32,8 @@ from keyquorum_coordinator.jobs.stored.states import (
 )
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, EventRow, JobRow
+from keyquorum_coordinator.storage.plain import Statements
+from keyquorum_coordinator.storage.rows import by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.statements import Opening
 from keyquorum_core.leaves.types import JobSubmitted
@@ -47,17 +49,13 @@ _REPORTED = {
     "running": JobState.RUNNING,
     "uploading": JobState.UPLOADING,
 }
-_EVENTS = (
-    select(EventRow)
-    .where(EventRow.job_id == bindparam("job"), EventRow.sequence > bindparam("after"))
-    .order_by(EventRow.sequence)
-    .limit(MAX_EVENTS_PER_READ)
-)
 _IF_READY = (
     select(JobRow)
     .where(JobRow.job_id == bindparam("job"), JobRow.state == JobState.READY, JobRow.not_after > bindparam("now"))
     .with_for_update(skip_locked=True)
 )
+_LEFT = (JobRow.worker == bindparam("worker")) & JobRow.state.in_(HELD) & JobRow.job_id.not_in(bindparam("running"))
+_ANY_LEFT = select(JobRow.job_id).where(_LEFT).limit(1)
 Also = Callable[[Session], None]
 """More work for the transaction that changes a job. It is called after the checks, and only if the job changes."""
 
@@ -112,7 +110,7 @@ class JobStore:
 
     async def get(self, job_id: str) -> StoredJob:
         """The job. Raises :class:`StateError` (``NOT_FOUND``)."""
-        return await self.database.read(lambda session: job_of(moves.row_of(session, job_id)))
+        return await self.database.read_plain(lambda database: _job(database, job_id))
 
     async def of_owner(self, owner: str, limit: int, after: str, most_bytes: int) -> tuple[list[StoredJob], bool]:
         """A page of the owner's jobs, newest first, and whether more follow.
@@ -124,7 +122,7 @@ class JobStore:
         def work(session: Session) -> tuple[list[StoredJob], bool]:
             query = select(JobRow.job_id, size).where(JobRow.owner == owner).order_by(*newest)
             if after:
-                last = session.get(JobRow, after)
+                last = by_key(session, JobRow, after)
                 if last is None or last.owner != owner:
                     raise StateError(Reason.NOT_FOUND, "no such job", actual=after[:26])
                 query = query.where(tuple_(JobRow.created_at, JobRow.job_id) < (last.created_at, last.job_id))
@@ -154,12 +152,12 @@ class JobStore:
 
     async def events(self, job_id: str, after: int) -> list[StoredJobEvent]:
         """Events with a number above ``after``, in order. At most 200 are returned."""
-        return await self.database.read(lambda session: _events(session, job_id, after))
+        return await self.database.read_plain(lambda database: _events(database, job_id, after))
 
     async def with_events(self, job_id: str, after: int) -> tuple[StoredJob, list[StoredJobEvent]]:
         """The answers of :meth:`get` and :meth:`events` at one moment."""
-        return await self.database.read(
-            lambda session: (job_of(moves.row_of(session, job_id)), _events(session, job_id, after))
+        return await self.database.read_plain(
+            lambda database: (_job(database, job_id), _events(database, job_id, after))
         )
 
     def is_watched(self, job_id: str) -> bool:
@@ -186,7 +184,7 @@ class JobStore:
         now = self._now()
 
         def work(session: Session) -> StoredJob:
-            row = session.get(JobRow, new.job_id)
+            row = by_key(session, JobRow, new.job_id)
             if row is not None:
                 return job_of(row)
             may(session)
@@ -277,16 +275,16 @@ class JobStore:
         """A job that the worker holds but is not ``running``, or None. A worker that asks for it was restarted.
 
         If it had begun the job, this counts as a new attempt. Raises :class:`RefusedError` (``QUARANTINED``)."""
-        held = (JobRow.worker == worker) & JobRow.state.in_(HELD) & JobRow.job_id.not_in(running)
+        values = {"worker": worker, "running": list(running)}
 
         def look(session: Session) -> bool:
             moves.check_quarantine(session, worker)
-            return session.scalar(select(JobRow.job_id).where(held).limit(1)) is not None
+            return session.scalar(_ANY_LEFT, values) is not None
 
         now = self._now()
 
         def work(session: Session) -> StoredJob | None:
-            for row in session.scalars(select(JobRow).where(held).order_by(JobRow.job_id)):
+            for row in session.scalars(select(JobRow).where(_LEFT).order_by(JobRow.job_id), values):
                 if moves.claim_again(session, row, now):
                     return job_of(row)
             return None
@@ -522,8 +520,16 @@ class JobStore:
             waiting.set()
 
 
-def _events(session: Session, job_id: str, after: int) -> list[StoredJobEvent]:
-    return [event_of(row) for row in session.scalars(_EVENTS, {"job": job_id, "after": after})]
+def _job(database: Statements, job_id: str) -> StoredJob:
+    rows = copies(database, JobRow, "job_id = ?", job_id)
+    if not rows:
+        raise moves.not_found(job_id)
+    return job_of(rows[0])
+
+
+def _events(database: Statements, job_id: str, after: int) -> list[StoredJobEvent]:
+    condition = "job_id = ? AND sequence > ? ORDER BY sequence LIMIT ?"
+    return [event_of(row) for row in copies(database, EventRow, condition, job_id, after, MAX_EVENTS_PER_READ)]
 
 
 def _step(state: str, detail: str = "") -> tuple[JobState, str]:

@@ -1,0 +1,45 @@
+"""Reads rows with statements that are built only once. To build a short statement takes longer than to run it."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Any, TypeVar
+
+from sqlalchemy import Select, bindparam, select
+from sqlalchemy.orm import Session, class_mapper
+
+from keyquorum_coordinator.storage.database import Base
+from keyquorum_coordinator.storage.plain import Statements
+
+__all__ = ["by_key", "copies"]
+
+R = TypeVar("R", bound=Base)
+
+
+def by_key(session: Session, table: type[R], *key: object) -> R | None:
+    """As ``session.get(table, key)``."""
+    if session.identity_key(table, key) in session.identity_map:
+        return session.get(table, key)  # needs no statement
+    values = {f"key{number}": value for number, value in enumerate(key)}
+    row: R | None = session.scalars(_statement(table), values).one_or_none()
+    return row
+
+
+def copies(database: Statements, table: type[R], condition: str, *values: object) -> list[R]:
+    """The rows for which the SQL text ``condition`` holds. They belong to no session, so changes are not stored."""
+    names, start = _columns(table)
+    rows = database.execute(f"{start} WHERE {condition}", values).fetchall()
+    return [table(**dict(zip(names, row, strict=True))) for row in rows]
+
+
+@cache
+def _columns(table: type[Base]) -> tuple[list[str], str]:
+    names = [column.name for column in table.__table__.columns]
+    quoted = ", ".join(f'"{name}"' for name in names)
+    return names, f"SELECT {quoted} FROM {table.__tablename__}"  # noqa: S608 - only names from the schema
+
+
+@cache
+def _statement(table: type[Base]) -> Select[Any]:
+    columns = class_mapper(table).primary_key
+    return select(table).where(*(column == bindparam(f"key{number}") for number, column in enumerate(columns)))

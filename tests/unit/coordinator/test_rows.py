@@ -1,0 +1,47 @@
+"""Tests that the quick ways to read rows give the same answers as a session."""
+
+import pytest
+from sqlalchemy import text
+
+from keyquorum_coordinator.storage.database import StaleRow
+from keyquorum_coordinator.storage.rows import by_key, copies
+from keyquorum_core.errors import Reason, UnavailableError
+from tests.support.direct import open_database
+
+
+def stale(epoch, custodian):
+    return StaleRow(key_id="main", epoch=epoch, custodian=custodian, since=7, cause=f"{custodian} at {epoch}")
+
+
+@pytest.fixture
+def database(tmp_path):
+    opened = open_database(tmp_path / "rows.db")
+    opened.run_write(lambda session: session.add_all([stale(1, "ch-1"), stale(1, "de-1"), stale(2, "ch-1")]))
+    yield opened
+    opened.close()
+
+
+def test_a_row_is_found_by_its_whole_key_and_shows_the_changes_of_its_transaction(database):
+    def work(session):
+        row = by_key(session, StaleRow, "main", 1, "de-1")
+        assert row.cause == "de-1 at 1"
+        row.since = 8
+        assert by_key(session, StaleRow, "main", 1, "de-1") is row
+        assert by_key(session, StaleRow, "main", 2, "de-1") is None
+        session.add(added := stale(2, "de-1"))
+        assert by_key(session, StaleRow, "main", 2, "de-1") is added
+
+    database.run_write(work)
+    assert database.run_read(lambda session: session.get(StaleRow, ("main", 1, "de-1")).since) == 8
+
+
+async def test_copies_have_all_columns_and_a_failed_read_is_a_storage_error(database):
+    def read(statements):
+        return copies(statements, StaleRow, "custodian = ? ORDER BY epoch", "ch-1")
+
+    found = [(r.key_id, r.epoch, r.custodian, r.since, r.cause) for r in await database.read_plain(read)]
+    assert found == [("main", 1, "ch-1", 7, "ch-1 at 1"), ("main", 2, "ch-1", 7, "ch-1 at 2")]
+    database.run_write(lambda session: session.execute(text("DROP TABLE stale_custodians")))
+    with pytest.raises(UnavailableError) as caught:
+        await database.read_plain(read)
+    assert caught.value.reason is Reason.STORAGE
