@@ -6,7 +6,10 @@ import time
 
 import pytest
 
+from keyquorum_coordinator.jobs.dispatching import gathering
+from keyquorum_coordinator.jobs.dispatching.queue import Queued
 from keyquorum_coordinator.jobs.stored.moves import take_all
+from keyquorum_coordinator.jobs.stored.states import MAX_ATTEMPTS
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import Card
@@ -171,3 +174,46 @@ async def test_the_owner_of_a_job_does_not_learn_the_size_of_a_part(running, own
     assert (await first.stat(job, kind)).size == 42
     assert (await refusal(alice.stat(job, kind))).reason is Reason.ROLE
     assert (await alice.stat(job, "bundle")).size == 1
+
+
+async def test_jobs_that_cannot_start_do_not_use_up_the_offers(running, owner, alice, monkeypatch):
+    """Free workers would be kept for the last job, and never be offered to it."""
+    monkeypatch.setattr(gathering, "_MOST_JOBS", 2)
+    for _ in range(2):
+        await ready(owner, alice, 64, priority=1)
+    job = await ready(owner, alice, 2)
+    assert {each.job_id for each in await asyncio.gather(*(ask(each) for each in workers(running, 2)))} == {job}
+
+
+def test_one_owner_does_not_fill_an_offer():
+    """No worker is kept for a job that needs those of several coordinators, so it can be anywhere in the list."""
+    owners = ["mallory"] * 300 + ["bob"] + ["mallory"] * 300
+    named = gathering._within_limit([Queued(0, 0, f"{each}-{n}", each, None) for n, each in enumerate(owners)])
+    assert len(named) == 256
+    assert {"mallory-0", "bob-300", "mallory-600"} <= set(named)
+
+
+async def lose_a_rank(running, job, alice, attempt, parts, how):
+    """Run an attempt that stores these parts of a checkpoint. Returns the job's state afterwards."""
+    machines = workers(running, 2, first=2 * attempt)
+    ranks = sorted(zip(machines, await asyncio.gather(*map(ask, machines)), strict=True), key=lambda each: each[1].rank)
+    first, its = ranks[0]
+    assert await proceeds(first, its)
+    running.ahead[0] += 2
+    for (worker, _), kind in zip(ranks, parts, strict=False):
+        await worker.upload(job, kind, b"part")
+    if how == "silence":
+        running.ahead[0] += 31
+        await running.server.jobs.sweep()
+    else:  # the rank that is left notices the loss before the coordinator does
+        cut = to_status(UnavailableError(Reason.UNAVAILABLE, "the network of the ranks is broken"))
+        await first.workers.Complete(pb.CompleteRequest(job_id=job, seat=its.seat, error=cut))
+    return (await state(alice, job)).state
+
+
+@pytest.mark.parametrize("how", ["silence", "broken link"])
+@pytest.mark.parametrize(("parts", "last"), [(("ckpt-a", "ckpt-a1"), "ready"), (("ckpt-a",), "failed")])
+async def test_attempts_count_from_the_last_checkpoint_of_all_ranks(running, owner, alice, parts, last, how):
+    job = await ready(owner, alice, 2)
+    states = [await lose_a_rank(running, job, alice, attempt, parts, how) for attempt in range(MAX_ATTEMPTS)]
+    assert states == ["ready"] * (MAX_ATTEMPTS - 1) + [last]

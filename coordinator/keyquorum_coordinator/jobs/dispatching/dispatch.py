@@ -144,7 +144,7 @@ class Dispatcher:
         if not free:
             return
         chosen: dict[str, str] = {}
-        offers: dict[str, list[str]] = {}
+        offers: dict[str, list[Queued]] = {}
         gathered: dict[str, Queued] = {}
         machines = {each.machine for each in free.values()}  # most workers have the same machine
         async with aclosing(self._queue.in_turn(int(now))) as jobs:
@@ -182,7 +182,7 @@ class Dispatcher:
         waits = not all(future.done() for future in self._waiting.get(worker, []))
         return waits and job_id not in self.workers.hear(worker).jobs
 
-    def _offer(self, job: Queued, free: dict[str, WorkerRecord], offers: dict[str, list[str]], now: float) -> None:
+    def _offer(self, job: Queued, free: dict[str, WorkerRecord], offers: dict[str, list[Queued]], now: float) -> None:
         """Offer the free workers to a job on several machines. Those that are kept for it leave ``free``."""
         held_up = self._held_up.get(job.job_id)
         if held_up is not None and now < held_up.until:
@@ -195,7 +195,7 @@ class Dispatcher:
 
         for each in sorted(waiting, key=cost)[: job.needs.nodes]:
             if not cost(each)[0]:
-                offers.setdefault(each.name, []).append(job.job_id)
+                offers.setdefault(each.name, []).append(job)
             if len(able) >= job.needs.nodes:
                 del free[each.name]
 

@@ -7,12 +7,14 @@ offers, from any coordinator. So no job ever holds some workers while it waits f
 from __future__ import annotations
 
 import secrets
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from sqlalchemy import bindparam, delete, select
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.jobs.dispatching.queue import Queued
 from keyquorum_coordinator.jobs.stored import moves, seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import FINAL, JobState, illegal
@@ -44,12 +46,12 @@ class Gathering:
         """Whether a worker of the queue has made an offer."""
         return bool(self._offered)
 
-    async def offer(self, offers: Mapping[str, Sequence[str]], nodes: Mapping[str, int]) -> dict[str, StoredJob]:
+    async def offer(self, offers: Mapping[str, Sequence[Queued]], nodes: Mapping[str, int]) -> dict[str, StoredJob]:
         """Replace the offers of the queue's workers, and start the jobs in ``nodes`` that can start, in this order.
 
         Returns the ranks that these workers now have, by worker."""
         now = int(self._clock())
-        new = {worker: " ".join(jobs[:_MOST_JOBS]) for worker, jobs in offers.items()}
+        new = {worker: " ".join(_within_limit(jobs)) for worker, jobs in offers.items()}
         before = self._offered
         if not new and not before:
             return {}
@@ -107,6 +109,18 @@ class Gathering:
         job, changed = await self._database.write(work)
         self._jobs.heard(changed)
         return job
+
+
+def _within_limit(jobs: Sequence[Queued]) -> list[str]:
+    """The jobs that one offer names: the last one, for which the worker may be kept, and the first ones of each owner.
+
+    Otherwise one owner could fill every offer with jobs that cannot start, and no later job would get a worker."""
+    seen: Counter[str] = Counter()
+    places = {}
+    for job in jobs[:-1]:
+        seen[job.owner] += 1
+        places[job.job_id] = seen[job.owner]
+    return [*sorted(places, key=places.__getitem__)[: _MOST_JOBS - 1], jobs[-1].job_id]
 
 
 def _offer(session: Session, worker: str, instance: str, jobs: str, now: int) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 from sqlalchemy import BindParameter, ColumnElement, bindparam, delete, func, select, update
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, state_of
 from keyquorum_coordinator.storage.database import ArtifactRow, EventRow, LogPieceRow
@@ -105,10 +106,12 @@ def checkpoints_of(session: Session, job_id: str, rank: int = 0) -> list[Artifac
 
 
 def made_progress(session: Session, job_id: str) -> bool:
-    """Whether the job's latest attempt has stored a checkpoint."""
+    """Whether the job's latest attempt has stored a checkpoint, with the part of every rank."""
     claimed = select(func.max(EventRow.time)).where(EventRow.job_id == job_id, EventRow.state == JobState.CLAIMED)
-    newer = select(ArtifactRow.kind).where(*_checkpoints(job_id), ArtifactRow.updated_at > claimed.scalar_subquery())
-    return session.scalar(newer.limit(1)) is not None
+    complete = select(ArtifactRow.kind).filter_by(job_id=job_id, complete=True)
+    newer = set(session.scalars(complete.where(ArtifactRow.updated_at > claimed.scalar_subquery())))
+    ranks = range(len(seats.of_job(session, job_id)) or 1)
+    return any(all(kind_of(kind, rank) in newer for rank in ranks) for kind in CHECKPOINT_KINDS)
 
 
 def distrust_checkpoints(session: Session, job_id: str) -> None:

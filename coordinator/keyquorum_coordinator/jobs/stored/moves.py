@@ -39,6 +39,7 @@ __all__ = [
     "check_quarantine",
     "claim",
     "claim_again",
+    "credit_progress",
     "expired",
     "is_news",
     "lose_rank",
@@ -203,7 +204,7 @@ def claim_again(session: Session, row: JobRow, now: int) -> bool:
     row.heartbeat_at = now
     if row.state == JobState.CLAIMED:
         return True
-    _credit_progress(session, row)
+    credit_progress(session, row)
     if row.attempts >= MAX_ATTEMPTS:
         move(session, row, JobState.FAILED, now, "", gave_up(row, "was restarted"))
         return False
@@ -212,7 +213,7 @@ def claim_again(session: Session, row: JobRow, now: int) -> bool:
     return row.state == JobState.CLAIMED
 
 
-def _credit_progress(session: Session, row: JobRow) -> None:
+def credit_progress(session: Session, row: JobRow) -> None:
     """Count attempts from the last one that stored a checkpoint, so that a long job survives many preemptions."""
     if made_progress(session, row.job_id):
         row.attempts = 1
@@ -220,7 +221,7 @@ def _credit_progress(session: Session, row: JobRow) -> None:
 
 def take_away(session: Session, row: JobRow, now: int, seconds: int) -> None:
     worker = row.worker
-    _credit_progress(session, row)
+    credit_progress(session, row)
     to = after_silence(row.attempts, row.not_after <= now)
     if to is JobState.READY:
         row.worker = None
@@ -235,7 +236,7 @@ def take_away(session: Session, row: JobRow, now: int, seconds: int) -> None:
 def lose_rank(session: Session, row: JobRow, now: int, what: str) -> None:
     """Take the job from all of its ranks, because one is gone."""
     if row.state in (JobState.RUNNING, JobState.UPLOADING):
-        _credit_progress(session, row)
+        credit_progress(session, row)
     to = vacate(row, now)
     no_attempts = UnavailableError(
         Reason.JOB_FAILED,
