@@ -213,8 +213,8 @@ class Moves:
             for chosen in permutations(leaves, count):
                 yield (*self.story.start, *chosen, Leaf.CONTINUATION)
 
-    def move(self, view: View, log: Ledger) -> View | None:
-        """The voter leaves its log for a new one, unless it refuses."""
+    def move(self, view: View, log: Ledger, *, approved: bool = False) -> View | None:
+        """The voter leaves its log for a new one, unless it refuses. Its admin may have ``approved`` another order."""
         if view.waits or view.lost or log[-1] in view.ledger:
             return None
         decided = changes(view.ledger[: view.decided])
@@ -222,6 +222,9 @@ class Moves:
             if log[: len(decided)] != decided and self._without is not Defence.KEEP_DECIDED:
                 return None
             if not set(changes(view.read)) <= set(log) and self._without is not Defence.KEEP_READ:
+                return None
+            in_order = approved or self._without in (Defence.KEEP_READ, Defence.KEEP_DECIDED)  # it implies both
+            if not in_order and log[: len(changes(view.read))] != changes(view.read):
                 return None
             if view.read != view.ledger and self._without is Defence.DROP_UNREAD:
                 return None
@@ -247,7 +250,8 @@ class Moves:
         decided = max((changes(each.ledger[: each.decided]) for each in custodians), key=len)
         read = (leaf for each in custodians for leaf in changes(each.read))
         log = tuple(dict.fromkeys((*decided, *read, *needed, Leaf.RECOVERY)))
-        return self._all_serve(tuple(self.move(each, log) or each for each in views), log)
+        # After a fork, no log begins with what each custodian has read.
+        return self._all_serve(tuple(self.move(each, log, approved=True) or each for each in views), log)
 
     def _all_serve(self, views: Views, ledger: Ledger) -> bool:
         for view in views:

@@ -96,7 +96,7 @@ class Defence(StrEnum):
     CONTINUATION = "a new log can continue the ledger"
     ALL_CONTINUE = "a continuation needs all custodians"
     KEEP_DECIDED = "a continuation begins with the decided changes"
-    KEEP_READ = "a continuation has every change that was read"
+    KEEP_READ = "a continuation begins with every change that was read"
     DROP_UNREAD = "a continuation may omit a leaf without content"
     # the client
     QUORUM = "a quorum must state it"
