@@ -296,7 +296,9 @@ class Listing:
         restricts: bool = False,
     ) -> bool:
         """Replace the topic's value. If another change came first, begin again from that one. Returns whether the
-        change is decided; if it is not in force everywhere, this is logged."""
+        change is decided; if it is not in force everywhere, this is logged.
+
+        ``change`` returns None if the value is right already. With ``restricts``, that value is signed again."""
         async with self._session.connection("owner").changing:
             found, replaces = None, ""
             for attempt in range(_ATTEMPTS):
@@ -312,7 +314,13 @@ class Listing:
                     if self._fork_could_keep_grants(empty, before, reading):
                         waiting = Confirmation(Outcome.UNKNOWN, reading.statements.problems, applied=True)
                         raise _unconfirmed(what, waiting, _WHEN_DECIDED)
-                    return True
+                    if not restricts:
+                        return True
+                    if self._owner.delegate is not None and before.ids:  # only the team's key can sign grants
+                        asked = await self._changes.ask([empty.topic], [newest])
+                        return _reported(what, asked.statements.confirmation_as_newest(newest, restricts=True))
+                    # The quorum could be stale, and the coordinator could enter a change that it has withheld.
+                    value = before
                 replaces, now = newest, int(self._session.clock())
                 # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
                 last_moment = max(now, reading.statements.reached(lambda each: each.ledger_time)) + PATIENCE
@@ -322,9 +330,7 @@ class Listing:
                 if found.applied and found.outcome is Outcome.UNKNOWN and restricts and _ends_grants(before, value):
                     raise _unconfirmed(what, found, _WHEN_DECIDED)
                 if found.applied:
-                    if found.outcome is not Outcome.IN_FORCE:
-                        _LOG.warning("warning: %s %s", what, in_words(found))
-                    return found.outcome is not Outcome.UNKNOWN
+                    return _reported(what, found)
                 await asyncio.sleep(secrets.randbelow(20 << min(attempt, 5)) / 1000)
         raise _unconfirmed(what, found or Confirmation(Outcome.UNKNOWN, {}), "Repeat the command.")
 
@@ -358,8 +364,17 @@ def _for_other_name(before: _Value, empty: _Value, reading: Reading) -> _Value:
     return empty
 
 
+def _reported(what: str, found: Confirmation) -> bool:
+    """Warns unless the change is in force everywhere. Returns whether it is decided."""
+    if found.outcome is not Outcome.IN_FORCE:
+        _LOG.warning("warning: %s %s", what, in_words(found))
+    return found.outcome is not Outcome.UNKNOWN
+
+
 def _ends_grants(before: OwnerValue, after: OwnerValue) -> bool:
-    """A removal also ends the grants of release 0.2, which are in no list."""
+    """A removal also ends what ``before`` lacks: grants of release 0.2, or a delegation that the coordinator hides."""
+    if isinstance(after, Delegations):
+        return True
     return bool(before.ids - after.ids) or (isinstance(after, DataSetValue) and not after.digest)
 
 
