@@ -73,6 +73,8 @@ def test_age_encrypts_without_a_cluster_and_decrypts_after_a_rotation(running, s
         assert [each.files > 0 for each in client.key_dependents(KEY) if each.epoch == epoch] == [True]
     assert shell("age", "-d", "-i", "identity.txt", given=made, owner=True) == b"notes"
     assert "PASSPHRASE" in shell("age", "-d", "-i", "identity.txt", given=made, fails=True)
+    late = shell("age", "-R", "recipients.txt", given=b"to a retired epoch")
+    assert shell("age", "-d", "-i", "identity.txt", given=late, owner=True) == b"to a retired epoch"
 
     at = made.index(b"\n---") - 200  # in the last part
     changed = made[:at] + made[at : at + 20].swapcase() + made[at + 20 :]

@@ -19,7 +19,7 @@ from keyquorum.gateway.calls import Call, CallLog, status_of, typed
 from keyquorum.gateway.keys import Keyring, ServedKey
 from keyquorum.gateway.sockets import clear_socket
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
-from keyquorum_core.release.ciphertext import OVERHEAD, epoch_of
+from keyquorum_core.release.ciphertext import OVERHEAD, Header
 from keyquorum_protos.v1 import kubernetes_kms_pb2 as pb
 from keyquorum_protos.v1 import kubernetes_kms_pb2_grpc as rpc
 
@@ -38,7 +38,7 @@ Context = grpc.aio.ServicerContext[Any, Any]
 
 
 class KmsPlugin(rpc.KeyManagementServiceServicer):
-    """Serves the gateway's key ``name``. Its key id changes with the epoch, which makes the API server rotate."""
+    """Serves the gateway's key ``name``, which the keyring must probe. A new key id makes the API server rotate."""
 
     def __init__(self, keyring: Keyring, name: str, log: CallLog) -> None:
         self._keyring = keyring
@@ -50,20 +50,21 @@ class KmsPlugin(rpc.KeyManagementServiceServicer):
             # The call itself must fail. After an answer that only says "unhealthy", the API server goes on writing.
             if key.problem is not None:
                 raise key.problem.with_traceback(None)
-            return pb.StatusResponse(version="v2", healthz="ok", key_id=self._key_id(key.epoch))
+            newest = Header.parse(key.probe)._replace(epoch=key.epoch)
+            return pb.StatusResponse(version="v2", healthz="ok", key_id=self._key_id(newest))
 
     async def Encrypt(self, request: pb.EncryptRequest, context: Context) -> pb.EncryptResponse:
         async with self._call("encrypt", context) as key:
             if len(request.plaintext) + OVERHEAD > _MAX_CIPHERTEXT:
                 raise MalformedError(Reason.TOO_LARGE, "the ciphertext would be too long for Kubernetes")
             ciphertext = await key.cipher.encrypt(request.plaintext)
-            epoch = epoch_of(ciphertext)
-            key.epoch = max(key.epoch, epoch)  # the API server requires that Status agrees
-            return pb.EncryptResponse(ciphertext=ciphertext, key_id=self._key_id(epoch))
+            header = Header.parse(ciphertext)
+            key.epoch = max(key.epoch, header.epoch)  # the API server requires that Status agrees
+            return pb.EncryptResponse(ciphertext=ciphertext, key_id=self._key_id(header))
 
     async def Decrypt(self, request: pb.DecryptRequest, context: Context) -> pb.DecryptResponse:
         async with self._call("decrypt", context) as key:
-            key_id = self._key_id(epoch_of(request.ciphertext))
+            key_id = self._key_id(Header.parse(request.ciphertext))
             # Whoever can write to etcd must not make an old value look current: it would never be encrypted again.
             if request.key_id != key_id:
                 raise MalformedError(
@@ -74,8 +75,9 @@ class KmsPlugin(rpc.KeyManagementServiceServicer):
                 )
             return pb.DecryptResponse(plaintext=await key.cipher.decrypt(request.ciphertext))
 
-    def _key_id(self, epoch: int) -> str:
-        return f"{self._name}:v{epoch}"
+    def _key_id(self, header: Header) -> str:
+        # Without the scope, the API server would miss an edit of the section, and keep a seed that no longer opens.
+        return f"{self._name}:v{header.epoch}:{header.scope.hex()}"
 
     @asynccontextmanager
     async def _call(self, operation: str, context: Context) -> AsyncIterator[ServedKey]:

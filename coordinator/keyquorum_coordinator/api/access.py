@@ -284,7 +284,8 @@ class JobRequests:
     async def commit(self, peer: Peer, job_id: str, opening: bytes, bundle: bytes = b"") -> StoredJob:
         """Make the job ready. ``bundle`` is a small one that was not uploaded."""
         job = await self.owned(peer, job_id)
-        if job.opening == opening:
+        # A job without an opening has an empty one. A delegate could make a colleague's job ready with no signature.
+        if opening and job.opening == opening:
             return await self.jobs.commit(job_id, opening)
         small = {"bundle": bundle} if bundle else {}
         check = self._write_right(peer, job, "bundle").check if bundle else None

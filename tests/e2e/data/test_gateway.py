@@ -333,11 +333,14 @@ def test_the_kubernetes_plugin_fails_its_status_when_custodians_refuse(scene, tm
     with own_gateway(scene, tmp_path, *options) as gateway, grpc.insecure_channel(f"unix:{socket}") as channel:
         assert socket.stat().st_mode & 0o077 == 0
         plugin = KeyManagementServiceStub(channel)
-        assert plugin.Status(pb.StatusRequest()) == pb.StatusResponse(version="v2", healthz="ok", key_id="app:v1")
+        stated = plugin.Status(pb.StatusRequest())
         made = plugin.Encrypt(pb.EncryptRequest(plaintext=SECRET))
+        scope = made.ciphertext[1:5].hex()
+        assert stated == pb.StatusResponse(version="v2", healthz="ok", key_id=f"app:v1:{scope}")
         request = pb.DecryptRequest(ciphertext=made.ciphertext, key_id=made.key_id)
         assert plugin.Decrypt(request).plaintext == SECRET
-        for ciphertext, key_id in ((made.ciphertext, "app:v2"), (made.ciphertext[:-1], "app:v1"), (b"", "")):
+        wrong = [(made.ciphertext, each) for each in (f"app:v2:{scope}", "app:v1")]
+        for ciphertext, key_id in (*wrong, (made.ciphertext[:-1], made.key_id), (b"", "")):
             assert code(plugin.Decrypt, pb.DecryptRequest(ciphertext=ciphertext, key_id=key_id)) == "INVALID_ARGUMENT"
         assert code(plugin.Encrypt, pb.EncryptRequest(plaintext=bytes(1000))) == "INVALID_ARGUMENT"
         with deciding(running, operator_of(running), FORBID, *running.cluster.custodians):

@@ -1,6 +1,7 @@
 """Members and workloads act for an owner on a real cluster. alice is the team, and the hospital its member."""
 
 import asyncio
+import hashlib
 import io
 import json
 import os
@@ -32,12 +33,16 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.job.attachments import NO_DIGEST
-from keyquorum_core.job.manifest import sign_manifest
+from keyquorum_core.job.data_notice import slots_file
+from keyquorum_core.job.manifest import Opening, sign_manifest
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.workloads import COORDINATOR, audience, custodian_audience
-from keyquorum_protos.v1.coordinator_pb2 import PlaceBlocksRequest, SubmitRequest
+from keyquorum_protos.v1.coordinator_pb2 import CommitRequest, PlaceBlocksRequest, SubmitRequest
+from keyquorum_protos.v1.data_notices_pb2 import ListDependentsRequest
+from keyquorum_protos.v1.data_notices_pb2_grpc import DataNoticesStub
 from keyquorum_protos.v1.workloads_pb2 import SvidRequest, SvidResponse
 from keyquorum_runtime.caller.transfer import Transfer
+from keyquorum_runtime.rpc.claimed import shown as as_claimed
 from tests.support import forked
 from tests.support.ceremonies import refused
 from tests.support.cluster import KEY, deciding, eventually, make_quick_to_open, operator_of
@@ -261,6 +266,43 @@ def test_a_member_cannot_spoil_the_large_files_that_later_jobs_of_its_team_use(t
     assert later.job.manifest.options.apart == {"inputs": first.id}
     assert "4711" in echo(alice, later)
     assert errors == [Reason.DELEGATION] * 2
+
+
+def answer(client, method, request):
+    """``method`` finds the call in a connection."""
+
+    async def call():
+        connection = client._async._session.connection("owner")
+        return as_claimed(await connection.unary(method(connection), request))
+
+    return client._run(call())
+
+
+def test_a_member_cannot_commit_the_job_of_another(team, job):
+    alice, signer = team.client, team.client._run(team.client._async._session.unlocked("owner")).identity
+    alice.team_add("hospital", until="1h", actions="submit")
+    real = alice.job(alice.submit(job, key=KEY, regions=[team.running.region]).id).manifest
+    request = SubmitRequest(manifest=sign_manifest(replace(real, nonce="0" * 32), signer))
+    waiting = answer(alice, lambda each: each.jobs.Submit, request).job_id
+    opening = Opening(waiting, "0" * 32, hashlib.sha256(b"bundle").hexdigest(), 6, True).sign(signer)
+    with team.member() as member:
+        for reason, members in (
+            (Reason.MALFORMED, {}),
+            (Reason.DELEGATION, {"bundle": b"bundle"}),
+            (Reason.DELEGATION, {"bundle": b"bundle", "opening": opening}),
+        ):
+            refused(reason, answer, member, lambda each: each.jobs.Commit, CommitRequest(job_id=waiting, **members))
+    assert alice.job(waiting).state == "submitted"
+    alice.cancel(waiting)
+
+
+def test_no_other_owner_learns_whether_a_file_is_registered(team):
+    secrets_of(team.client).encrypt(b"password")
+    files = [slots_file("alice", "app")]
+    request = ListDependentsRequest(key_id=KEY, epoch=team.client.key(KEY).epoch, owner="alice", files=files)
+    with keyquorum.connect(team.own_profile, passphrase=PASSPHRASE) as hospital:
+        for client, unknown in ((team.client, []), (hospital, files)):
+            assert answer(client, lambda each: DataNoticesStub(each.channel).List, request).unregistered == unknown
 
 
 def test_a_member_submits_a_job_that_its_team_has_packed(team, job, tmp_path):

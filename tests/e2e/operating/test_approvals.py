@@ -1,5 +1,6 @@
 """People ask for approvals and give them, with the library, the commands and the console."""
 
+import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
 
@@ -7,6 +8,8 @@ import pytest
 
 import keyquorum
 from keyquorum.cli import run
+from keyquorum.cluster.ledger.trust import _auditor, open_source
+from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_local.cluster import Cluster
 from tests.support import forked
@@ -83,6 +86,28 @@ def test_a_refusal_ends_the_wait_with_its_reason(people):
     error = pool.submit(refused, derive, asking)
     hospital.approve(waiting(hospital).digest, refuse="no such ticket")
     assert error.result(60).actual == "hospital refused: 'no such ticket'"
+
+
+def test_the_public_ledger_shows_a_request_and_its_approval_but_not_the_reason(people):
+    alice, asking, hospital, pool = people
+    auditor = _auditor(alice.profile.roster)
+
+    async def read():
+        source, found = open_source(auditor, None, ca=None), []
+        try:
+            await verify_log(source, auditor.trust, leaves=lambda _, leaves: found.extend(leaves))
+        finally:
+            await source.close()
+        return found
+
+    def changes():
+        return [leaf["kind"] for leaf in map(json.loads, asyncio.run(read())) if leaf["type"] == "change"]
+
+    key = pool.submit(derive, asking)
+    hospital.approve(waiting(hospital).digest)
+    key.result(60)
+    eventually(lambda: changes()[-2:] == ["approval-request", "approval"], "both leaves")
+    assert b"ticket 7" not in b"".join(asyncio.run(read()))
 
 
 def test_a_period_with_the_commands(people, guarded, capsys, monkeypatch):

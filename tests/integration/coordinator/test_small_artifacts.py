@@ -169,3 +169,14 @@ async def test_a_small_job_goes_through_the_queue_on_postgresql(server, committe
         assert dict(outcome.artifacts) == OUTPUT
     finally:
         await running.stop()
+
+
+@pytest.mark.parametrize("bundle", [b"", b"bundle"])
+async def test_an_empty_opening_makes_no_job_ready(scene, bundle):
+    """A delegate could otherwise send a colleague's job to a worker unsigned, and have the real opening refused."""
+    job = await submit(scene.alice, scene.owner)
+    assert (
+        await refusal(scene.alice.jobs.Commit(pb.CommitRequest(job_id=job, bundle=bundle)))
+    ).reason is Reason.MALFORMED
+    request = pb.CommitRequest(job_id=job, opening=scene.owner.opening(job, b"bundle"), bundle=b"bundle")
+    assert (await scene.alice.jobs.Commit(request)).opening == request.opening

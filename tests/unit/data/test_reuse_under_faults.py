@@ -15,9 +15,11 @@ from keyquorum.gateway.callers import add_caller
 from keyquorum.gateway.calls import Metrics
 from keyquorum.gateway.http import Head
 from keyquorum.gateway.keys import Keyring
+from keyquorum.gateway.kubernetes import KmsPlugin
 from keyquorum.gateway.transit import Transit
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.release.ciphertext import Header, SlotKey, epoch_of
+from keyquorum_protos.v1 import kubernetes_kms_pb2 as kms
 
 
 class Scene:
@@ -153,3 +155,63 @@ async def test_a_call_that_asks_alone_and_shares_too_gets_all_its_keys(scene):
     found = await asyncio.gather(scene.cipher.decrypt(first), scene.cipher.decrypt_many([first, second]))
     assert found == [b"first", [b"first", b"second"]]
     assert scene.cipher._room.shared == 4096 - 32
+
+
+async def test_a_delayed_answer_does_not_extend_reuse(scene, monkeypatch):
+    made, now = await scene.cipher.encrypt(b"kept"), [0.0]
+    scene.cipher._forget()
+    monkeypatch.setattr("keyquorum.data.small.cipher._now", lambda: now[0])
+
+    def delayed(answer):
+        async def call(_, *arguments):
+            now[0] += 86400
+            return await answer(*arguments)
+
+        return call
+
+    monkeypatch.setattr(source.Source, "_new", delayed(scene.new))
+    monkeypatch.setattr(source.Source, "_open", delayed(scene.open))
+    assert await scene.cipher.decrypt(made) == b"kept"
+    assert scene.cipher._decrypt_at_once(made, b"") is None
+    later = await scene.cipher.encrypt(b"")
+    assert scene.cipher._encrypt_at_once(b"", b"") is scene.cipher._decrypt_at_once(later, b"") is None
+
+
+async def test_an_answer_that_arrives_after_the_cipher_was_closed_is_not_kept(scene, monkeypatch):
+    made = await scene.cipher.encrypt(b"kept")
+    scene.cipher._forget()
+
+    async def closing(_, *arguments):
+        scene.cipher.close()
+        return await scene.open(*arguments)
+
+    monkeypatch.setattr(source.Source, "_open", closing)
+    assert await scene.cipher.decrypt(made) == b"kept"
+    assert (await scene.cipher.decrypt_many([made]))[0].reason is Reason.STATE
+
+
+@pytest.mark.parametrize("edit", ['name = "b"', 'key = "b"', 'export_control = "EAR99"', 'classification = "b"'])
+async def test_the_kubernetes_key_id_changes_with_each_edit_that_changes_the_key(scene, tmp_path, edit):
+    """Otherwise the API server goes on writing under a seed that the gateway can no longer decrypt."""
+
+    def open_cipher(settings):
+        labels = settings.classification, settings.export_control
+        scene.cipher = AsyncCipher(scene.session, settings.key, settings.name, labels, 0, 2, Room())
+        return scene.cipher
+
+    async def key_id(section):
+        file.write_text(f"[keys.etcd]\n{section}\n" + ("" if "classification" in section else 'classification = "a"'))
+        keyring.reload()
+        await keyring.check_due()
+        stated = await plugin.Status(kms.StatusRequest(), context)
+        made = await plugin.Encrypt(kms.EncryptRequest(plaintext=b"seed"), context)
+        request = kms.DecryptRequest(ciphertext=made.ciphertext, key_id=stated.key_id)
+        assert (made.key_id, (await plugin.Decrypt(request, context)).plaintext) == (stated.key_id, b"seed")
+        return stated.key_id
+
+    (file := tmp_path / "kms.toml").write_text("")
+    keyring = Keyring(file, open_cipher, Metrics(), timeout=60, check_every=0, probed="etcd")
+    plugin, context = KmsPlugin(keyring, "etcd", Mock()), Mock(abort=AsyncMock(side_effect=AssertionError))
+    first = await key_id("")
+    assert await key_id(edit) != first
+    assert await key_id('reuse = "1m"') == first
