@@ -328,7 +328,15 @@ class _Work:
             try:
                 name = kind_of(kind, self._meeting.rank if self._meeting else 0)
                 await upload(
-                    around.link, documents.job_id, name, data.file, data.size, data.sha256, until=until, waits=waits
+                    around.link,
+                    documents.job_id,
+                    name,
+                    data.file,
+                    data.size,
+                    data.sha256,
+                    until=until,
+                    waits=waits,
+                    seat=self._seat,
                 )
             except KeyquorumError as error:
                 if kind == "log":

@@ -32,7 +32,7 @@ from keyquorum_coordinator.custodians.advice import check_classification
 from keyquorum_coordinator.custodians.fanout import Arrival
 from keyquorum_coordinator.jobs.releasing.evidence import find as find_evidence
 from keyquorum_coordinator.jobs.releasing.releases import ProvenLeaf
-from keyquorum_coordinator.jobs.stored.artifacts import CHUNK, PART, Upload
+from keyquorum_coordinator.jobs.stored.artifacts import CHUNK, PART, Upload, WriteRight
 from keyquorum_coordinator.jobs.stored.interim import LogPiece
 from keyquorum_coordinator.jobs.stored.places import locate, place
 from keyquorum_coordinator.jobs.stored.records import StoredJob
@@ -47,7 +47,7 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_runtime.outlook.calendar import messages
 from keyquorum_runtime.rpc.ahead import ahead
 from keyquorum_runtime.rpc.errors import from_status
-from keyquorum_runtime.rpc.guard import ANY_ROLE, peer_of
+from keyquorum_runtime.rpc.guard import ANY_ROLE, Peer, peer_of
 from keyquorum_runtime.rpc.paging import fill_page
 
 __all__ = [
@@ -332,7 +332,7 @@ class ArtifactsService(rpc.ArtifactsServicer):
                             Reason.MALFORMED, "the first message of an upload must be `start`", actual=part
                         )
                     start = chunk.start
-                    right = await self._job_requests.may_upload(peer, start.job_id, start.kind)
+                    right = await self._write_right(peer, start)
                     upload = await self._job_requests.artifacts.upload(start.job_id, start.kind, start.offset, right)
                 elif part == "data":
                     await upload.write(chunk.data)
@@ -347,9 +347,15 @@ class ArtifactsService(rpc.ArtifactsServicer):
             if upload is not None:
                 upload.close()
 
+    async def _write_right(self, peer: Peer, asked: pb.UploadStart | pb.PlaceBlocksRequest) -> WriteRight:
+        right = await self._job_requests.may_upload(peer, asked.job_id, asked.kind)
+        if peer.role != "worker":
+            return right
+        return await self._job_requests.ranks.own_only(right, asked.job_id, peer.name, asked.seat, asked.kind)
+
     async def Place(self, request: pb.PlaceBlocksRequest, context: Context) -> pb.BlockPlaces:
         peer = peer_of(context)
-        right = await self._job_requests.may_upload(peer, request.job_id, request.kind)
+        right = await self._write_right(peer, request)
         places, state = await place(self._job_requests.artifacts, request, right)
         places.state.CopyFrom(artifact_message(state))
         if peer.role == "worker":

@@ -6,6 +6,7 @@ import asyncio
 import hashlib
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 
 from sqlalchemy.orm import Session
 
@@ -15,12 +16,13 @@ from keyquorum_coordinator.jobs.stored import moves, seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import HELD, JobState
 from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.jobs.stored.uploads import WriteRight
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.derivation import MOST_KEYS
 from keyquorum_core.encoding.names import within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.ranks import MAX_SEALED_NOTE, Card
+from keyquorum_core.job.ranks import MAX_SEALED_NOTE, RANK_KINDS, Card
 
 __all__ = ["Ranks"]
 
@@ -67,6 +69,22 @@ class Ranks:
         if card or notes:  # all writers take turns, so the notes of 64 ranks are read afterwards
             await self._database.write(store)
         return await self._database.read(load)
+
+    async def own_only(self, right: WriteRight, job_id: str, worker: str, seat: str, kind: str) -> WriteRight:
+        """Narrow a worker's right to write ``kind``: if the job has ranks, each writes only its own artifacts."""
+        rank = RANK_KINDS.get(kind, 0)
+
+        def check_seat(session: Session) -> None:
+            # A rank of an earlier attempt can have the name of a present one. Its late upload would replace a part.
+            if seats.of_job(session, job_id) and seats.taken(session, job_id, worker, seat).rank != rank:
+                raise RefusedError(Reason.ROLE, "a rank may write only its own artifacts", actual=kind)
+
+        def check(session: Session) -> None:
+            right.check(session)
+            check_seat(session)
+
+        await self._database.read(check_seat)  # a new upload ends the running one before it is checked itself
+        return replace(right, check=check)
 
     async def asking(self, job_id: str, worker: str, evidence: bytes) -> tuple[StoredJob, tuple[str, ...]]:
         """The job as the rank with this evidence has it, and the member ``ranks`` for its release."""

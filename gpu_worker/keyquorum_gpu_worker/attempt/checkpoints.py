@@ -45,6 +45,7 @@ class Checkpoints:
         self._tell = tell
         self._saved: Listing = {}
         self._kinds: tuple[str, ...] = CHECKPOINT_KINDS
+        self._seat = ""
         self._kept = ""  # the artifact with the last good checkpoint
         self._count = 0
         self._cpu_seconds = 0.0
@@ -121,7 +122,10 @@ class Checkpoints:
             return None
         listing, size, sha256 = sealed
         kind = next(each for each in self._kinds if each != self._kept)
-        await upload(self._with.link, self._job_id, kind, file, size, sha256, until=self._until, waits=self._waits)
+        link = self._with.link
+        await upload(
+            link, self._job_id, kind, file, size, sha256, until=self._until, waits=self._waits, seat=self._seat
+        )
         return listing, kind
 
     def _keep(self, listing: Listing, kind: str) -> None:

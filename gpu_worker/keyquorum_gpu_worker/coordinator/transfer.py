@@ -147,14 +147,16 @@ async def upload(
     *,
     until: float,
     waits: Waits,
+    seat: str = "",
 ) -> None:
     """Upload ``size`` bytes of ``source``, which must be seekable. This replaces the data of an earlier worker.
+    ``seat`` is empty for a job on one machine.
 
     Raises :class:`RefusedError` (``ARTIFACT``) if the store reports a different size or digest, other refusals of the
     coordinator, and the last error if the attempts do not succeed by the unix time ``until``.
     """
     backoff = patient(until)
-    transfer = Transfer(link, job_id, kind, backoff=backoff, waits=waits, stall_seconds=_STALL_SECONDS)
+    transfer = Transfer(link, job_id, kind, backoff=backoff, waits=waits, stall_seconds=_STALL_SECONDS, seat=seat)
     pieces = _File(source, size, sha256)
     furthest = -1
 

@@ -2090,19 +2090,23 @@ class UploadStart(_message.Message):
     JOB_ID_FIELD_NUMBER: _builtins.int
     KIND_FIELD_NUMBER: _builtins.int
     OFFSET_FIELD_NUMBER: _builtins.int
+    SEAT_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     kind: _builtins.str
     offset: _builtins.int
+    seat: _builtins.str
+    """As in Job. A rank can write only its own artifacts."""
     def __init__(
         self,
         *,
         job_id: _builtins.str = ...,
         kind: _builtins.str = ...,
         offset: _builtins.int = ...,
+        seat: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "kind", b"kind", "offset", b"offset"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "kind", b"kind", "offset", b"offset", "seat", b"seat"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2165,6 +2169,7 @@ class PlaceBlocksRequest(_message.Message):
     GENERATION_FIELD_NUMBER: _builtins.int
     STORED_FIELD_NUMBER: _builtins.int
     SHA256_FIELD_NUMBER: _builtins.int
+    SEAT_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     kind: _builtins.str
     size: _builtins.int
@@ -2175,6 +2180,8 @@ class PlaceBlocksRequest(_message.Message):
     """How many blocks from the start are in the store."""
     sha256: _builtins.bytes
     """Only when all blocks are stored. It completes the artifact."""
+    seat: _builtins.str
+    """As in UploadStart."""
     def __init__(
         self,
         *,
@@ -2184,10 +2191,11 @@ class PlaceBlocksRequest(_message.Message):
         generation: _builtins.str = ...,
         stored: _builtins.int = ...,
         sha256: _builtins.bytes = ...,
+        seat: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "job_id", b"job_id", "kind", b"kind", "sha256", b"sha256", "size", b"size", "stored", b"stored"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["generation", b"generation", "job_id", b"job_id", "kind", b"kind", "seat", b"seat", "sha256", b"sha256", "size", b"size", "stored", b"stored"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

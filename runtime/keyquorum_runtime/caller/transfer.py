@@ -71,10 +71,12 @@ class Transfer:
         backoff: Backoff,
         waits: Waits,
         stall_seconds: float,
+        seat: str = "",
     ) -> None:
         self._connection = connection
         self._job_id = job_id
         self._kind = kind
+        self._seat = seat
         self._backoff = backoff
         self._waits = waits
         self._stall_seconds = stall_seconds
@@ -109,7 +111,7 @@ class Transfer:
                 sending(at)
                 return await _read(_block, source, self._kind, at)
 
-            request = pb.PlaceBlocksRequest(job_id=self._job_id, kind=self._kind, size=source.size)
+            request = pb.PlaceBlocksRequest(job_id=self._job_id, kind=self._kind, size=source.size, seat=self._seat)
             try:
                 return await write_blocks(self._connection, request, block, lambda: source.sha256)
             except DetourError as error:
@@ -126,9 +128,8 @@ class Transfer:
         try:
             # A failed write only reports an internal error. The coordinator's own error follows as the answer.
             with suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
-                await call.write(
-                    pb.UploadChunk(start=pb.UploadStart(job_id=self._job_id, kind=self._kind, offset=offset))
-                )
+                start = pb.UploadStart(job_id=self._job_id, kind=self._kind, offset=offset, seat=self._seat)
+                await call.write(pb.UploadChunk(start=start))
                 async with ahead(_pieces(source, self._kind, offset), _AHEAD) as pieces:
                     async for data in pieces:
                         sending(offset)

@@ -156,6 +156,7 @@ def test_the_job_sees_only_its_network_and_its_egress_and_no_key(lan, ranks):
         told = found["variables"]
         assert told["KEYQUORUM_RANK"] == told["RANK"] == told["PET_NODE_RANK"] == str(rank)
         assert (told["WORLD_SIZE"], told["MASTER_ADDR"], told["MASTER_PORT"]) == ("2", "rank-0", "1234")
+        assert (told["KEYQUORUM_HOSTS"], told["NCCL_SOCKET_IFNAME"]) == ("rank-0,rank-1", "kq0")
 
 
 def test_wireguard_go_has_no_rights_and_nobody_can_ask_it_for_the_keys(open_on):

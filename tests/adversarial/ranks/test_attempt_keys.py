@@ -204,3 +204,8 @@ def test_the_vectors():
     derived = replace(key, root=bytes.fromhex(made["derived"]))
     assert attempt_key(derived, [bytes.fromhex(each) for each in made["opened"]]).root.hex() == made["root"]
     assert attempt.open(1, bytes.fromhex(given["sealed_note_of_rank_1"])) == Note.parse(given["note"].encode())
+
+
+def test_a_grant_limits_the_regions_in_which_any_rank_may_run(scene):
+    job, keys = scene.job(options={"nodes": 2}, regions=("CH", "US")), machines()
+    scene.refuses(request_of(scene, job, keys[0], keys, scene.grant(regions=("CH",))), "REGION")

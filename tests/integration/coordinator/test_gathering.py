@@ -1,6 +1,7 @@
 """The ranks of a job start together or not at all, and leave together."""
 
 import asyncio
+import hashlib
 import secrets
 import time
 
@@ -10,6 +11,7 @@ from keyquorum_coordinator.jobs.dispatching import gathering
 from keyquorum_coordinator.jobs.dispatching.queue import Queued
 from keyquorum_coordinator.jobs.stored.moves import take_all
 from keyquorum_coordinator.jobs.stored.states import MAX_ATTEMPTS
+from keyquorum_coordinator.jobs.stored.uploads import parts_of
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.ranks import Card
@@ -154,13 +156,13 @@ async def test_the_ranks_keep_their_places_when_the_coordinator_restarts(running
 
 async def test_only_a_rank_reaches_what_the_ranks_store(running, owner, alice):
     job, (_, (second, its)) = await started(running, owner, alice)
-    await second.upload(job, "part-1", b"output")
+    await second.upload(job, "part-1", b"output", seat=its.seat)
     stranger, request = running.caller("worker", "other"), pb.MeetRequest(job_id=job, seat=its.seat)
     refused = [
         stranger.workers.Meet(request),
         alice.workers.Meet(request),
-        stranger.upload(job, "part-1", b"mine"),
-        second.upload(job, "part-2", b"no such rank"),
+        stranger.upload(job, "part-1", b"mine", seat=its.seat),
+        second.upload(job, "part-2", b"no such rank", seat=its.seat),
         alice.artifacts.Download(pb.DownloadRequest(job_id=job, kind="part-1")).read(),
     ]
     assert [(await refusal(each)).reason for each in refused] == [Reason.ROLE] * 5
@@ -169,8 +171,8 @@ async def test_only_a_rank_reaches_what_the_ranks_store(running, owner, alice):
 @pytest.mark.parametrize("kind", ["part-1", "log-1"])
 async def test_the_owner_of_a_job_does_not_learn_the_size_of_a_part(running, owner, alice, kind):
     """A job could put granted data into that size, and so pass a grant's limits and its review."""
-    job, ((first, _), (second, _)) = await started(running, owner, alice)
-    await second.upload(job, kind, bytes(42))
+    job, ((first, _), (second, its)) = await started(running, owner, alice)
+    await second.upload(job, kind, bytes(42), seat=its.seat)
     assert (await first.stat(job, kind)).size == 42
     assert (await refusal(alice.stat(job, kind))).reason is Reason.ROLE
     assert (await alice.stat(job, "bundle")).size == 1
@@ -200,8 +202,8 @@ async def lose_a_rank(running, job, alice, attempt, parts, how):
     first, its = ranks[0]
     assert await proceeds(first, its)
     running.ahead[0] += 2
-    for (worker, _), kind in zip(ranks, parts, strict=False):
-        await worker.upload(job, kind, b"part")
+    for (worker, own), kind in zip(ranks, parts, strict=False):
+        await worker.upload(job, kind, b"part", seat=own.seat)
     if how == "silence":
         running.ahead[0] += 31
         await running.server.jobs.sweep()
@@ -217,3 +219,39 @@ async def test_attempts_count_from_the_last_checkpoint_of_all_ranks(running, own
     job = await ready(owner, alice, 2)
     states = [await lose_a_rank(running, job, alice, attempt, parts, how) for attempt in range(MAX_ATTEMPTS)]
     assert states == ["ready"] * (MAX_ATTEMPTS - 1) + [last]
+
+
+async def attempt_under_one_name(worker, job):
+    ranks = sorted(await asyncio.gather(ask(worker, job=job), ask(worker, job=job)), key=lambda each: each.rank)
+    assert await proceeds(worker, ranks[0])
+    return ranks
+
+
+@pytest.mark.parametrize(("rank", "kind"), [(0, "result"), (0, "ckpt-a"), (1, "part-1"), (1, "ckpt-a1")])
+async def test_only_the_present_rank_writes_its_artifact(running, owner, alice, worker, rank, kind):
+    job = await ready(owner, alice, 2)
+    old = await attempt_under_one_name(worker, job)
+    await proceeds(worker, old[0], "returned")
+    new = await attempt_under_one_name(worker, job)
+    await worker.upload(job, kind, b"its own", seat=new[rank].seat)
+    for seat in (old[rank].seat, new[1 - rank].seat, ""):
+        assert (await refusal(worker.upload(job, kind, b"other", seat=seat))).reason is Reason.ROLE
+        blocks = pb.PlaceBlocksRequest(job_id=job, kind=kind, size=5, seat=seat)
+        assert (await refusal(worker.artifacts.Place(blocks))).reason is Reason.ROLE
+    assert (await worker.stat(job, kind)).sha256 == hashlib.sha256(b"its own").digest()
+
+
+async def test_an_upload_does_not_outlast_its_attempt(running, owner, alice, worker):
+    job = await ready(owner, alice, 2)
+    _, old = await attempt_under_one_name(worker, job)
+    call = worker.artifacts.Upload()
+    await call.write(pb.UploadChunk(start=pb.UploadStart(job_id=job, kind="part-1", seat=old.seat)))
+    async with asyncio.timeout(60):
+        while not await running.server.database.read(lambda session: parts_of(session, job, "part-1")[0]):  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    await proceeds(worker, old, "returned")
+    await attempt_under_one_name(worker, job)
+    await call.write(pb.UploadChunk(finish=pb.UploadFinish(size=0, sha256=hashlib.sha256().digest())))
+    await call.done_writing()
+    assert (await refusal(call)).reason is Reason.ROLE
+    assert not (await worker.stat(job, "part-1")).complete

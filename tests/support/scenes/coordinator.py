@@ -192,9 +192,11 @@ class Caller:
         self.revocations = rpc.RevocationsStub(self.channel)
         self.drills = drills_pb2_grpc.DrillsStub(self.channel)
 
-    async def upload(self, job: str, kind: str, data: bytes, offset: int = 0, piece: int = 1 << 20) -> pb.ArtifactState:
+    async def upload(
+        self, job: str, kind: str, data: bytes, offset: int = 0, piece: int = 1 << 20, seat: str = ""
+    ) -> pb.ArtifactState:
         async def chunks() -> Any:
-            yield pb.UploadChunk(start=pb.UploadStart(job_id=job, kind=kind, offset=offset))
+            yield pb.UploadChunk(start=pb.UploadStart(job_id=job, kind=kind, offset=offset, seat=seat))
             for start in range(offset, len(data), piece):
                 yield pb.UploadChunk(data=data[start : start + piece])
             yield pb.UploadChunk(finish=pb.UploadFinish(size=len(data), sha256=hashlib.sha256(data).digest()))

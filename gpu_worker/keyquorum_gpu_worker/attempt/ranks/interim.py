@@ -111,6 +111,7 @@ class _RankCheckpoints(Checkpoints):
 
         super().__init__(around, documents, snapshots_of(b""), tell)
         self._kinds = tuple(kind_of(each, meeting.rank) for each in CHECKPOINT_KINDS)
+        self._seat = meeting.seat
         self._snapshots_of = snapshots_of
         self._folder = folder
         self._meeting = meeting

@@ -40,12 +40,12 @@ class Meeting:
     def __init__(self, around: Surroundings, job: Claimed[pb.Job], documents: JobDocuments, stop: Stop) -> None:
         self._with = around
         self._job_id = documents.job_id
-        self._seat = hint(job).seat
+        self.seat = hint(job).seat
         self._stop = stop
         self.nodes = documents.manifest.options.nodes
         self.rank = hint(job).rank
         """The coordinator chooses it. If two machines get the same one, at most one of them finds its card there."""
-        if self.rank >= self.nodes or not self._seat:
+        if self.rank >= self.nodes or not self.seat:
             raise RefusedError(Reason.BINDING, "the coordinator gave this worker no rank in the job")
         self.network: Network
         self.attempt: Attempt
@@ -163,7 +163,7 @@ class Meeting:
     async def _call(self, request: pb.MeetRequest) -> Sequence[pb.RankSaid] | None:
         """None if the coordinator is away."""
         link = self._with.link
-        request.job_id, request.seat = self._job_id, self._seat
+        request.job_id, request.seat = self._job_id, self.seat
         try:
             return to_verify(await link.once(link.workers.Meet, request, timeout=_CALL_SECONDS)).ranks
         except KeyquorumError as error:
