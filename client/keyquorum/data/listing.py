@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final, TypeVar
 
@@ -70,12 +71,31 @@ class Listing:
         self._session = session
         self._changes = changes
         self._owner = owner
+        self._not_everywhere: list[tuple[str, Confirmation]] | None = None
 
     @staticmethod
     async def of(session: Session) -> Listing | None:
         """None if the roster names no oldest release."""
         changes = session.changes("owner")
         return None if changes is None else Listing(session, changes, await session.unlocked("owner"))
+
+    @contextmanager
+    def one_revocation(self) -> Iterator[None]:
+        """Enters all withdrawals inside before it raises ``NO_QUORUM`` for a missing custodian.
+
+        That error says that the revocation is in the ledger, which must be true of each part of it."""
+        if self._not_everywhere is not None:
+            yield
+            return
+        self._not_everywhere = parts = list[tuple[str, Confirmation]]()
+        try:
+            yield
+        finally:
+            self._not_everywhere = None
+        if parts:
+            raise _not_revoked(
+                *max(parts, key=lambda each: (each[1].outcome is Outcome.UNKNOWN, each[1].everywhere_by))
+            )
 
     # -- data sets and grants ------------------------------------------------------------------------------------------
 
@@ -125,9 +145,10 @@ class Listing:
     async def end(self, listed_id: str, what: str) -> None:
         """Withdraw one grant or service. Raises ``NO_QUORUM`` unless every custodian states it."""
         value = Withdrawal(owner=self._owner.name, identity=self._owner.identity.public, ends=(listed_id,))
-        await self._withdraw(value, int(self._session.clock()), what)
-        for identity in await self._inherited():
-            await self._withdraw(replace(value, identity=identity), int(self._session.clock()), what)
+        with self.one_revocation():
+            await self._withdraw(value, int(self._session.clock()), what)
+            for identity in await self._inherited():
+                await self._withdraw(replace(value, identity=identity), int(self._session.clock()), what)
 
     # -- services ------------------------------------------------------------------------------------------------------
 
@@ -163,32 +184,42 @@ class Listing:
         marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
         return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
 
-    async def end_versions(self, name: str, ids: Collection[str]) -> None:
-        """Withdraw the versions of a service that a newer one replaces, and take them off its list.
+    async def end_versions(self, name: str, ids: Collection[str], new_id: str) -> None:
+        """Withdraw ``ids`` and all versions that are listed before the decided ``new_id``, and take them off the list.
 
         Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
         what, now = f"the end of the earlier versions of service {name}", int(self._session.clock())
+        step, empty = "The new version is in force. Repeat the command to end the others.", self._services(name)
+        listed = [
+            each.id for each in self._value(empty, await self._changes.read([empty.topic], contents=True)).services
+        ]
+        # A stale quorum could have hidden a version from the caller. A list with the new one has all earlier ones.
+        if new_id not in listed:
+            message = f"the custodians that answer do not list the new version of service {name}"
+            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command to end the earlier ones.")
+        ids = {*ids, *listed[: listed.index(new_id)]}
         value = Withdrawal(owner=self._owner.name, identity=self._owner.identity.public, ends=tuple(sorted(ids)))
         for identity in (value.identity, *await self._inherited()):
             content = await self._sign(replace(value, identity=identity), now, "", 0)
             found = await self._changes.enter(content, restricts=True)
             if found.outcome not in (Outcome.IN_FORCE, Outcome.DECIDED):
-                raise _unconfirmed(what, found, "The new version is in force. Repeat the command to end the others.")
+                raise _unconfirmed(what, found, step)
 
         def change(value: ServiceValue, _: Reading) -> ServiceValue | None:
             kept = tuple(each for each in value.services if each.id not in ids)
             return None if kept == value.services else replace(value, services=kept)
 
-        await self._update(self._services(name), change, what)
+        await self._update(empty, change, what)
 
     async def end_services(self, name: str) -> bool:
         """Withdraw all services of this name, as :meth:`end`. Returns whether the ledger ever listed one."""
         own, listed = self._services(name), False
-        # An heir has one list for each service's name, whichever owner's name it acts under.
-        if not self._session.profile.principal("owner").actor or await self._has_list(own):
-            listed = await self._end_services(own)
-        for identity in await self._inherited():
-            listed |= await self._end_services(replace(own, identity=identity))
+        with self.one_revocation():
+            # An heir has one list for each service's name, whichever owner's name it acts under.
+            if not self._session.profile.principal("owner").actor or await self._has_list(own):
+                listed = await self._end_services(own)
+            for identity in await self._inherited():
+                listed |= await self._end_services(replace(own, identity=identity))
         return listed
 
     async def _has_list(self, empty: ServiceValue) -> bool:
@@ -336,9 +367,11 @@ class Listing:
 
     async def _withdraw(self, value: Withdrawal, issued_at: int, what: str) -> None:
         found = await self._changes.enter(await self._sign(value, issued_at, "", 0), restricts=True)
-        if found.outcome is not Outcome.IN_FORCE:
-            step = "Custodians catch up by themselves. Revoke it again to see whether all have."
-            raise _unconfirmed(f"the revocation of {what}", found, step)
+        if found.outcome is Outcome.IN_FORCE:
+            return
+        if not found.applied or self._not_everywhere is None:
+            raise _not_revoked(what, found)
+        self._not_everywhere.append((what, found))
 
     async def _sign(self, value: OwnerValue, now: int, replaces: str, last_moment: int) -> bytes:
         roster = self._session.profile.roster
@@ -388,6 +421,11 @@ def _with(kept: list[_Listed], new: _Listed, what: str) -> tuple[_Listed, ...]:
 def _unconfirmed(what: str, found: Confirmation, step: str) -> UnavailableError:
     details = {**found.missing, "outcome": str(found.outcome)}
     return UnavailableError(Reason.NO_QUORUM, f"{what} {in_words(found)}", next_step=step, details=details)
+
+
+def _not_revoked(what: str, found: Confirmation) -> UnavailableError:
+    step = "Custodians catch up by themselves. Revoke it again to see whether all have."
+    return _unconfirmed(f"the revocation of {what}", found, step)
 
 
 def _no_data_set(name: str) -> StateError:

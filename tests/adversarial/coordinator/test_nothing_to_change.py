@@ -2,16 +2,34 @@
 
 import asyncio
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from keyquorum.admin.operators import revocations
+from keyquorum.cli.operators import cluster_plan
 from keyquorum.cluster.changes import Reading
 from keyquorum.data.listing import Listing
+from keyquorum.jobs.services import methods as services
 from keyquorum_core.changes.delegations import Delegation, Delegations
-from keyquorum_core.changes.owners import DataSetValue, ListedGrant
+from keyquorum_core.changes.owners import (
+    DataSetValue,
+    ListedGrant,
+    ListedService,
+    ServiceValue,
+    Withdrawal,
+    ended,
+    withdrawn,
+)
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.errors import Reason
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.job.service import revocation_id
+from keyquorum_core.joining.documents import Document
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.revocations import Revocation
+from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
 from tests.support.ceremonies import refused
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.gate import START, gates
@@ -30,7 +48,8 @@ class Coordinator:
 
     def listing(self, owner=None):
         connection = SimpleNamespace(changing=asyncio.Lock())
-        session = SimpleNamespace(connection=lambda _: connection, clock=self.committee.clock, profile=self.committee)
+        profile = SimpleNamespace(roster=self.committee.roster, principal=lambda _: SimpleNamespace(actor=""))
+        session = SimpleNamespace(connection=lambda _: connection, clock=self.committee.clock, profile=profile)
         made = Listing(session, self, owner or self.committee.owner)
         made._inherited = AsyncMock(return_value=[])
         return made
@@ -59,6 +78,13 @@ class Coordinator:
             enter(self.committee, content, names=self.names, cosigners=self.names)
         digest = name_of(content).digest
         return ask(self.committee, (), [digest], self.names).confirmation(digest, restricts=restricts)
+
+    def list_services(self, *listed):
+        value = ServiceValue(**self.who, name="model", services=listed)
+        enter(self.committee, owners_change(self.committee, self.committee.owner.identity, value))
+
+    def stated(self, topic):
+        return ask(self.committee, [topic], names=self.names).newest(topic)
 
     def withhold(self, call, *arguments):
         self.withholds = True
@@ -124,3 +150,76 @@ def test_a_push_warns_if_only_a_stale_quorum_shows_its_name(coordinator, caplog,
     assert coordinator.means() == {FIRST, SECOND}
     assert "warning: the name cohort" in caplog.text
     assert ahead in caplog.text
+
+
+def test_a_revocation_by_id_is_entered_while_a_custodian_is_away(coordinator):
+    """An id has the form of a name too, and the withdrawal of that name ends nothing."""
+    stored = SimpleNamespace(id="a" * 26, name="model", state="active", manifest_sha256=FIRST)
+    methods = services.ServiceMethods(Mock())
+    methods._named = AsyncMock(return_value=[stored])
+    coordinator.names.pop()
+    with pytest.raises(UnavailableError, match="is in the ledger"):
+        asyncio.run(methods._withdraw(coordinator.listing(), stored.id))
+    assert coordinator.stated(ended(coordinator.who["identity"], revocation_id(bytes.fromhex(FIRST)))).digest
+
+
+def test_a_service_that_is_dated_ahead_is_revoked_while_a_custodian_is_away(coordinator):
+    ahead = int(coordinator.committee.clock()) + 60
+    coordinator.list_services(ListedService("1" * 32, ahead, ahead + 3600))
+    coordinator.names.pop()
+    with pytest.raises(UnavailableError, match="is in the ledger"):
+        asyncio.run(coordinator.listing().end_services("model"))
+    assert coordinator.stated(withdrawn(coordinator.who["identity"], "model")).means == str(ahead)
+
+
+def test_an_inherited_grant_is_part_of_what_a_revocation_reports(coordinator):
+    """No transfer stands behind this identity, so its part is void. The error must be about that part."""
+    listing, earlier = coordinator.listing(), Identity.generate().public
+    listing._inherited.return_value = [earlier]
+    coordinator.names.pop()
+    with pytest.raises(UnavailableError, match="is not known to be in the ledger"):
+        asyncio.run(listing.end("1" * 32, "the grant"))
+    assert Withdrawal.of([*coordinator.committee.ledger.contents.values()][-1]).identity == earlier
+
+
+def test_an_update_ends_a_version_that_a_stale_quorum_has_hidden(coordinator):
+    seen, hidden, new, later = (ListedService(each * 32, START, START + 3600) for each in "1234")
+    coordinator.list_services(seen)
+    refused(Reason.NO_QUORUM, lambda: asyncio.run(coordinator.listing().end_versions("model", {seen.id}, new.id)))
+    coordinator.list_services(seen, hidden, new, later)
+    asyncio.run(coordinator.listing().end_versions("model", {seen.id}, new.id))
+    assert asyncio.run(coordinator.listing().services("model")) == (new, later)
+
+
+def revoke_and_lift(coordinator):
+    """Returns the list that revokes, once only a stale quorum answers."""
+    committee, (ahead, *stale) = coordinator.committee, coordinator.names
+    entries, now = [{"target": "owner", "subject": FIRST, "reason": "test", "at": 1}], int(committee.clock())
+
+    def signed(version, replaces, **body):
+        members = {"cluster_id": committee.roster.cluster_id, "replaces": replaces}
+        made = Bulletin(committee.cluster, "revocations", version, now, now + 3600, body, **members)
+        return sign_bulletin(made, [committee.operator.identity])
+
+    enter(committee, first := signed(1, "", revoked=entries, lifted=[]))
+    enter(committee, signed(2, name_of(first).digest, revoked=[], lifted=entries), names=[ahead])
+    coordinator.names = stale
+    return first
+
+
+def test_a_stale_quorum_cannot_say_that_a_subject_is_revoked_already(coordinator, monkeypatch):
+    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=revoke_and_lift(coordinator))))
+    monkeypatch.setattr(revocations, "Changes", lambda *_: coordinator)
+    held = asyncio.run(revocations.fetch(connection, coordinator.committee))
+    refused(Reason.NO_QUORUM, held.require_confirmed, Revocation("owner", FIRST, "stolen", 1))
+
+
+def test_a_plan_says_if_only_a_stale_quorum_shows_that_nothing_differs(coordinator, capsys):
+    stale, ahead = {"revocations": Document.peek(revoke_and_lift(coordinator))}, coordinator.committee.ids[0]
+
+    def outcomes(digests):
+        statements = ask(coordinator.committee, [Topic("revocations")], digests, coordinator.names)
+        return {each: statements.confirmation_as_newest(each) for each in digests}
+
+    cluster_plan._note_unconfirmed(Mock(outcomes=outcomes), Mock(in_ledger=stale, base=stale.get))
+    assert f"may not be the version in force. Not stated by: {ahead}." in capsys.readouterr().err

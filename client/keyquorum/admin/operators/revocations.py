@@ -84,6 +84,15 @@ class HeldRevocations:
                 " custodian's admin.",
                 details=dict(found.missing),
             )
+        # A stale quorum could state a list whose entry was lifted since.
+        unsure = self.document is not None and any(each.digest != self.document.digest for each in self.custodians)
+        if found is not None and unsure and entry.name in self.revocations.revoked:
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"a decided list revokes this {entry.target}, but not every custodian confirms that it is the newest",
+                next_step="Try again when all custodians answer. `keyquorum revoke list` names the missing ones.",
+                details=dict(found.missing),
+            )
 
     @property
     def revocations(self) -> Revocations:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from keyquorum.admin.inbox import Inbox
     from keyquorum.admin.inbox.completion import Completion, KeyStep
     from keyquorum.admin.inbox.effects import Consequence
+    from keyquorum.admin.inbox.items import OperatorView
     from keyquorum_core.joining.documents import Document
     from keyquorum_core.operators.roster import Roster
 
@@ -147,8 +148,23 @@ def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
         output.line(f"The signed documents match {file}.")
     if view.register.roster and view.register.roster.cluster_id and view.in_ledger is None:
         output.note("NOT CONFIRMED: no quorum of custodians answers, so this compares with what the board shows.")
+    elif not planned:
+        _note_unconfirmed(inbox, view)
     unsigned = any(inbox.request.person[1] not in each.signers for each in documents)
     return _Plan(planned, unsigned, found, steps)
+
+
+def _note_unconfirmed(inbox: Inbox, view: OperatorView) -> None:
+    """A stale quorum could hide a newer document, and the board a newer roster."""
+    from keyquorum_core.changes.agreement import Outcome
+
+    compared = {each.digest: each for slot in ("roster", *(view.in_ledger or ())) if (each := view.base(slot))}
+    for digest, found in inbox.outcomes(compared).items():
+        if found.outcome is not Outcome.IN_FORCE:
+            who = ", ".join(sorted(found.missing))
+            output.note(
+                f"NOT CONFIRMED: {compared[digest].title} may not be the version in force. Not stated by: {who}."
+            )
 
 
 def _of_admins(before: Roster, after: Roster) -> Iterator[str]:

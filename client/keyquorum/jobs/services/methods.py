@@ -122,7 +122,7 @@ class ServiceMethods:
             for each in stored:
                 await self.service_revoke(each.id)
             return made
-        await listing.end_versions(name, listed | set(map(_ledger_id, stored)))
+        await listing.end_versions(name, listed | set(map(_ledger_id, stored)), _ledger_id(made))
         for each in stored:
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return made
@@ -204,18 +204,20 @@ class ServiceMethods:
 
     async def _withdraw(self, listing: Listing, service: str) -> tuple[ServiceRecord, ...]:
         name = service.removeprefix(f"{self._session.profile.principal('owner').name}/")
-        # A name needs no list from the coordinator, which could hide a service. An id has the form of a name too.
-        listed = bool(PRINCIPAL.fullmatch(name)) and await listing.end_services(name)
-        try:
-            found = await self._named(service)
-        except StateError:
-            if not listed:
-                raise
-            found = []
+        with listing.one_revocation():
+            # A name needs no list from the coordinator, which could hide a service. An id has the form of a name too.
+            listed = bool(PRINCIPAL.fullmatch(name)) and await listing.end_services(name)
+            try:
+                found = await self._named(service)
+            except StateError:
+                if not listed:
+                    raise
+                found = []
+            for each in found:
+                # A service of release 0.2 is in no list, and can be dated after the withdrawal.
+                if each.name != name or each.state != "revoked":
+                    await listing.end(_ledger_id(each), f"service {each.id}")
         for each in found:
-            # A service of release 0.2 is in no list, and can be dated after the withdrawal.
-            if each.name != name or each.state != "revoked":
-                await listing.end(_ledger_id(each), f"service {each.id}")
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return tuple(replace(each, state="revoked") for each in found)
 
