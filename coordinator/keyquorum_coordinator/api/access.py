@@ -571,9 +571,9 @@ class JobRequests:
         )
         if job.worker == peer.name and job.state in FINAL and job.statement == statement:
             return job
-        if not statement and job.worker != peer.name and self.dispatcher.workers.hear(peer.name).returned == job_id:
-            return job
         if facts_of(job).manifest.options.nodes == 1:
+            if not statement and job.worker != peer.name and self.dispatcher.workers.hear(peer.name).returned == job_id:
+                return job
             if job.worker != peer.name or job.state not in HELD:
                 raise not_held(job_id, job.state, job.worker, peer.name)
             self.jobs.touch(job_id, peer.name)
@@ -624,7 +624,7 @@ class JobRequests:
         async def change(record: Also) -> StoredJob:
             also = _all_of(record, batch)
             return await self.jobs.finish(
-                job_id, worker, state, statement, failure or error, said.worker, detail, more.passed, also
+                job_id, worker, state, statement, failure or error, said.worker, detail, more.passed, also, job.seat
             )
 
         return await store_with(self.artifacts, job_id, more.artifacts, change)
@@ -648,7 +648,7 @@ class JobRequests:
             workers.end(peer.name, job_id)
             return False, False
         if state == "returned":
-            await self.dispatcher.stopped(peer.name, job_id, detail)
+            await self.dispatcher.stopped(peer.name, job_id, detail, seat)
             return False, False
         held, cancelling = True, seated is not None and seated.cancelling
         first = seated is None or seated.rank == 0  # the first rank's state is that of the job

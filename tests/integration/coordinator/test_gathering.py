@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from keyquorum_coordinator.jobs.dispatching import gathering
+from keyquorum_coordinator.jobs.dispatching import dispatch, gathering
 from keyquorum_coordinator.jobs.dispatching.queue import Queued
 from keyquorum_coordinator.jobs.stored.moves import take_all
 from keyquorum_coordinator.jobs.stored.states import MAX_ATTEMPTS
@@ -255,3 +255,41 @@ async def test_an_upload_does_not_outlast_its_attempt(running, owner, alice, wor
     await call.done_writing()
     assert (await refusal(call)).reason is Reason.ROLE
     assert not (await worker.stat(job, "part-1")).complete
+
+
+def gives_up(worker, rank):
+    error = to_status(UnavailableError(Reason.UNAVAILABLE, "it cannot go on"))
+    return worker.workers.Complete(pb.CompleteRequest(job_id=rank.job_id, seat=rank.seat, error=error))
+
+
+async def test_the_error_of_a_rank_counts_in_each_attempt(running, owner, alice):
+    """Only the same seat makes it a repetition. Otherwise the other ranks would wait for one that has left."""
+    job, machines = await ready(owner, alice, 2), workers(running, 2)
+    for _ in range(2):
+        _, last = await asyncio.gather(*(ask(each, job=job) for each in machines))
+        assert last.rank == 1
+        assert [(await gives_up(machines[1], last)).state for _ in range(2)] == ["ready"] * 2
+
+
+@pytest.mark.parametrize("how", ["error", "stopped", "failure"])
+async def test_a_slow_call_of_an_earlier_rank_does_not_end_the_next_attempt(
+    running, owner, alice, worker, monkeypatch, how
+):
+    job, requests = await ready(owner, alice, 2), running.server.job_requests
+    first, slow = await attempt_under_one_name(worker, job)
+    seated, new = requests.ranks.seated, []
+
+    async def overtaken(*arguments):
+        found = await seated(*arguments)
+        monkeypatch.setattr(requests.ranks, "seated", seated)
+        await proceeds(worker, first, "returned")
+        new.extend(await attempt_under_one_name(worker, job))
+        return found
+
+    monkeypatch.setattr(requests.ranks, "seated", overtaken)
+    if how == "failure":
+        monkeypatch.setattr(dispatch, "cause_of", lambda error, *_, **__: (dispatch.Cause.JOB, error))
+        assert (await refusal(gives_up(worker, slow))).reason is Reason.ROLE
+    else:
+        await (gives_up(worker, slow) if how == "error" else proceeds(worker, slow, "returned"))
+    assert [await proceeds(worker, each) for each in new] == [True, True]

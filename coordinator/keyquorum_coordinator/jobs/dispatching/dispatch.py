@@ -236,7 +236,9 @@ class Dispatcher:
     async def _return_untaken(self, job: StoredJob) -> None:
         self.workers.end(job.worker, job.job_id)
         try:
-            await self._jobs.give_back(job.job_id, job.worker, f"worker {job.worker} left before it got the job")
+            await self._jobs.give_back(
+                job.job_id, job.worker, f"worker {job.worker} left before it got the job", seat=job.seat
+            )
         except KeyquorumError as error:  # not serious: a silent worker loses its job anyway
             _log.warning("dispatch.not_returned", job=job.job_id, reason=str(error.reason))
 
@@ -259,7 +261,7 @@ class Dispatcher:
         )
         self.workers.end(job.worker, job.job_id)
         if cause is Cause.JOB:
-            return await self._jobs.finish(job.job_id, job.worker, JobState.FAILED, b"", error)
+            return await self._jobs.finish(job.job_id, job.worker, JobState.FAILED, b"", error, seat=job.seat)
         if cause is Cause.WORKER:
             self.workers.blame(job.worker, shown)
         elif cause is Cause.MISMATCH:
@@ -272,7 +274,7 @@ class Dispatcher:
             message=shown.message,
         )  # fmt: skip
         return await self._jobs.give_back(
-            job.job_id, job.worker, f"worker {job.worker} could not run it", error=shown, counts=True
+            job.job_id, job.worker, f"worker {job.worker} could not run it", error=shown, counts=True, seat=job.seat
         )
 
     def approved(self) -> None:
@@ -280,10 +282,12 @@ class Dispatcher:
         self._held_up = {job: each for job, each in self._held_up.items() if each.error.reason is not Reason.APPROVAL}
         self._woken.set()
 
-    async def stopped(self, worker: str, job_id: str, detail: str) -> None:
+    async def stopped(self, worker: str, job_id: str, detail: str, seat: str) -> None:
         """Give the unfinished job of a worker that is being stopped to another one."""
         self.workers.leave(worker)
-        await self._jobs.give_back(job_id, worker, f"worker {worker} was stopped{': ' if detail else ''}{detail}")
+        await self._jobs.give_back(
+            job_id, worker, f"worker {worker} was stopped{': ' if detail else ''}{detail}", seat=seat
+        )
 
     # -- for people ---------------------------------------------------------------------------------------------------
 

@@ -21,7 +21,20 @@ from keyquorum_core.datasets.review import framed, read_frame
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.ranks import MAX_SEALED_NOTE, Card
 
-__all__ = ["Said", "as_seated", "at_work", "clear", "holds", "listed", "of_job", "said", "say", "taken", "withdraw"]
+__all__ = [
+    "Said",
+    "as_seated",
+    "at_work",
+    "clear",
+    "holds",
+    "listed",
+    "of_job",
+    "outdated",
+    "said",
+    "say",
+    "taken",
+    "withdraw",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +70,12 @@ def holds(session: Session, row: JobRow, worker: str) -> bool:
 def of_job(session: Session, job_id: str) -> Sequence[SeatRow]:
     """The job's seats by rank. None for a job on one machine."""
     return session.scalars(_OF_JOB, {"job": job_id}).all()
+
+
+def outdated(session: Session, job_id: str, seat: str) -> bool:
+    """Whether the job has ranks, and ``seat`` is none of the present attempt."""
+    present = [each.seat for each in of_job(session, job_id)]
+    return bool(present) and seat not in present
 
 
 def taken(session: Session, job_id: str, worker: str, seat: str) -> SeatRow:

@@ -353,17 +353,24 @@ class JobStore:
             self.notify(job.job_id)
 
     async def give_back(
-        self, job_id: str, worker: str, detail: str, *, error: KeyquorumError | None = None, counts: bool = False
+        self,
+        job_id: str,
+        worker: str,
+        detail: str,
+        *,
+        error: KeyquorumError | None = None,
+        counts: bool = False,
+        seat: str = "",
     ) -> StoredJob:
         """Take the job from a worker that does not finish it, so that another one gets it.
 
         With ``counts``, this is an attempt if the job's program had started. ``error`` says why the worker could not
-        run it. If another worker has the job by now, nothing changes."""
+        run it. If another worker has the job by now, or a rank's ``seat`` is outdated, nothing changes."""
         now = self._now()
 
         def work(session: Session) -> StoredJob:
             row = moves.row_of(session, job_id)
-            if not seats.holds(session, row, worker):
+            if not seats.holds(session, row, worker) or seats.outdated(session, job_id, seat):
                 return job_of(row)
             if counts and row.state in (JobState.RUNNING, JobState.UPLOADING):
                 moves.credit_progress(session, row)  # a cut link and the end of a lease are reported as errors
@@ -449,6 +456,7 @@ class JobStore:
         detail: str = "",
         passed: Sequence[str] = (),
         also: Also = lambda session: None,
+        seat: str = "",
     ) -> StoredJob:
         """End the job with the worker's checked statement, or with the worker's error. Idempotent.
 
@@ -460,6 +468,9 @@ class JobStore:
             if row.worker == worker and row.state == state and (row.statement or b"") == statement:
                 return job_of(row)
             self.check_output_write(session, job_id, worker)
+            # The next attempt can begin during this call, with a rank of the same name.
+            if seat:
+                seats.taken(session, job_id, worker, seat)
             if row.cancelling is not None and state is JobState.COMPLETED:  # the owner was told otherwise
                 raise StateError(Reason.STATE, f"job {job_id} was cancelled", details={"sign_as": "cancelled"})
             also(session)
