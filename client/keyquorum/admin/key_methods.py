@@ -44,4 +44,13 @@ class KeyMethods:
 
     async def key_epochs(self, key_id: str) -> tuple[KeyRecord, ...]:
         """Return all epochs of a key, the newest first. Their certificates are verified."""
-        return await keyring.list_epochs(self._session.connection(), self._session.profile, key_id)
+        listed = await keyring.list_epochs(self._session.connection(), self._session.profile, key_id)
+        numbers, changes = {each.epoch for each in listed}, self._session.changes()
+        if changes is None or len(numbers) == max(numbers):
+            return listed
+        # `rekey` says which epochs to destroy. One that the coordinator leaves out would keep its stolen seeds.
+        reading = await changes.status((), patient=True, outlook=False)
+        stated = await asyncio.to_thread(
+            Stated, self._session.profile.quorum, reading.statements, reading.attachments, {}
+        )
+        return await asyncio.to_thread(stated.with_hidden_epochs, key_id, listed)

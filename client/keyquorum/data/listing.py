@@ -116,13 +116,26 @@ class Listing:
             return replace(value, digest="", grants=())
 
         sent, what = self._data_set(header), f"the removal of {header.description.name}"
-        await self._update(sent, change, what, restricts=True)
+        undecided = list[UnavailableError]()
+
+        async def enter(part: DataSetValue) -> None:
+            try:
+                await self._update(part, change, what, restricts=True)
+            except UnavailableError as error:
+                # This error says that the removal is in the ledger, which must be true of each part of it.
+                if error.next_step != _WHEN_DECIDED:
+                    raise
+                undecided.append(error)
+
+        await enter(sent)
         # After a transfer, the coordinator could send what had this name under another of the owner's identities.
         identities = (self._owner.owner_identity, *await self._inherited()) if by_name else ()
         for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
             value = self._value(other, await self._changes.read([other.topic], contents=True))
             if value.digest and value.owner == other.owner:
-                await self._update(other, change, what, restricts=True)
+                await enter(other)
+        if undecided:
+            raise undecided[0]
 
     async def grant(self, header: DataSetHeader, grant: Grant) -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids
@@ -204,6 +217,7 @@ class Listing:
             found = await self._changes.enter(content, restricts=True)
             if found.outcome not in (Outcome.IN_FORCE, Outcome.DECIDED):
                 raise _unconfirmed(what, found, step)
+            _reported(what, found)
 
         def change(value: ServiceValue, _: Reading) -> ServiceValue | None:
             kept = tuple(each for each in value.services if each.id not in ids)

@@ -223,3 +223,36 @@ def test_a_plan_says_if_only_a_stale_quorum_shows_that_nothing_differs(coordinat
 
     cluster_plan._note_unconfirmed(Mock(outcomes=outcomes), Mock(in_ledger=stale, base=stale.get))
     assert f"may not be the version in force. Not stated by: {ahead}." in capsys.readouterr().err
+
+
+def test_an_inherited_data_set_is_part_of_what_a_removal_reports(coordinator):
+    """No transfer stands behind this identity, so its part is void. The error must be about that part."""
+    committee, listing, earlier = coordinator.committee, coordinator.listing(), Identity.generate()
+    value = DataSetValue(owner="alice", identity=earlier.public, name="cohort", digest=SECOND)
+    enter(committee, owners_change(committee, earlier, value))
+    coordinator.name(FIRST)
+    listing._inherited.return_value = [earlier.public]
+    coordinator.names.pop()
+    with pytest.raises(UnavailableError, match="is not known to be in the ledger"):
+        asyncio.run(listing.remove(coordinator.header(FIRST), by_name=True))
+    assert DataSetValue.of([*committee.ledger.contents.values()][-1]).identity == earlier.public
+
+
+def test_an_update_warns_if_a_custodian_lacks_the_end_of_an_unlisted_version(coordinator, caplog):
+    """A version of release 0.2 is in no list, so the withdrawal is the last change of the command."""
+    committee, (*others, behind), new = (
+        coordinator.committee,
+        coordinator.names,
+        ListedService("2" * 32, START, START + 9),
+    )
+    coordinator.list_services(new)
+
+    async def decided_without_one(content, *, restricts):
+        enter(committee, content)
+        digest = name_of(content).digest
+        return ask(committee, (), [digest], others).confirmation(digest, restricts=restricts)
+
+    coordinator.enter = decided_without_one
+    asyncio.run(coordinator.listing().end_versions("model", {"1" * 32}, new.id))
+    assert "warning: the end of the earlier versions of service model is decided" in caplog.text
+    assert behind in caplog.text

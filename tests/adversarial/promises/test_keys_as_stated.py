@@ -18,7 +18,7 @@ from sqlalchemy import delete, func, select
 import keyquorum.aio
 from keyquorum.admin.operators.ceremonies import Ceremonies
 from keyquorum.cli.ui.cluster import view
-from keyquorum.cluster.keys import record
+from keyquorum.cluster.keys import fetch_epochs, record
 from keyquorum.cluster.profile import load_profile
 from keyquorum.data.key_requests import derive
 from keyquorum_coordinator.api.messages import ceremony_event
@@ -449,3 +449,36 @@ async def test_a_profile_that_advances_verifies_certificates_again(scene):
     profile.advance([sign_roster(later, [committee.operator.identity])])
     with pytest.raises(KeyquorumError, match="sign"):
         record(message, profile)
+
+
+def hide_epoch(monkeypatch, epoch):
+    honest = fetch_epochs
+
+    async def shorter(*arguments):
+        return tuple(each for each in await honest(*arguments) if each.epoch != epoch)
+
+    monkeypatch.setattr("keyquorum.cluster.keys.fetch_epochs", shorter)
+
+
+async def test_a_hidden_epoch_is_listed_all_the_same(scene, monkeypatch):
+    """``rekey`` takes from this list which epochs a stolen folder still opens."""
+    await scene.run(await scene.plan(Kind.ROTATE))
+    async with connect(scene) as client:
+        before = [(each.epoch, each.state, each.roster_digest) for each in await client.key_epochs("key-1")]
+        assert [each[:2] for each in before] == [(2, "active"), (1, "retired")]
+        hide_epoch(monkeypatch, 1)
+        assert [(each.epoch, each.state, each.roster_digest) for each in await client.key_epochs("key-1")] == before
+
+
+async def test_an_epoch_that_may_decrypt_again_is_kept_although_it_is_hidden(scene, monkeypatch):
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", name="secrets", **ABOUT)
+        await cipher.encrypt(b"secret")
+        await client.key_rotate("key-1")
+        await cipher.set_oldest(2)
+        assert await cipher.release_epochs() == (1,)
+        with monkeypatch.context() as lying:
+            hide_epoch(lying, 1)
+            await cipher.set_oldest(1)
+        first = (await cipher.state()).epochs[-1]
+        assert (first.epoch, first.kept, first.release_at) == (1, True, None)

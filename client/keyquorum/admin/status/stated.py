@@ -159,6 +159,31 @@ class Stated:
                 )
         return tuple(newest[key_id] for key_id in sorted(newest))
 
+    def with_hidden_epochs(self, key_id: str, listed: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
+        """The coordinator's list of one key's epochs, with the earlier ones that it left out. The newest is first.
+
+        Raises ``NO_QUORUM`` for an epoch that it left out, if no quorum either lists that epoch or lacks it.
+        """
+        found = {each.epoch: each for each in listed}
+        newest = max(found)
+        for (name, epoch), each in self.epochs().items():
+            if name == key_id and each.verified and epoch < newest:
+                found.setdefault(epoch, each.record)
+        held = {
+            name: {epoch for key, epoch in self.lists[digest].holds if key == key_id and 0 < epoch < newest}
+            for name, digest in self.list_of.items()
+        }
+        for epoch in [0, *sorted(set[int]().union(*held.values()) - found.keys())]:
+            if not self._is_quorum(tuple(name for name in held if epoch not in held[name])):
+                raise UnavailableError(
+                    Reason.NO_QUORUM,
+                    f"no quorum of custodians confirms that the list of the epochs of key {key_id} is complete",
+                    actual=f"some of them also hold epoch {epoch}" if epoch else None,
+                    next_step="Try again. `keyquorum cluster status` shows which custodians are missing.",
+                    details=self._problems,
+                )
+        return tuple(found[epoch] for epoch in sorted(found, reverse=True))
+
     def _is_quorum(self, names: tuple[str, ...]) -> bool:
         return self._quorum.is_qualified([name for name in names if name in self._current])
 

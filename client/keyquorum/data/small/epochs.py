@@ -12,6 +12,7 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
 from keyquorum.data.notices import notify
 from keyquorum_core.changes.agreement import Stated
+from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.changes.owners import cipher_topic, kept, releasing
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
@@ -140,6 +141,16 @@ class Epochs:
         newest = max(each.epoch for each in epochs)
         return CipherState(scope.key_id, scope.name, newest, max(await self._oldest(holders)), epochs)
 
+    async def _not_kept(self, epochs: Sequence[int]) -> list[int]:
+        """Those of these epochs that were kept and are not erased, but whose release has begun or ended."""
+        if not epochs:
+            return []
+        used = await self._notices(await self._holders(), epochs)
+        ends = await self._stated([epoch_topic(self._scope.key_id, each) for each in used])
+        alive = [each for each, end in zip(used, ends, strict=True) if end.means != ERASED]
+        releases = await self._releases(alive)
+        return [each for each in alive if each in releases or not _is_kept(used[each])]
+
     async def set_oldest(self, epoch: int) -> None:
         scope, state = self._scope, await self.state()
         if not 1 <= epoch <= state.epoch:
@@ -150,6 +161,10 @@ class Epochs:
         for each in allowed:
             if each.release_at is not None or (each.epoch in used and not each.kept):
                 await notify(self._session, scope.key_id, each.epoch, REGISTER, [self._file])
+        # The coordinator could leave an epoch out of its list, so that its release goes on.
+        listed = {each.epoch for each in state.epochs}
+        for number in await self._not_kept([each for each in range(epoch, state.epoch) if each not in listed]):
+            await notify(self._session, scope.key_id, number, REGISTER, [self._file])
         listing = Listing(self._session, self._changes, await self._session.unlocked("owner"))
         await listing.oldest(scope.key_id, scope.name, epoch)
 
