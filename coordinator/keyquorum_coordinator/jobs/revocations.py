@@ -311,16 +311,17 @@ def _envelope(session: Session) -> bytes:
     return session.scalar(select(BulletinRow.envelope).where(BulletinRow.kind == REVOCATIONS.name)) or b""
 
 
-def _evidence(session: Session) -> Mapping[str, bytes]:
-    """For each worker, the evidence of its latest recorded release."""
+def _evidence(session: Session) -> Sequence[tuple[str, bytes]]:
+    """Each worker with the evidence of its latest recorded release, and with that of each rank that it has."""
     newest = select(ReleaseRow.worker, func.max(ReleaseRow.recorded_at).label("at")).group_by(ReleaseRow.worker)
     latest = newest.subquery()
     both = (ReleaseRow.worker == latest.c.worker) & (ReleaseRow.recorded_at == latest.c.at)
     rows = session.execute(select(ReleaseRow.worker, ReleaseRow.evidence).join(latest, both))
+    # A revoked rank could stay in its job's network by saying that it is done, or behind another one with its name.
     ranks = session.execute(
-        seats.at_work().where(SeatRow.signer != "").with_only_columns(SeatRow.worker, SeatRow.evidence)
+        seats.of_held_jobs().where(SeatRow.signer != "").with_only_columns(SeatRow.worker, SeatRow.evidence)
     )
-    return {worker: bytes(evidence) for worker, evidence in (*rows, *ranks)}
+    return [(worker, bytes(evidence)) for worker, evidence in (*rows, *ranks)]
 
 
 class _Search:
@@ -356,11 +357,11 @@ class _Effects:
     """Workers to put in quarantine, each with the entry and the digest of its evidence."""
 
     @classmethod
-    def of(cls, before: Revocations, present: Revocations, evidence: Mapping[str, bytes], now: int) -> _Effects:
+    def of(cls, before: Revocations, present: Revocations, evidence: Sequence[tuple[str, bytes]], now: int) -> _Effects:
         new = {name: entry for name, entry in present.revoked.items() if name not in before.revoked}
         added = Revocations(present.version, present.digest, new, {})
         search, workers = _Search(added), []
-        for worker, document in evidence.items():
+        for worker, document in evidence:
             with suppress(MalformedError):
                 entry = search.find(EvidenceDocument.parse(document))
                 if entry is not None:

@@ -28,6 +28,7 @@ __all__ = [
     "clear",
     "holds",
     "listed",
+    "of_held_jobs",
     "of_job",
     "outdated",
     "said",
@@ -46,10 +47,15 @@ class Said:
     done: bool
 
 
+def of_held_jobs() -> Select[SeatRow]:
+    """The seats of all attempts that have not ended."""
+    held = select(JobRow.job_id).where(JobRow.state.in_(HELD))
+    return select(SeatRow).where(SeatRow.job_id.in_(held))
+
+
 def at_work() -> Select[SeatRow]:
     """The seats whose workers have not finished their part of a job that is held."""
-    held = select(JobRow.job_id).where(JobRow.state.in_(HELD))
-    return select(SeatRow).where(SeatRow.job_id.in_(held), ~SeatRow.done)
+    return of_held_jobs().where(~SeatRow.done)
 
 
 _OF_JOB = select(SeatRow).where(SeatRow.job_id == bindparam("job")).order_by(SeatRow.rank)
