@@ -29,7 +29,7 @@ TARGETS: Final = {
 
 
 def measure(scratch: Path) -> dict[str, object]:
-    """Takes about four minutes, and needs 8 GiB in /dev/shm."""
+    """Takes about five minutes, and needs 8 GiB in /dev/shm."""
     if not all(shutil.which(each, path=PATH) for each in ("vault", "age")):
         return {"skipped": "needs Vault and age: scripts/interop_programs.sh vault age"}
     found = dict(tasks.measure(_folder(scratch, "tasks")))
