@@ -43,7 +43,7 @@ from keyquorum_coordinator.jobs.stored.artifacts import ArtifactState, ArtifactS
 from keyquorum_coordinator.jobs.stored.held import decisions_for, note_held
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, checkpoints_of, pieces_after
 from keyquorum_coordinator.jobs.stored.moves import not_held, row_of
-from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, job_of
+from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, bare, job_of
 from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, store_with
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, JobState
 from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore
@@ -583,7 +583,7 @@ class JobRequests:
             raise RefusedError(Reason.ROLE, f"worker {peer.name} has no rank in the present attempt of job {job_id}")
         else:  # another rank has ended the attempt first
             self.dispatcher.workers.end(peer.name, job_id)
-            return job
+            return bare(job)  # any worker can come here, and could read the documents of a job that it never had
         if statement and job.rank:
             await self.ranks.finish(job, statement)
             self.dispatcher.workers.prove(peer.name, job_id)
@@ -653,7 +653,7 @@ class JobRequests:
         held, cancelling = True, seated is not None and seated.cancelling
         first = seated is None or seated.rank == 0  # the first rank's state is that of the job
         if first and not await self.jobs.repeats(job_id, peer.name, state, detail, keeps_output):
-            job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output, passed)
+            job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output, passed, seat)
             held, cancelling = job is not None, job is not None and job.cancelling
         if not held:
             workers.end(peer.name, job_id)

@@ -2,10 +2,13 @@
 
 import asyncio
 import hashlib
+import time
 
 import pytest
 
 from keyquorum.jobs.outcomes.logs import RanksLogReader
+from keyquorum_coordinator.jobs.dispatching import gathering
+from keyquorum_coordinator.jobs.dispatching.quarantine import entries, put_by_hand
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.interim import seal_piece
 from keyquorum_core.job.ranks import Card
@@ -72,3 +75,61 @@ async def test_a_rank_can_spoil_the_live_log_of_another(running):
     assert list(page.pieces) == [junk]
     with pytest.raises(RefusedError, match="the live log is invalid"):
         RanksLogReader(job).take(key, junk)
+
+
+@pytest.mark.parametrize("state", ["ready", "held", "cancelled"])
+async def test_a_worker_without_a_seat_gets_no_documents_of_the_job(running, state):
+    alice = running.caller("owner", "alice")
+    job = await ready(Owner(), alice, 2)
+    if state == "held":
+        await asyncio.gather(*(ask(running.caller("worker", name), job=job) for name in ("w0", "w1")))
+    if state == "cancelled":
+        await alice.jobs.Cancel(pb.CancelJobRequest(job_id=job))
+    answer = await running.caller("worker", "other").workers.Complete(pb.CompleteRequest(job_id=job))
+    assert {field.name for field, _ in answer.ListFields()} == {"job_id", "state"}
+
+
+@pytest.mark.parametrize("how", ["no seat", "earlier seat"])
+async def test_only_the_first_rank_reports_the_state_of_the_job(running, monkeypatch, how):
+    """Another worker with its name could use up the job's attempts, or make a cancellation discard the output."""
+    alice, worker = running.caller("owner", "alice"), running.caller("worker", "w")
+    ranks = running.server.job_requests.ranks
+    job, seated = await ready(Owner(), alice, 2), ranks.seated
+
+    async def attempt():
+        return min(await asyncio.gather(ask(worker, job=job), ask(worker, job=job)), key=lambda each: each.rank)
+
+    async def overtaken(*arguments):
+        found = await seated(*arguments)
+        monkeypatch.setattr(ranks, "seated", seated)
+        await proceeds(worker, first, "returned")
+        await attempt()
+        return found
+
+    first = await attempt()
+    if how == "earlier seat":
+        monkeypatch.setattr(ranks, "seated", overtaken)
+    seat = first.seat if how == "earlier seat" else ""
+    answer = await worker.workers.Report(pb.ReportRequest(job_id=job, state="running", seat=seat, draining=True))
+    assert (await alice.jobs.Get(pb.GetJobRequest(job_id=job))).state == "attesting"
+    assert not answer.proceed
+    assert running.server.job_requests.dispatcher.workers.hear("w").draining
+
+
+async def test_an_offer_ends_with_the_quarantine_of_its_worker(running, monkeypatch):
+    """Custodians do not know of an operator's quarantine, so they would give this rank the keys."""
+    monkeypatch.setattr(gathering, "_OFFER_SECONDS", 600)
+    alice, bad, good = running.caller("owner", "alice"), running.caller("worker", "bad"), running.caller("worker", "w")
+    job = await ready(Owner(), alice, 2)
+    await refusal(ask(bad, 0, job))
+    await running.server.database.write(lambda session: put_by_hand(session, "bad", "stolen", int(time.time())))
+    answers = [await asyncio.gather(each, return_exceptions=True) for each in (ask(good, 0, job), ask(bad, 0))]
+    assert [each for (each,) in answers if isinstance(each, pb.Job)] == []
+    assert (await alice.jobs.Get(pb.GetJobRequest(job_id=job))).state == "ready"
+
+
+async def test_a_name_gets_one_quarantine_for_all_of_its_revoked_ranks(running):
+    job, ranks = await released(running, ["w"] * 3)
+    revoked = [entry("worker", recipient(keys)) for _, _, keys in ranks]
+    assert list((await accept(running.caller("operator", "ops"), signed(running, 1, *revoked))).jobs) == [job]
+    assert len(await running.server.database.read(entries)) == 1

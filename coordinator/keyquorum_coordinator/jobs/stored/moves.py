@@ -263,6 +263,7 @@ def vacate(row: JobRow, now: int, *, counts: bool = True) -> JobState:
 
 def take_all(session: Session, worker: str, why: KeyquorumError, now: int) -> list[StoredJob]:
     """Take all jobs from a worker because of ``why``. Jobs with attempts left become ready again."""
+    seats.withdraw(session, worker)  # its offer would still become a rank
     seated = JobRow.job_id.in_(select(SeatRow.job_id).where(SeatRow.worker == worker))
     held = session.scalars(select(JobRow).where((JobRow.worker == worker) | seated, JobRow.state.in_(HELD))).all()
     out = []

@@ -9,7 +9,7 @@ from keyquorum_coordinator.storage.database import EventRow, JobRow
 from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_core.errors import KeyquorumError
 
-__all__ = ["StoredJob", "StoredJobEvent", "event_of", "job_of"]
+__all__ = ["StoredJob", "StoredJobEvent", "bare", "event_of", "job_of"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +68,11 @@ def job_of(row: JobRow) -> StoredJob:
         cancelling=row.cancelling is not None,
         sealed_name=row.sealed_name or b"",
     )
+
+
+def bare(job: StoredJob) -> StoredJob:
+    """Only the job's id and state."""
+    return StoredJob(job.job_id, "", "", 0, job.state, b"", b"", b"", None, "", 0, 0, 0, cancelling=job.cancelling)
 
 
 def event_of(row: EventRow) -> StoredJobEvent:

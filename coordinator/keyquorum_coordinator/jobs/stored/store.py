@@ -415,7 +415,14 @@ class JobStore:
     # -- reports ------------------------------------------------------------------------------------------------------
 
     async def report(
-        self, job_id: str, worker: str, state: str, detail: str, keeps_output: bool = False, passed: Sequence[str] = ()
+        self,
+        job_id: str,
+        worker: str,
+        state: str,
+        detail: str,
+        keeps_output: bool = False,
+        passed: Sequence[str] = (),
+        seat: str = "",
     ) -> StoredJob | None:
         """Store a worker's report, after the states that it has ``passed``.
 
@@ -428,6 +435,9 @@ class JobStore:
         def work(session: Session) -> tuple[StoredJob | None, bool]:
             row = moves.row_of(session, job_id)
             if row.worker != worker or row.state not in HELD:
+                return None, False
+            # A worker with the first rank's name could use up attempts, or make a cancellation discard the output.
+            if seats.outdated(session, job_id, seat):
                 return None, False
             row.heartbeat_at, row.keeps_output = now, keeps_output
             changed = moves.pass_through(session, row, steps, now)
