@@ -85,7 +85,7 @@ class Worker:
         self._machine = describe(self.share, config.region, self._sources.types, ALWAYS)
         self._provider = Provider(self._scratch, str(config.tls_key), config.egress_networks, network=config.nodes)
         self._link: Link | None = None
-        self._job_id = ""
+        self._job_id = self._seat = ""
         self._gathers = False  # it was started for a job on several machines, and waits for an absent coordinator
         self._draining = False
         self._has_run = False
@@ -199,7 +199,7 @@ class Worker:
         """Take no more jobs. Returns whether a job is running, which may end."""
         self._draining = True
         if self._job_id:
-            self._telling = asyncio.create_task(self.report(self._job_id, "attesting", draining=True))
+            self._telling = asyncio.create_task(self.report(self._job_id, "attesting", draining=True, seat=self._seat))
         return bool(self._job_id)
 
     async def report(self, job_id: str, state: str, *, draining: bool = False, seat: str = "") -> None:
@@ -266,14 +266,14 @@ class Worker:
             said=lambda event, values: log.info(event, **values),
             newest_roster=lambda: self._newest_roster(hint(job).job_id),
         )
-        self._job_id = hint(job).job_id
+        self._job_id, self._seat = hint(job).job_id, hint(job).seat
         try:
             end = await run_one(surroundings, job)
         except (asyncio.CancelledError, JobInterruptedError):  # the job's data has been removed
             await self.report(hint(job).job_id, "returned", draining=True, seat=hint(job).seat)
             raise
         finally:
-            self._job_id = ""
+            self._job_id = self._seat = ""
         self._has_run = True
         log.info("job done", **{name: value for name, value in end.as_dict().items() if name != "job_id"})
         return end
