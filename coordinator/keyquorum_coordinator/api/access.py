@@ -652,7 +652,7 @@ class JobRequests:
             return False, False
         held, cancelling = True, seated is not None and seated.cancelling
         first = seated is None or seated.rank == 0  # the first rank's state is that of the job
-        if first and not await self.jobs.repeats(job_id, peer.name, state, detail, keeps_output):
+        if first and not await self.jobs.repeats(job_id, peer.name, state, detail, keeps_output, seat):
             job = await self.jobs.report(job_id, peer.name, state, detail, keeps_output, passed, seat)
             held, cancelling = job is not None, job is not None and job.cancelling
         if not held:

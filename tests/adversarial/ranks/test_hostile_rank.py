@@ -133,3 +133,9 @@ async def test_a_name_gets_one_quarantine_for_all_of_its_revoked_ranks(running):
     revoked = [entry("worker", recipient(keys)) for _, _, keys in ranks]
     assert list((await accept(running.caller("operator", "ops"), signed(running, 1, *revoked))).jobs) == [job]
     assert len(await running.server.database.read(entries)) == 1
+
+
+async def test_a_repeated_report_needs_the_seat_too(running):
+    job, ((worker, first, _), _) = await released(running, ["w"] * 2)
+    assert not (await worker.workers.Report(pb.ReportRequest(job_id=job, state="running"))).proceed
+    assert await proceeds(worker, first)

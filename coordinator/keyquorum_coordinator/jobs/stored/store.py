@@ -447,13 +447,15 @@ class JobStore:
         if changed:
             self.notify(job_id)
         if job is not None:
-            self._heartbeats.stored(job, (state, detail, keeps_output))
+            self._heartbeats.stored(job, (state, detail, keeps_output, seat))
         return job
 
-    async def repeats(self, job_id: str, worker: str, state: str, detail: str, keeps_output: bool = False) -> bool:
+    async def repeats(
+        self, job_id: str, worker: str, state: str, detail: str, keeps_output: bool = False, seat: str = ""
+    ) -> bool:
         """The cheap way to store a report that says nothing new: see :meth:`Heartbeats.repeats`."""
         self.touch(job_id, worker)  # also if the database does not answer
-        return await self._heartbeats.repeats(job_id, worker, (state, detail, keeps_output))
+        return await self._heartbeats.repeats(job_id, worker, (state, detail, keeps_output, seat))
 
     async def finish(
         self,
