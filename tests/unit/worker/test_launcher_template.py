@@ -37,6 +37,7 @@ def run():
 
 @pytest.fixture
 def template():
+    spare.discard()  # that of an earlier test's worker
     before = set(children_of(os.getpid()))
     spare.prepare()
     (pid,) = set(children_of(os.getpid())) - before

@@ -311,7 +311,8 @@ def test_nothing_is_left_running(folder: ScratchFolder) -> None:
 
 
 @pytest.mark.parametrize("killed", [False, True])
-def test_a_launcher_that_waits_runs_one_job_or_is_replaced(folder: ScratchFolder, killed: bool) -> None:
+def test_a_job_runs_beside_the_template_or_without_it(folder: ScratchFolder, killed: bool) -> None:
+    spare.discard()  # that of an earlier test's worker
     before = set(children_of(os.getpid()))
     spare.prepare()
     spare.prepare()
@@ -331,7 +332,8 @@ def test_a_launcher_that_waits_runs_one_job_or_is_replaced(folder: ScratchFolder
     resources = Resources(cpus=1, memory_mib=256, gpus=0, wall_seconds=200, output_mib=1)
     user = choose_user(BASE)
     ended = run_job(("python", "job.py"), folder, resources, user=user, cancelled=cancelled, printed=printed)
-    assert (ended.outcome, seen == [waiting]) == ("cancelled", not killed)
+    assert (ended.outcome, len(set(seen) - {waiting}), waiting in seen) == ("cancelled", 1, not killed)
+    assert set(children_of(os.getpid())) - before == (set() if killed else {waiting})
     spare.prepare()
     spare.discard()
     assert set(children_of(os.getpid())) == before
