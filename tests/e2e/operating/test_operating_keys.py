@@ -93,9 +93,10 @@ def test_a_key_is_rotated_under_a_job_and_its_old_epoch_ends_when_the_job_has(ru
         assert json.loads(result.files["result.json"]) == {"echo": "begun on epoch 1"}
         assert client.job(submitted.id).epoch == 1
     eventually(lambda: epochs(running, "k1") == {1: "destroyed", 2: "active"}, "epoch 1 is destroyed", 60)
+    # Custodians state the decided erasure before the ceremony has ended.
+    eventually(lambda: bool(leaves(running, "destroy", "k1")), "the ledger shows the destruction")
     (ended,) = (each for each in running.client("key", "ceremonies", "k1")["ceremonies"] if each["kind"] == "destroy")
     assert (ended["step"], ended["epoch"], ended["error"]) == ("done", 1, None)
-    eventually(lambda: bool(leaves(running, "destroy", "k1")), "the ledger shows the destruction")
     (rotation,) = leaves(running, "rotate", "k1")
     assert rotation["certificate_sha256"] == rotated["certificate_sha256"]
 
