@@ -79,7 +79,7 @@ def of_job(session: Session, job_id: str) -> Sequence[SeatRow]:
 
 
 def outdated(session: Session, job_id: str, seat: str) -> bool:
-    """Whether the job has ranks, and ``seat`` is none of the present attempt."""
+    """Whether the job has ranks, and ``seat`` does not belong to its present attempt."""
     present = [each.seat for each in of_job(session, job_id)]
     return bool(present) and seat not in present
 
