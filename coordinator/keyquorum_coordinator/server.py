@@ -574,7 +574,7 @@ class CoordinatorServer:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self.ceremonies.close()
-        await self.witnesses.copies.finish()
+        await self.witnesses.finish()
         await self.fanout.close()
         await self.releases.settled()
         await self.denials.settled()

@@ -219,9 +219,9 @@ class Link:
 
     # -- releases -----------------------------------------------------------------------------------------------------
 
-    def ask(self, request_id: str, data: bytes, waiting: Waiting, *, spare: bool = False) -> None:
+    def ask(self, request_id: str, data: bytes, waiting: Waiting, *, held: bool = False) -> None:
         """Send a serialised ReleaseRequest. ``waiting`` gets the answer or the failure once, possibly before this
-        returns. A ``spare`` request waits for the next one, :meth:`hurry` or :meth:`soon`."""
+        returns. A ``held`` request comes with many others, so its time says nothing about the custodian."""
         now = time.monotonic()
         if not self.circuit.admit(now):
             waiting.failed(self.id, self._resting())
@@ -233,27 +233,15 @@ class Link:
             )
             return
         pending = _Pending(waiting, data, now)
+        pending.held = held
         self._pending[request_id] = pending
         lane = self._primary
         if lane is not None:
             pending.lane = lane
-            if spare:
-                pending.held = lane.hold(data)
-            else:
-                lane.send(data)
+            lane.send(data)
         # Without a stream, the request is sent or failed when the connection attempt ends.
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._hedge_after(), self._overdue)
-
-    def hurry(self) -> None:
-        """Send the spare requests now."""
-        if self._primary is not None:
-            self._primary.hurry()
-
-    def soon(self) -> None:
-        """Send the spare requests in a moment. No caller waits for them."""
-        if self._primary is not None:
-            self._primary.soon()
 
     def release(self, request_id: str) -> None:
         """Forget the caller of a request. The answer is still awaited, for latency statistics only."""

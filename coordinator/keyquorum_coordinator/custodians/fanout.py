@@ -12,11 +12,11 @@ import contextlib
 import secrets
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
-from typing import Self
+from typing import Protocol, Self
 
 import grpc.aio
 
@@ -37,7 +37,7 @@ from keyquorum_runtime.rpc.errors import from_status, to_status
 from keyquorum_runtime.tls.certificates import TlsSource, dns_name
 from keyquorum_runtime.tls.connections import open_channel
 
-__all__ = ["Again", "Arrival", "Fanout", "Late", "Release"]
+__all__ = ["Again", "Arrival", "Fanout", "Late", "Release", "Rest"]
 
 Again = Callable[[str, int], Awaitable[bytes]]
 """(custodian, number of ledger leaves that it has seen) → a new request for this custodian."""
@@ -64,6 +64,25 @@ class Arrival:
 Late = Callable[[Arrival], None]
 
 
+class Holder(Protocol):
+    """Asks custodians later: at once after ``hurry``, and in a moment after ``soon``."""
+
+    def hurry(self, custodian: str) -> None: ...
+    def soon(self, custodian: str) -> None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class Rest:
+    """The ``custodians`` that a release does not ask itself, because its caller needs no more than a quorum.
+
+    ``holder`` is told to hurry as soon as one custodian fails or refuses, or after :data:`HOLD` seconds. ``late`` gets
+    the answers that come after the release was closed."""
+
+    custodians: Collection[str]
+    holder: Holder
+    late: Late
+
+
 class Release:
     """An asynchronous iterator over one :class:`Arrival` per custodian. Close it at the end, or use ``async with``."""
 
@@ -74,11 +93,11 @@ class Release:
         deadline: float,
         again: Again | None,
         quorum: Quorum,
-        late: Late | None = None,
+        rest: Rest | None = None,
     ) -> None:
-        self._late = late
+        self._rest = rest
         self.troubled = False
-        """Whether a custodian has failed or refused. Only with ``late``."""
+        """Whether a custodian has failed or refused. Only with ``rest``."""
         self._unheard: set[str] = set()
         self._again = again
         self._quorum = quorum
@@ -94,7 +113,7 @@ class Release:
         self._started = time.monotonic()
         self._quorum_after: float | None = None
         self._timer = asyncio.get_running_loop().call_later(deadline, self._expire, deadline)
-        self._holding = None if late is None else asyncio.get_running_loop().call_later(HOLD, self._ask_rest)
+        self._holding = None if rest is None else asyncio.get_running_loop().call_later(HOLD, _hurry, rest)
 
     def __aiter__(self) -> Release:
         return self
@@ -107,7 +126,7 @@ class Release:
             self._wake = asyncio.get_running_loop().create_future()
             await self._wake
         arrival = self._arrived.popleft()
-        return replace(arrival, followed=True) if self._late is not None and self._arrived else arrival
+        return replace(arrival, followed=True) if self._rest is not None and self._arrived else arrival
 
     async def __aenter__(self) -> Release:
         return self
@@ -124,10 +143,10 @@ class Release:
             self._holding.cancel()
         if self._outstanding:
             for custodian in self._outstanding:
-                if self._late is None:
+                if self._rest is None:
                     self._fanout.links[custodian].release(self._request_id)
                 else:
-                    self._fanout.links[custodian].soon()
+                    self._rest.holder.soon(custodian)
             self._unheard, self._outstanding = self._outstanding, set()
             self._rouse()
         self._fanout.ended(self)
@@ -168,8 +187,8 @@ class Release:
 
     def answered(self, custodian: str, answer: pb.ReleaseAnswer, window_statement: bytes) -> None:
         if custodian not in self._outstanding:
-            if self._late is not None and custodian in self._unheard:
-                self._late(Arrival(custodian, answer, window_statement))
+            if self._rest is not None and custodian in self._unheard:
+                self._rest.late(Arrival(custodian, answer, window_statement))
             return
         if window_statement:
             self._shares.add(custodian)
@@ -190,19 +209,15 @@ class Release:
     def _arrive(self, arrival: Arrival) -> None:
         self._outstanding.discard(arrival.custodian)
         self._arrived.append(arrival)
-        if self._late is not None and not arrival.window_statement:
+        if self._rest is not None and not arrival.window_statement:
             self.troubled = True
-            self._ask_rest()
+            _hurry(self._rest)
         if self.span is not None:
             self.span.event("share" if arrival.window_statement else "no share", custodian=arrival.custodian)
         if not self._outstanding:
             self._timer.cancel()
             self._fanout.ended(self)
         self._rouse()
-
-    def _ask_rest(self) -> None:
-        for custodian in self._outstanding:
-            self._fanout.links[custodian].hurry()
 
     def _rouse(self) -> None:
         wake = self._wake
@@ -215,6 +230,11 @@ class Release:
             self.failed(
                 custodian, UnavailableError(Reason.TIMEOUT, f"{custodian} did not answer within {duration(deadline)}")
             )
+
+
+def _hurry(rest: Rest) -> None:
+    for custodian in rest.custodians:
+        rest.holder.hurry(custodian)
 
 
 class Fanout:
@@ -326,23 +346,19 @@ class Fanout:
         updates: Mapping[str, bytes] | None = None,
         again: Again | None = None,
         quorum: Quorum | None = None,
-        late: Late | None = None,
+        rest: Rest | None = None,
     ) -> Release:
-        """Ask all custodians, fastest first. This sets the request id, which the answers repeat.
+        """Ask all custodians but ``rest``, fastest first. This sets the request id, which the answers repeat.
 
         ``updates`` has additional serialised fields of the request for each custodian. ``again`` makes a new request
         for a custodian that has seen a different size of the ledger. ``quorum`` is the epoch's own quorum rule; by
         default, the roster's is used. Raises as :meth:`require_room`.
-
-        ``late`` is for a caller that needs no more than a quorum. Only the fastest quorum is then asked at once. The
-        others get the request when the release is closed, as soon as one custodian fails or refuses, or after
-        :data:`HOLD` seconds. ``late`` gets the answers that come after the release was closed.
         """
         self.require_room()
         self._count += 1
         request.request_id = request_id = f"{self._prefix}-{self._count}"
         data = request.SerializeToString()
-        release = Release(self, request_id, self._deadline, again, quorum or self.quorum, late)
+        release = Release(self, request_id, self._deadline, again, quorum or self.quorum, rest)
         self._running.add(release)
         if self._traced:
             with contextlib.suppress(KeyquorumError):  # a request without a valid leaf names no job
@@ -350,13 +366,21 @@ class Fanout:
                 release.span = tracing.Span(
                     "coordinator", f"release to {leaf.recipient}", leaf.job_id, label=request_id
                 )
-        first: list[str] = []
         for link in self.ranked():
-            spare = late is not None and not release.troubled and (quorum or self.quorum).is_qualified(first)
-            link.ask(request_id, data + (updates or {}).get(link.id, b""), release, spare=spare)
+            if rest is None or link.id not in rest.custodians:
+                link.ask(request_id, data + (updates or {}).get(link.id, b""), release)
+        return release
+
+    def beyond(self, quorum: Quorum | None = None) -> list[str]:
+        """The custodians that are not needed for the fastest quorum that is connected."""
+        ranked = self.ranked()
+        first: list[str] = []
+        for place, link in enumerate(ranked, 1):
             if link.connected:
                 first.append(link.id)
-        return release
+                if (quorum or self.quorum).is_qualified(first):
+                    return [each.id for each in ranked[place:]]
+        return []
 
     def ended(self, release: Release) -> None:
         self._running.discard(release)

@@ -2,14 +2,13 @@
 
 A message costs both sides about as much as most of the checks, and a custodian commits once per message. So requests
 that arrive while another one is being written are sent together in the next message. A custodian's Describe says how
-many requests it accepts in one message. A single request is sent at once, unless it is held.
+many requests it accepts in one message. A single request is sent at once.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import time
 from collections import deque
 from collections.abc import Callable
@@ -21,13 +20,11 @@ from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 
-__all__ = ["Lane", "framed"]
+__all__ = ["MAX_GROUP", "Lane", "framed"]
 
 _RELEASE: Final = "/keyquorum.v1.Custodian/Release"
-_MAX_GROUP: Final = 16
+MAX_GROUP: Final = 16
 """A larger group needs less processor time for each release, but its first request waits for its last."""
-GATHER: Final = 0.25
-"""Seconds after a message for which requests that no caller waits for wait for each other."""
 _MAX_GROUP_BYTES: Final = 1 << 20
 _GROUP_TAG: Final = bytes([pb.ReleaseRequest.GROUP_FIELD_NUMBER << 3 | 2])
 
@@ -45,38 +42,15 @@ class Lane:
         )
         self._call = method()
         self._on_answer = on_answer
-        self._group = max(1, min(group, _MAX_GROUP))
+        self._group = max(1, min(group, MAX_GROUP))
         self._queue: deque[bytes] = deque()
         self._wake: asyncio.Future[None] | None = None
-        self._holding: asyncio.TimerHandle | None = None
-        self._sent_at = -math.inf
         self.started = time.monotonic()
 
     def send(self, data: bytes) -> None:
         self._queue.append(data)
-        self.hurry()
-
-    def hold(self, data: bytes) -> bool:
-        """Send this request with the next one, or at :meth:`hurry` or :meth:`soon`. False if it does not wait."""
-        self._queue.append(data)
-        if len(self._queue) >= self._group:
-            self.hurry()
-            return False
-        return True
-
-    def soon(self) -> None:
-        """Send the requests that wait: now if the stream was quiet, and otherwise together with later ones."""
-        if self._queue and self._holding is None:
-            wait = max(0.0, self._sent_at + GATHER - time.monotonic())
-            self._holding = asyncio.get_running_loop().call_later(wait, self.hurry)
-
-    def hurry(self) -> None:
-        """Send all requests that wait."""
-        if self._holding is not None:
-            self._holding.cancel()
-            self._holding = None
         wake = self._wake
-        if self._queue and wake is not None and not wake.done():
+        if wake is not None and not wake.done():
             wake.set_result(None)
 
     async def run(self, peer: str) -> KeyquorumError:
@@ -108,7 +82,6 @@ class Lane:
         loop = asyncio.get_running_loop()
         while True:
             while queue:
-                self._sent_at = time.monotonic()
                 # This raises if the stream is broken. The reader then also fails, and returns the reason.
                 await write(self._next())
             self._wake = loop.create_future()

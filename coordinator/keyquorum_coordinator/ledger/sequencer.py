@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from typing import TypeVar
@@ -250,6 +250,10 @@ class Sequencer:
         """The inclusion proof of leaf ``index`` in the first ``size`` leaves. Raises :class:`MalformedError`
         (``LEDGER_PROOF``) if the log has no such leaf or size."""
         return await self._run(self._readers, self._ledger.inclusion, index, size)
+
+    async def inclusions(self, indices: Iterable[int], size: int) -> dict[int, tuple[bytes, ...]]:
+        """:meth:`inclusion` for several leaves, by their index."""
+        return await self._run(self._readers, lambda: {each: self._ledger.inclusion(each, size) for each in indices})
 
     async def consistency(self, old: int, new: int) -> tuple[bytes, ...]:
         """The proof that the first ``new`` leaves extend the first ``old``. Raises as :meth:`inclusion`."""

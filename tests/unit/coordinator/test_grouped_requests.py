@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import AsyncIterator
-from unittest.mock import Mock
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from hypothesis import given
@@ -12,13 +14,17 @@ from hypothesis import strategies as st
 
 from keyquorum_coordinator.api.services import _answer_events
 from keyquorum_coordinator.custodians import fanout as fanouts
-from keyquorum_coordinator.custodians import release_stream
-from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
-from keyquorum_coordinator.custodians.release_stream import framed
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release, Rest
+from keyquorum_coordinator.custodians.release_stream import MAX_GROUP, framed
+from keyquorum_coordinator.ledger.sequencer import Sequencer
+from keyquorum_coordinator.ledger.witnessing import spares
+from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.ledger.merkle import leaf_hash, verify_inclusion
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.fakes.fake_custodian import FakeCommittee
+from tests.support.scenes.ledger_log import make_log
 
 COUNT = 10
 BIG = bytes(300_000)
@@ -91,74 +97,113 @@ def test_framing_is_protobuf_s_own(manifests: list[bytes]) -> None:
     assert wire == pb.ReleaseRequest(group=requests).SerializeToString()
 
 
-def first_asked(fanout: Fanout, late: list[Arrival]) -> tuple[Release, list[str]]:
-    """A release for a caller that needs only a quorum, and the custodians in the order in which it asks them."""
-    fanout.links["ch-1"].latency.add(-1)  # it accepts no groups, so its requests are never held
-    order = [link.id for link in fanout.ranked()]
-    return fanout.release(pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf"), late=late.append), order
+class Asking:
+    """Makes releases for callers that need only a quorum. ``late`` gets the answers that come after they have left."""
+
+    def __init__(self, sequencer: Sequencer, fanout: Fanout) -> None:
+        self.sequencer, self.witnesses = sequencer, Witnesses(sequencer, fanout)
+        self.witnesses._ready.set()
+        self.spare = fanout.beyond()
+        self.first = [name for name in fanout.links if name not in self.spare]
+        self.late: asyncio.Queue[Arrival] = asyncio.Queue()
+        self._numbers = itertools.count()
+
+    async def begin(self) -> Release:
+        leaf = b"leaf %d" % next(self._numbers)
+        entry, request = await self.sequencer.append(leaf, leaf), pb.ReleaseRequest(manifest=b"manifest", leaf=leaf)
+        return await self.witnesses.release(entry, request, late=self.late.put_nowait)
+
+    async def one(self) -> None:
+        async with await self.begin() as release:
+            assert sorted([(await anext(release)).custodian for _ in self.first]) == sorted(self.first)
+
+    async def heard(self, count: int = 1) -> list[Arrival]:
+        """Wait until each of the rest has answered so many more."""
+        arrivals = [await self.late.get() for _ in self.spare * count]
+        assert sorted(each.custodian for each in arrivals) == sorted(self.spare * count)
+        return arrivals
 
 
-async def quorum_of(fanout: Fanout, release: Release) -> list[str]:
-    answered: list[str] = []
-    while not fanout.quorum.is_qualified(answered):
-        answered.append((await anext(release)).custodian)
-    return answered
-
-
-async def test_the_rest_gets_a_single_request_when_its_caller_leaves_and_gathers_the_next_ones(
-    committee: FakeCommittee, fanout: Fanout, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+async def asking(fanout: Fanout, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Asking]:
+    """No round of cosigning runs, and no request leaves because time has passed."""
     monkeypatch.setattr(fanouts, "HOLD", 3600)
-    monkeypatch.setattr(release_stream, "GATHER", 3600)
+    monkeypatch.setattr(spares, "GATHER", 3600)
     order = [fanout.links[name] for name in sorted(fanout.links)]
     monkeypatch.setattr(fanout, "ranked", lambda: order)
-    late: asyncio.Queue[Arrival] = asyncio.Queue()
-
-    async def one() -> list[str]:
-        request = pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf")
-        async with fanout.release(request, late=late.put_nowait) as release:
-            return [link.id for link in order[len(await quorum_of(fanout, release)) :]]
-
-    spare = await one()
-    assert sorted([(await late.get()).custodian for _ in spare]) == spare
-    await one()
-    await one()
-    assert {len(committee.custodians[name].requests) for name in spare} == {1}
-    await ask(fanout, 1)
-    assert {len(committee.custodians[name].requests) for name in spare} == {4}
+    made = Asking(Sequencer(make_log(tmp_path)[1]), fanout)
+    assert made.spare
+    running = asyncio.create_task(made.witnesses._ask_spares())
+    yield made
+    running.cancel()
+    await asyncio.wait([running])
+    await made.sequencer.close()
 
 
-async def test_the_rest_is_asked_after_a_quorum_and_its_refusals_are_heard(
-    committee: FakeCommittee, fanout: Fanout, monkeypatch: pytest.MonkeyPatch
+async def test_the_rest_gets_a_single_request_when_its_caller_leaves_and_its_refusals_are_heard(
+    committee: FakeCommittee, asking: Asking
 ) -> None:
-    monkeypatch.setattr(fanouts, "HOLD", 3600)
-    late: list[Arrival] = []
-    release, order = first_asked(fanout, late)
-    async with release:
-        spare = order[len(await quorum_of(fanout, release)) :]
-        assert spare
-        assert not any(committee.custodians[name].requests for name in spare)
-        committee.custodians[spare[0]].behaviour.refusal = RefusedError(Reason.POLICY, "no")
-    await ask(fanout, 1)
-    assert sorted(each.custodian for each in late) == sorted(spare)
-    assert [each.custodian for each in late if each.answer.HasField("refusal")] == spare[:1]
-    for custodian in committee.custodians.values():
-        assert [each.leaf for each in custodian.requests] == [b"leaf", b"leaf 0"], "every custodian counts it"
+    committee.custodians[asking.spare[0]].behaviour.refusal = RefusedError(Reason.POLICY, "no")
+    async with await asking.begin() as release:
+        for _ in asking.first:
+            await anext(release)
+        assert not any(committee.custodians[name].requests for name in asking.spare)
+    assert [each.custodian for each in await asking.heard() if each.answer.HasField("refusal")] == asking.spare[:1]
 
 
-async def test_the_rest_is_asked_at_once_if_one_of_the_quorum_refuses(
-    committee: FakeCommittee, fanout: Fanout, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("cause", ["a full group", "a release for all", "new leaves", "the end"])
+async def test_gathered_requests_share_one_checkpoint_and_come_before_anything_else(
+    committee: FakeCommittee, asking: Asking, cause: str
 ) -> None:
-    monkeypatch.setattr(fanouts, "HOLD", 3600)
-    committee.custodians["ch-1"].behaviour.refusal = RefusedError(Reason.POLICY, "no")
-    release, order = first_asked(fanout, [])
-    assert sorted([each.custodian async for each in release]) == sorted(order)
+    await asking.one()
+    await asking.heard()
+    count = MAX_GROUP if cause == "a full group" else 3
+    for _ in range(count):
+        assert {len(committee.custodians[name].requests) for name in asking.spare} == {1}
+        await asking.one()
+    checkpoint = asking.sequencer.latest
+    later = await asking.sequencer.append(b"later", b"later") if cause != "a full group" else None
+    if later and cause == "a release for all":
+        assert [each async for each in await asking.witnesses.release(later, pb.ReleaseRequest(leaf=b"later"))]
+    elif cause == "new leaves":
+        await asking.witnesses.show()
+    elif cause == "the end":
+        await asking.witnesses.finish()
+    await asking.heard(count)
+
+    tree = checkpoint.checkpoint
+    for name in asking.spare:
+        gathered = committee.custodians[name].requests[1 : 1 + count]
+        assert [each.leaf for each in gathered] == [b"leaf %d" % number for number in range(1, 1 + count)]
+        assert [each.update.checkpoint for each in gathered] == [checkpoint.encode()] + [b""] * (count - 1)
+        assert list(gathered[0].update.leaves) == [each.leaf for each in gathered]
+        for each in gathered:
+            verify_inclusion(leaf_hash(each.leaf), each.leaf_index, each.tree_size, each.inclusion_proof, tree.root)
+
+
+async def test_the_rest_is_asked_at_once_if_one_of_the_quorum_refuses(committee: FakeCommittee, asking: Asking) -> None:
+    committee.custodians[asking.first[0]].behaviour.refusal = RefusedError(Reason.POLICY, "no")
+    release = await asking.begin()
+    assert sorted([each.custodian async for each in release]) == sorted(committee.custodians)
     release.conclude()
 
 
-async def test_a_held_request_leaves_by_itself(fanout: Fanout) -> None:
-    release, order = first_asked(fanout, [])
-    assert sorted([each.custodian async for each in release if each.window_statement]) == sorted(order)
+async def test_a_held_request_leaves_by_itself(
+    committee: FakeCommittee, asking: Asking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fanouts, "HOLD", 0.01)
+    shares = [each.custodian async for each in await asking.begin() if each.window_statement]
+    assert sorted(shares) == sorted(committee.custodians)
+
+
+async def test_a_caller_hears_that_a_held_request_could_not_be_sent(
+    asking: Asking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    release = await asking.begin()
+    failing = AsyncMock(side_effect=UnavailableError(Reason.STORAGE, "the ledger's database failed"))
+    monkeypatch.setattr(asking.sequencer, "consistency", failing)
+    await asking.witnesses.finish()
+    assert sorted([each.custodian async for each in release if each.answer.HasField("refusal")]) == asking.spare
 
 
 @pytest.mark.parametrize(("liars", "sealed"), [(("ch-1",), MAX_MESSAGE - 4096), (("ch-1", "de-1"), MAX_MESSAGE // 2)])
@@ -170,7 +215,7 @@ async def test_huge_answers_do_not_make_a_message_too_large_for_the_caller(
     missing = {"is-1", "jp-1"}
     for name in missing:
         committee.custodians[name].behaviour.holding = asyncio.Event()
-    release = fanout.release(pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf"), late=lambda _: None)
+    release = fanout.release(pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf"), rest=Rest((), Mock(), Mock()))
     shown, shares = Mock(leaf=b"leaf", proof=b"proof"), set()
     async with release:
         async for event in _answer_events(((shown, each) async for each in release), "id"):

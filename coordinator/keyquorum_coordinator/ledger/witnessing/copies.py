@@ -144,7 +144,6 @@ class Copies:
                 found = await link.ledger_copies.Newest(pb.NewestRequest(log=self._name), timeout=_ANSWER_SECONDS)
                 progress = self._progress[link.id] = _Progress(link.connections, found.end, _read(found))
             size = self._accepted(link)
-            link.hurry()  # the checkpoint must be there before its leaves
             while (first := progress.wanted(size)) < size:
                 segment = await self._cut(first, size)
                 message = _message(self._name, segment)

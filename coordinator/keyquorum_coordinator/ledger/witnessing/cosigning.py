@@ -24,15 +24,16 @@ import math
 import secrets
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release
+from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release, Rest
 from keyquorum_coordinator.ledger.contents import Contents
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.copies import MAX_TAIL, Copies
 from keyquorum_coordinator.ledger.witnessing.cosignatures import Cosignatures, Cosigned, merged
+from keyquorum_coordinator.ledger.witnessing.spares import Held, Spares
 from keyquorum_core.errors import KeyquorumError, Reason, StateError, failure
 from keyquorum_core.leaves.types import Alarm, custodian_seat
 from keyquorum_core.ledger.cosignatures import CLOCK_SKEW, witnessed
@@ -182,6 +183,7 @@ class Witnesses:
         self._cosignatures = cosignatures or Cosignatures(fanout.roster.log_trust())
         self._places: dict[str, _Place] = {}
         self._order = asyncio.Lock()
+        self._spares = Spares()
         self._newest = 0
         self._new = asyncio.Event()
         self._hurried = asyncio.Event()
@@ -224,25 +226,71 @@ class Witnesses:
         self, entry: Entry, request: pb.ReleaseRequest, quorum: Quorum | None = None, late: Late | None = None
     ) -> Release:
         """Send ``request`` to all custodians, each with the ledger updates that it needs. ``entry`` is the place of the
-        request's leaf. ``quorum`` and ``late`` are as for :meth:`Fanout.release`.
+        request's leaf. ``quorum`` is as for :meth:`Fanout.release`.
+
+        ``late`` is for a caller that needs no more than a quorum. Only the fastest one is then asked at once, and
+        :meth:`run` asks the :class:`Rest`.
 
         Raises as :meth:`Fanout.release`, and :class:`UnavailableError` if the ledger's stores fail.
         """
         if not self._ready.is_set():
             await self._first_quorum()
         async with self._order:
-            target = await self._target(entry)
-            await self._show(entry, target, request)
-            updates = await self._updates(target)
+            spare = [] if late is None else self._fanout.beyond(quorum)
+            links = [link for link in self._fanout.links.values() if link.id not in spare]
+            await self._send_held(links)
+            target = await self._target(entry, links)
+            await self._show([(entry, request)], target)
+            updates = await self._updates(target, links)
             data = {custodian: update.data for custodian, update in updates.items() if update.data}
 
             async def again(custodian: str, ledger_size: int) -> bytes:
                 return await self._anew(self._fanout.links[custodian], ledger_size, entry, request)
 
-            release = self._fanout.release(request, data, again, quorum, late)
-            for link in self._fanout.links.values():
+            rest = None if late is None else Rest(spare, self._spares, late)
+            release = self._fanout.release(request, data, again, quorum, rest)
+            for link in links:
                 self._sent(link, updates[link.id])
+            for custodian in spare:
+                self._spares.hold(custodian, Held(request, entry, release))
             return release
+
+    async def _send_held(self, links: Iterable[Link]) -> None:
+        """Send these custodians their held requests. The caller holds ``_order``.
+
+        This comes before anything else for them. Otherwise they would judge a release by changes that came later."""
+        for link in links:
+            if not (held := self._spares.take(link.id)):
+                continue
+            try:
+                newest = max((each.entry for each in held), key=lambda entry: entry.checkpoint.checkpoint.size)
+                target = await self._target(newest, [link])
+                await self._show([(each.entry, each.request) for each in held], target)
+                update = await self._update(link, target)
+            except KeyquorumError as error:
+                _log.warning("release.not_passed_on", custodian=link.id, count=len(held), reason=str(error.reason))
+                for each in held:
+                    each.release.failed(link.id, error)
+                continue
+            self._sent(link, update)
+            for each in held:
+                data = each.request.SerializeToString() + (update.data if each is held[0] else b"")
+                link.ask(each.request.request_id, data, each.release, held=True)
+
+    async def _ask_spares(self) -> None:
+        while True:
+            due = await self._spares.due()
+            try:
+                async with self._order:
+                    await self._send_held(self._fanout.links[custodian] for custodian in due)
+            except Exception as error:  # this must not end the cosigning
+                _log.error("ledger.internal_error", **failure(error))
+
+    async def finish(self) -> None:
+        """Pass on the held requests and the last leaves before the coordinator stops."""
+        async with self._order:
+            await self._send_held(self._fanout.links.values())
+        await self.copies.finish()
 
     async def _first_quorum(self) -> None:
         """After a start, wait up to 5 s until the log is cosigned before the first release."""
@@ -251,23 +299,29 @@ class Witnesses:
             async with asyncio.timeout(max(0.0, left)):
                 await self._ready.wait()
 
-    async def _target(self, entry: Entry) -> SignedCheckpoint:
+    async def _target(self, entry: Entry, links: Iterable[Link]) -> SignedCheckpoint:
         """The checkpoint to show: the leaf's own one, unless a custodian has already received a later one instead."""
         size = entry.checkpoint.checkpoint.size
-        if size >= self._newest or all(size in self._place(link).sent for link in self._fanout.links.values()):
+        if size >= self._newest or all(size > place.size or size in place.sent for place in map(self._place, links)):
             return entry.checkpoint
         return await self._sequencer.reach(self._newest)
 
-    async def _show(self, entry: Entry, target: SignedCheckpoint, request: pb.ReleaseRequest) -> None:
+    async def _show(self, requests: Sequence[tuple[Entry, pb.ReleaseRequest]], target: SignedCheckpoint) -> None:
+        """Put the proofs that ``target`` contains their leaves into the requests, unless they have them."""
         size = target.checkpoint.size
-        same = size == entry.checkpoint.checkpoint.size
-        proof = entry.proof if same else await self._sequencer.inclusion(entry.index, size)
-        request.leaf_index, request.tree_size = entry.index, size
-        del request.inclusion_proof[:]
-        request.inclusion_proof.extend(proof)
-        if request.first_leaf:
-            del request.first_inclusion_proof[:]
-            request.first_inclusion_proof.extend(await self._sequencer.inclusion(request.first_leaf_index, size))
+        requests = [
+            (entry, each) for entry, each in requests if (each.leaf_index, each.tree_size) != (entry.index, size)
+        ]
+        proofs = {entry.index: entry.proof for entry, _ in requests if entry.checkpoint.checkpoint.size == size}
+        wanted = {entry.index for entry, _ in requests} - proofs.keys()
+        wanted |= {request.first_leaf_index for _, request in requests if request.first_leaf}
+        if wanted:
+            proofs |= await self._sequencer.inclusions(wanted, size)
+        for entry, request in requests:
+            request.leaf_index, request.tree_size = entry.index, size
+            request.inclusion_proof[:] = proofs[entry.index]
+            if request.first_leaf:
+                request.first_inclusion_proof[:] = proofs[request.first_leaf_index]
 
     def _place(self, link: Link) -> _Place:
         place = self._places.get(link.id)
@@ -275,11 +329,11 @@ class Witnesses:
             place = self._places[link.id] = _Place(link.connections, link.ledger_size)
         return place
 
-    async def _updates(self, target: SignedCheckpoint) -> dict[str, _Update]:
+    async def _updates(self, target: SignedCheckpoint, links: Iterable[Link]) -> dict[str, _Update]:
         """The update of each custodian for a release. Most are at the same place, and get the same bytes."""
         updates: dict[str, _Update] = {}
         made: dict[tuple[object, ...], _Update] = {}
-        for link in self._fanout.links.values():
+        for link in links:
             place = self._place(link)
             # The first updates of a stream differ by custodian, because they have the cosignatures of the others.
             name = "" if place.sent and place.heard else link.id
@@ -377,12 +431,13 @@ class Witnesses:
         """The request again, for a custodian that has seen ``ledger_size`` leaves. Raises ``LEDGER_CONFLICT`` if this
         log has fewer."""
         async with self._order:
+            await self._send_held([link])
             target = await self._sequencer.reach(max(ledger_size, entry.checkpoint.checkpoint.size))
             self._check_ahead(link, ledger_size, target)
             self._places[link.id] = _Place(link.connections, ledger_size)
             copy = pb.ReleaseRequest()
             copy.CopyFrom(request)
-            await self._show(entry, target, copy)
+            await self._show([(entry, copy)], target)
             update = await self._update(link, target)
             self._sent(link, update)
             self.copies.wake(link, doubt=True)
@@ -490,10 +545,11 @@ class Witnesses:
                     return
 
     async def run(self) -> None:
-        """Have the log cosigned regularly, and pass copies of its leaves on. Runs until it is cancelled."""
+        """Have the log cosigned regularly, and pass copies of leaves and held requests on. Runs until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.copies.run())
             tasks.create_task(self._cosign())
+            tasks.create_task(self._ask_spares())
 
     async def _cosign(self) -> None:
         self._started = time.monotonic()
@@ -587,6 +643,7 @@ class Witnesses:
         cosignatures."""
         async with self._order:
             links = [link for link in self._fanout.links.values() if link.connected]
+            await self._send_held(links)
             ahead = max((link.ledger_size for link in links), default=0)
             target = bare(await self._sequencer.reach(ahead))
             asked = _Round((link.id for link in links), self._is_at)
