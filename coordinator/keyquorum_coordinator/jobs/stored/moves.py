@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from sqlalchemy import bindparam, event, select
+from sqlalchemy import bindparam, event, func, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import seats
@@ -33,6 +33,7 @@ from keyquorum_core.times import duration, moment
 from keyquorum_runtime import tracing
 
 __all__ = [
+    "MAX_CREDITS",
     "MAX_EVENTS_PER_ATTEMPT",
     "append",
     "cancel",
@@ -58,6 +59,11 @@ MAX_DETAIL = 1024
 MAX_EVENTS_PER_ATTEMPT = 1000
 """After this many events per attempt, a worker's reports only count as signs of life. State changes are always
 stored."""
+MAX_CREDITS = 10
+"""So many times in a day, a checkpoint gives a job new attempts."""
+_DAY = 86400
+_CREDITED = "this attempt has saved a checkpoint, so attempts count from it"
+_NOT_CREDITED = f"this attempt counts although it has saved a checkpoint: {MAX_CREDITS} others were lost within a day"
 _IN_FORCE = select(QuarantineRow).filter_by(worker=bindparam("worker"), lifted_at=None).limit(1)
 
 
@@ -204,7 +210,7 @@ def claim_again(session: Session, row: JobRow, now: int) -> bool:
     row.heartbeat_at = now
     if row.state == JobState.CLAIMED:
         return True
-    credit_progress(session, row)
+    credit_progress(session, row, now)
     if row.attempts >= MAX_ATTEMPTS:
         move(session, row, JobState.FAILED, now, "", gave_up(row, "was restarted"))
         return False
@@ -213,15 +219,25 @@ def claim_again(session: Session, row: JobRow, now: int) -> bool:
     return row.state == JobState.CLAIMED
 
 
-def credit_progress(session: Session, row: JobRow) -> None:
-    """Count attempts from the last one that stored a checkpoint, so that a long job survives many preemptions."""
-    if made_progress(session, row.job_id):
-        row.attempts = 1
+def credit_progress(session: Session, row: JobRow, now: int) -> None:
+    """Count attempts from the last one that stored a checkpoint, so that a long job survives many preemptions.
+
+    A checkpoint is encrypted, and may hold nothing new. So a job that saves one and then always fails must end, too."""
+    if not made_progress(session, row.job_id):
+        return
+    credits = select(func.count()).where(
+        EventRow.job_id == row.job_id, EventRow.detail == _CREDITED, EventRow.time > now - _DAY
+    )
+    if (session.scalar(credits) or 0) >= MAX_CREDITS:
+        append(session, row, now, _NOT_CREDITED, None)
+        return
+    append(session, row, now, _CREDITED, None)
+    row.attempts = 1
 
 
 def take_away(session: Session, row: JobRow, now: int, seconds: int) -> None:
     worker = row.worker
-    credit_progress(session, row)
+    credit_progress(session, row, now)
     to = after_silence(row.attempts, row.not_after <= now)
     if to is JobState.READY:
         row.worker = None
@@ -236,7 +252,7 @@ def take_away(session: Session, row: JobRow, now: int, seconds: int) -> None:
 def lose_rank(session: Session, row: JobRow, now: int, what: str) -> None:
     """Take the job from all of its ranks, because one is gone."""
     if row.state in (JobState.RUNNING, JobState.UPLOADING):
-        credit_progress(session, row)
+        credit_progress(session, row, now)
     to = vacate(row, now)
     no_attempts = UnavailableError(
         Reason.JOB_FAILED,

@@ -373,7 +373,7 @@ class JobStore:
             if not seats.holds(session, row, worker) or seats.outdated(session, job_id, seat):
                 return job_of(row)
             if counts and row.state in (JobState.RUNNING, JobState.UPLOADING):
-                moves.credit_progress(session, row)  # a cut link and the end of a lease are reported as errors
+                moves.credit_progress(session, row, now)  # a cut link and the end of a lease are reported as errors
             to = moves.vacate(row, now, counts=counts)
             moves.move(session, row, to, now, detail, moves.expired(row, now) if to is JobState.EXPIRED else error)
             return job_of(row)
