@@ -186,6 +186,8 @@ class Worker:
         while not self._draining:
             try:
                 spare.prepare()
+                if self._has_run:  # before that, the template is still starting
+                    spare.prepare_copy()
                 ended(await self.one())
                 pause = 0.2
             except JobLostError as error:

@@ -14,7 +14,7 @@ from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum_core.datasets.parts import DataInput
 from keyquorum_core.derivation import Combination
 from keyquorum_core.encoding.names import PRINCIPAL
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.release.answers import Answers
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.caller.answers import take_event
@@ -36,13 +36,16 @@ async def gather(
     total: int,
     request: bytes = b"",
     checked: bool = False,
+    submit: pb.SubmitRequest | None = None,
+    waits: Callable[[KeyquorumError], None] = lambda error: None,
 ) -> Combination:
     """Get a key from the custodians through the coordinator: the job's key, or the key that ``request`` asks for.
 
     ``request`` is the envelope of a key request. A confirmed key is returned at once. If there are enough answers for
     an unconfirmed key, it is returned after ``grace`` more seconds, or when every custodian has answered. If there is
     no key in the end, this raises the error of :meth:`Answers.failure`. ``checked``: ``answers`` knows the check of a
-    confirmed key, so any quorum is enough.
+    confirmed key, so any quorum is enough. With ``submit``, the same call hands the job in. ``waits`` gets the reason
+    for each repetition of a call.
     """
 
     def report(answered: int) -> None:
@@ -52,11 +55,12 @@ async def gather(
     while True:
         answers.ask()
         try:
-            await _ask(connection, answers, job, request, grace, report, checked=checked)
+            await _ask(connection, answers, job, request, grace, report, checked=checked, submit=submit)
         except grpc.aio.AioRpcError as error:
             unheard = not (answers.answered or answers.refused or answers.rejected)
             if answers.combination(confirmed=False) is None and (unheard or connection.transient(error)):
                 await connection.pause(error, backoff)
+                waits(connection.error(error))
                 continue
         found = answers.combination(confirmed=False)
         if found is not None:
@@ -82,6 +86,7 @@ async def _ask(
     report: Callable[[int], None],
     *,
     checked: bool,
+    submit: pb.SubmitRequest | None,
 ) -> None:
     name = os.urandom(16).hex()
     data = DataInput(b"") if answers.parts is None else answers.parts.inputs[0]
@@ -91,7 +96,7 @@ async def _ask(
             timeout=OPEN_SECONDS,
         )
         if request
-        else connection.jobs.Open(pb.OpenRequest(job_id=job, request_id=name), timeout=OPEN_SECONDS)
+        else connection.jobs.Open(pb.OpenRequest(job_id=job, request_id=name, submit=submit), timeout=OPEN_SECONDS)
     )
     deadline: float | None = None
     try:

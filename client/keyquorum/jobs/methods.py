@@ -59,7 +59,7 @@ from keyquorum_core.derivation import Combination, DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.candidates import candidates_of
 from keyquorum_core.job.job_name import check_name, seal_name
-from keyquorum_core.job.manifest import Manifest, Resources
+from keyquorum_core.job.manifest import SMALL_BYTES, Manifest, Resources
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, hint, part, shown, to_verify
@@ -69,6 +69,7 @@ __all__ = ["JobMethods"]
 
 _LOG = logging.getLogger("keyquorum")
 TRANSFERS = 8  # submits at the same time, and as many downloads; the others wait for their turn
+_SOON_SECONDS = 5.0
 COSIGNED_SECONDS = 15.0  # how long to wait until custodians have cosigned a checkpoint that includes the release
 
 
@@ -225,11 +226,16 @@ class JobMethods:
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
         job = prepared.binding
-        accepted = await connection.unary(connection.jobs.Submit, request, waits=waiting(Stage.OPEN, 0, report))
-        job_from_wire(accepted, owner.owner_identity, job.job_id)
-        await require_priority(connection, accepted, request.priority)
-        await require_name(connection, accepted, request.sealed_name)
-        recipient, small = owner.recipient_for(record.suite), hint(accepted).small_bytes
+        waits, small = waiting(Stage.OPEN, 0, report), SMALL_BYTES
+        # Coordinators of earlier releases take a job only in a call of its own, and may ignore parts of it.
+        in_one_call = bool(self._session.profile.roster.cluster_id) and not root
+        if not in_one_call:
+            accepted = await connection.unary(connection.jobs.Submit, request, waits=waits)
+            job_from_wire(accepted, owner.owner_identity, job.job_id)
+            await require_priority(connection, accepted, request.priority)
+            await require_name(connection, accepted, request.sealed_name)
+            small = hint(accepted).small_bytes
+        recipient = owner.recipient_for(record.suite)
         answers = self._session.answers(job, MadeFor(record.quorum, self._session.profile.roster), recipient)
         if root:
             if self._session.reason:  # only a release shows whether approvals are needed. Its key is not used
@@ -241,7 +247,14 @@ class JobMethods:
                 job=state, custodians=(), blamed=(), suspected=(), refused={}, confirmed=True, doubt="", missing=()
             )
         opened = await gather(
-            connection, answers, job.job_id, grace=self._session.grace, progress=report, total=len(answers.committee)
+            connection,
+            answers,
+            job.job_id,
+            grace=self._session.grace,
+            progress=report,
+            total=len(answers.committee),
+            submit=request if in_one_call else None,
+            waits=waits,
         )
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
@@ -362,13 +375,15 @@ class JobMethods:
 
         Raises :class:`UnavailableError` (``TIMEOUT``) after ``timeout`` seconds. The job itself continues.
         """
-        report = progress or silent
-        job_id, limit = job_id_of(job_id), seconds(timeout, "timeout")
+        return await self._wait(job_id_of(job_id), timeout, progress or silent)
+
+    async def _wait(self, job_id: str, timeout: Duration | None, report: ProgressCallback, spent: float = 0.0) -> str:
+        limit = seconds(timeout, "timeout")
         if timeout is not None:
             self._session.connection("owner").expect()
         state = f"no answer from the coordinator at {self._session.profile.coordinator}"
         try:
-            async with asyncio.timeout(limit), aclosing(self.watch(job_id)) as events:
+            async with asyncio.timeout(limit - spent), aclosing(self.watch(job_id)) as events:
                 async for event in events:
                     state = event.state
                     report(Progress(Stage.WAIT, event.sequence, 0, in_words(event)))
@@ -389,16 +404,33 @@ class JobMethods:
         :class:`RefusedError` if anything cannot be verified, and :class:`UnavailableError` (``TIMEOUT``) if the job has
         not ended after ``timeout`` seconds. The reason is ``APPROVAL`` while a data's owner holds the result.
         """
-        until = time.time() + seconds(timeout, "timeout")
-        await self.wait(job_id, timeout=timeout, progress=progress)
-        with Span("client", "result", job_id_of(job_id)), Connection.waiting(until):
-            return await self.result_now(job_id_of(job_id), progress or silent)
+        began, limit = time.monotonic(), seconds(timeout, "timeout")
+        until, job, early = time.time() + limit, job_id_of(job_id), None
+        if progress is None and limit > 2 * _SOON_SECONDS and self._session.profile.roster.cluster_id:
+            early = await self._outcome_soon(job)
+        if early is None:
+            await self._wait(job, timeout, progress or silent, time.monotonic() - began)
+        with Span("client", "result", job), Connection.waiting(until):
+            return await self.result_now(job, progress or silent, early=early)
 
-    async def result_now(self, job_id: str, report: ProgressCallback, *, only_log: bool = False) -> Result:
-        """As :meth:`result`, for a job that has ended. With ``only_log``, the output files are not fetched."""
+    async def _outcome_soon(self, job_id: str) -> Claimed[pb.Outcome] | None:
+        """The outcome of a job that ends within a moment. Otherwise None: watching it then shows any error."""
+        connection = self._session.connection("owner")
+        request = pb.GetOutcomeRequest(job_id=job_id, small=["log", "result"], wait=True)
+        try:
+            message = await connection.once(connection.jobs.GetOutcome, request, timeout=_SOON_SECONDS)
+        except KeyquorumError:
+            return None
+        return message if hint(message).leaf_proof else None
+
+    async def result_now(
+        self, job_id: str, report: ProgressCallback, *, only_log: bool = False, early: Claimed[pb.Outcome] | None = None
+    ) -> Result:
+        """As :meth:`result`, for a job that has ended. With ``only_log``, the output files are not fetched. ``early``
+        is its outcome, if that has come already."""
         owner = await self._session.unlocked("owner")
         connection = self._session.connection("owner")
-        message = await self._outcome(connection, job_id, ["log"] if only_log else ["log", "result"])
+        message = early or await self._outcome(connection, job_id, ["log"] if only_log else ["log", "result"])
         job = job_from_wire(part(message, lambda each: each.job), owner.owner_identity, job_id)
         if not hint(message).statement:
             raise no_statement(job)

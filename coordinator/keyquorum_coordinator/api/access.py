@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -42,15 +42,16 @@ from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactState, ArtifactStore, WriteRight
 from keyquorum_coordinator.jobs.stored.held import decisions_for, note_held
 from keyquorum_coordinator.jobs.stored.interim import LogPiece, append_piece, checkpoints_of, pieces_after
-from keyquorum_coordinator.jobs.stored.moves import not_held, row_of
-from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, bare, job_of
+from keyquorum_coordinator.jobs.stored.moves import not_held
+from keyquorum_coordinator.jobs.stored.records import StoredJob, StoredJobEvent, bare
 from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_small, states_of, store_with
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, JobState
-from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore
+from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore, load_job
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
+from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_core.changes.delegations import Delegation, only_the_teams_key
 from keyquorum_core.datasets import deletion
 from keyquorum_core.datasets.review import is_held
@@ -58,7 +59,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.job.attachments import APART_KINDS, SHARED_KIND
 from keyquorum_core.job.interim import CHECKPOINT_KINDS
 from keyquorum_core.job.job_name import SEALED_SIZE
-from keyquorum_core.job.manifest import Manifest, peek_manifest
+from keyquorum_core.job.manifest import CACHED, Manifest, peek_manifest
 from keyquorum_core.job.ranks import RANK_KINDS
 from keyquorum_core.job.statements import ResultStatement
 from keyquorum_core.leaves.types import JobSubmitted
@@ -73,6 +74,8 @@ __all__ = ["Enclosed", "JobRequests"]
 
 _MAX_CLAIM_WAIT = 300
 _POLL = 5.0  # seconds; another coordinator on the same database can't wake the callers that wait here
+_END_SECONDS = 2.0
+_MOST_ENDS = 32  # calls that wait so; they count for the limit of all owners' calls
 _MIB = 1 << 20
 _OUTPUT = ("result", "log")
 
@@ -141,11 +144,29 @@ class JobRequests:
         self.ranks = Ranks(jobs, releases, clock)
         self._max_artifact = max_artifact_mib * _MIB
         self._clock = clock
+        self._awaited_ends = 0
 
     # -- owners -------------------------------------------------------------------------------------------------------
 
     async def submit(self, peer: Peer, manifest: bytes, priority: int = 0, sealed_name: bytes = b"") -> StoredJob:
         """Admit a job. Its ledger leaf is written before the owner gets the answer; a refusal is recorded there too."""
+        job, enter_leaf = await self._store_new(peer, manifest, priority, sealed_name)
+        await enter_leaf()
+        return job
+
+    async def submit_and_open(
+        self, peer: Peer, manifest: bytes, priority: int = 0, sealed_name: bytes = b""
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
+        """:meth:`submit`, then :meth:`open`. Their two leaves share one write of the ledger."""
+        job, enter_leaf = await self._store_new(peer, manifest, priority, sealed_name)
+        async with aclosing(self._open(peer, _owned(peer, job), enter_leaf)) as answers:
+            async for each in answers:
+                yield each
+
+    async def _store_new(
+        self, peer: Peer, manifest: bytes, priority: int, sealed_name: bytes
+    ) -> tuple[StoredJob, Callable[[], Awaitable[None]]]:
+        """The admitted job, and the function that moves its leaf from the outbox to the ledger."""
         check_priority(priority)
         if len(sealed_name) not in (0, SEALED_SIZE):
             raise MalformedError(
@@ -167,12 +188,17 @@ class JobRequests:
             await self.denials.of_submission(manifest, peer.name, error)
             raise
         name = request_id(JobSubmitted.TYPE, job.job_id)
-        await (self.outbox.advance(name, new.leaf.to_bytes()) if is_new else self.outbox.settle(name))
-        return job
+        if is_new:
+            self.outbox.tidy_soon()  # also if the caller does not get as far as the ledger
+            return job, partial(self.outbox.append, name, new.leaf.to_bytes())
+        await self.outbox.settle(name)
+        return job, partial(asyncio.sleep, 0)
 
     async def require_releasable(self, envelope: bytes) -> None:
         """Raise the reason why no worker could get the key and the data of this verified manifest."""
-        manifest = await asyncio.to_thread(lambda: peek_manifest(envelope))
+        manifest = (
+            peek_manifest(envelope) if len(envelope) <= CACHED else await asyncio.to_thread(peek_manifest, envelope)
+        )
         if manifest.options.nodes > 1 and not self.fanout.roster.cluster_id:
             raise RefusedError(
                 Reason.UNSUPPORTED,
@@ -260,11 +286,17 @@ class JobRequests:
 
     async def open(self, peer: Peer, job_id: str) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """The job's key for its owner, as :meth:`Releases.to_owner`."""
-        job = await self.owned(peer, job_id)
+        async with aclosing(self._open(peer, await self.owned(peer, job_id))) as answers:
+            async for each in answers:
+                yield each
+
+    async def _open(
+        self, peer: Peer, job: StoredJob, *before: Callable[[], Awaitable[None]]
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         # A delegate could cause releases that the ledger shows under the name of its team or of a colleague.
         _require_own_job(peer, job)
         denied: dict[str, KeyquorumError] = {}
-        async with aclosing(self.releases.to_owner(job)) as answers:
+        async with aclosing(self.releases.to_owner(job, *before)) as answers:
             async for shown, arrival in answers:
                 self.denials.hear(job, shown.leaf, arrival)
                 if job.state is JobState.SUBMITTED and arrival.answer.HasField("refusal"):
@@ -297,7 +329,7 @@ class JobRequests:
             await self.artifacts.reuse(job_id, peer.name, kind, source)
 
         async def change(record: Also) -> StoredJob:
-            return await self.jobs.commit(job_id, opening, _all_of(check, record))
+            return await self.dispatcher.commit(job, opening, _all_of(check, record), bundle)
 
         return await store_with(self.artifacts, job_id, small, change)
 
@@ -316,6 +348,18 @@ class JobRequests:
                 return
             await self._wait(changed, _POLL)
 
+    async def wait_for_end(self, peer: Peer, job_id: str) -> None:
+        """Wait a moment for the end of the caller's job. For a short job, this costs less than to watch it."""
+        if self._awaited_ends >= _MOST_ENDS:
+            return
+        ended = self.jobs.end_of(job_id)
+        self._awaited_ends += 1
+        try:
+            if (await self.owned(peer, job_id)).state not in FINAL:
+                await self._wait(ended, _END_SECONDS)
+        finally:
+            self._awaited_ends -= 1
+
     async def outcome(
         self, peer: Peer, job_id: str, small: Collection[str] = ()
     ) -> tuple[_Outcome, list[bytes], dict[str, bytes]]:
@@ -324,13 +368,13 @@ class JobRequests:
 
         The proof is empty until a quorum of witnesses has cosigned a checkpoint that contains the release."""
 
-        def read(session: Session) -> tuple[StoredJob, ReleaseRecord | None, list[bytes], Places]:
-            job = _owned(peer, job_of(row_of(session, job_id)))
-            places = places_of(session, job_id, set(small) & set(_OUTPUT))
-            return job, load_release(session, job_id), decisions_for(session, job_id, peer.name), places
+        def read(database: Statements) -> tuple[StoredJob, ReleaseRecord | None, list[bytes], Places]:
+            job = _owned(peer, load_job(database, job_id))
+            places = places_of(database, job_id, set(small) & set(_OUTPUT))
+            return job, load_release(database, job_id), decisions_for(database, job_id, peer.name), places
 
         await self.releases.written(job_id)
-        job, record, decisions, places = await self.jobs.database.read(read)
+        job, record, decisions, places = await self.jobs.database.read_plain(read)
         if job.state not in FINAL:
             raise StateError(
                 Reason.STATE,
@@ -476,9 +520,14 @@ class JobRequests:
 
     async def inputs(self, job: StoredJob) -> tuple[list[ArtifactState], bytes]:
         """The checkpoints for the job's worker, and the job's bundle if it is small."""
-        checkpoints, places = await self.jobs.database.read(
-            lambda session: (checkpoints_of(session, job.job_id, job.rank), places_of(session, job.job_id, ["bundle"]))
-        )
+        if job.bundle:
+            self.artifacts.on_bytes("download", len(job.bundle))
+            return [], job.bundle
+
+        def read(session: Session) -> tuple[list[ArtifactState], Places]:
+            return checkpoints_of(session, job.job_id, job.rank), places_of(within(session), job.job_id, ["bundle"])
+
+        checkpoints, places = await self.jobs.database.read(read)
         return checkpoints, (await read_small(self.artifacts, places)).get("bundle", b"")
 
     def challenge_at_hand(self) -> list[bytes]:
@@ -566,8 +615,8 @@ class JobRequests:
     ) -> StoredJob:
         """End the job, or the worker's rank, with a statement. Without one, the job may go to another worker."""
         await self.releases.written(job_id)
-        job, record = await self.jobs.database.read(
-            lambda session: (job_of(row_of(session, job_id)), load_release(session, job_id))
+        job, record = await self.jobs.database.read_plain(
+            lambda database: (load_job(database, job_id), load_release(database, job_id))
         )
         if job.worker == peer.name and job.state in FINAL and job.statement == statement:
             return job

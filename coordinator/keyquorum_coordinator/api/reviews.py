@@ -154,7 +154,7 @@ class ReviewsService(rpc.ReviewsServicer):
         await self._require_reviewer(request.id, peer.name)
         as_grantee = replace(peer, name=(await self._job_requests.jobs.get(request.id)).owner)
         outcome = outcome_message(*(await self._job_requests.outcome(as_grantee, request.id))[0])
-        outcome.decisions.extend(await self._database.read(lambda s: decisions_for(s, request.id, peer.name)))
+        outcome.decisions.extend(await self._database.read_plain(lambda s: decisions_for(s, request.id, peer.name)))
         return outcome
 
     async def ReadPart(self, request: pb.ReviewPart, context: _Context) -> pb.ReviewPart:
@@ -180,7 +180,7 @@ class ReviewsService(rpc.ReviewsServicer):
                 each.name: each.identity for each in (await lock_of(self._job_requests.artifacts, request.id)).reviewers
             }
             subject, table = claimed.subject, update(HeldRow).filter_by(job_id=request.id, owner=me, reader=claimed.to)
-            before = await self._database.read(lambda session: decisions_for(session, request.id, claimed.to))
+            before = await self._database.read_plain(lambda database: decisions_for(database, request.id, claimed.to))
         else:
             asked = await asyncio.to_thread(GrantRequest.open, row.envelope)
             signers, before = {me: asked.owner_identity}, [row.decision] if row.decision else []

@@ -243,7 +243,13 @@ class JobsService(rpc.JobsServicer):
         return job
 
     async def Open(self, request: pb.OpenRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
-        async with aclosing(self._job_requests.open(peer_of(context), request.job_id)) as answers:
+        peer, new = peer_of(context), request.submit
+        asked = (
+            self._job_requests.submit_and_open(peer, new.manifest, new.priority, new.sealed_name)
+            if request.HasField("submit")
+            else self._job_requests.open(peer, request.job_id)
+        )
+        async with aclosing(asked) as answers:
             async for event in _answer_events(answers, request.request_id):
                 yield event
 
@@ -287,7 +293,10 @@ class JobsService(rpc.JobsServicer):
         )
 
     async def GetOutcome(self, request: pb.GetOutcomeRequest, context: Context) -> pb.Outcome:
-        proven, decisions, artifacts = await self._job_requests.outcome(peer_of(context), request.job_id, request.small)
+        peer = peer_of(context)
+        if request.wait:
+            await self._job_requests.wait_for_end(peer, request.job_id)
+        proven, decisions, artifacts = await self._job_requests.outcome(peer, request.job_id, request.small)
         outcome = outcome_message(*proven)
         outcome.decisions.extend(decisions)
         outcome.artifacts.update(artifacts)

@@ -203,11 +203,14 @@ class Withdrawals:
 
     def check_asker_now(self, owner: str, leaf: JobSubmitted) -> None:
         """As :meth:`check_asker`, on the calling thread."""
-        present = self._kept.revocations
+        self._require_asker(self._present_now().revocations, owner, leaf)
+
+    def _present_now(self) -> _Search:
+        kept = self._kept
         stored = look_up(self._database.engine, "SELECT digest FROM bulletins WHERE kind = ?", REVOCATIONS.name)
-        if present.digest != (stored[0][0] if stored else ""):
-            present = self._database.run_read(self.current)
-        self._require_asker(present, owner, leaf)
+        if kept.revocations.digest == (stored[0][0] if stored else ""):
+            return kept
+        return self._database.run_read(self._present)
 
     async def check_owner(self, owner: PublicIdentity) -> None:
         """Raises :class:`RefusedError` (``REVOKED``) if this owner is revoked, or the heir that acts for it. Someone
@@ -252,7 +255,7 @@ class Withdrawals:
         and :class:`MalformedError` for a malformed evidence document.
         """
         document = EvidenceDocument.parse(evidence)
-        entry = await self._database.read(lambda session: self._present(session).find(document))
+        entry = await self._database.call(lambda: self._present_now().find(document))
         if entry is None:
             return
         now, digest = int(self._clock()), hashlib.sha256(evidence).hexdigest()

@@ -13,7 +13,7 @@ import time
 from collections.abc import AsyncGenerator, Callable
 from dataclasses import dataclass
 
-from sqlalchemy import bindparam, func, select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.admission import facts_of
@@ -22,6 +22,7 @@ from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_coordinator.ledger.outbox import enter, request_id
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database, TelemetryRow
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
@@ -42,7 +43,7 @@ _NEWEST = (
     .order_by(TelemetryRow.sequence.desc())
     .limit(1)
 )
-_KEPT = select(func.sum(TelemetryRow.size)).where(TelemetryRow.job_id == bindparam("job"))
+_KEPT = "SELECT SUM(size) FROM telemetry WHERE job_id = ?"
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +184,7 @@ def _store(
             expected=f"batch {expected[0]} after {expected[1]}",
             actual=f"batch {batch.sequence} after {batch.previous_sha256}",
         )
-    kept = session.scalar(_KEPT, {"job": batch.job_id})
+    kept = within(session).execute(_KEPT, (batch.job_id,)).fetchall()[0][0]
     if (kept or 0) + len(content) > MAX_JOB_BYTES:
         raise RefusedError(
             Reason.QUOTA, "the job has too much telemetry", expected=f"at most {MAX_JOB_BYTES} bytes", actual=kept
@@ -215,7 +216,6 @@ def _store(
             evidence=evidence if batch.sequence == 0 else None,
         )
     )
-    session.flush()
     enter(session, leaf, batch.job_id, batch.worker, str(batch.sequence))
 
 

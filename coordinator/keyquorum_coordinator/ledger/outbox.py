@@ -10,11 +10,12 @@ import asyncio
 import hashlib
 from collections.abc import Sequence
 
-from sqlalchemy import bindparam, delete, select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ledger.sequencer import Sequencer
 from keyquorum_coordinator.storage.database import Database, OutboxRow
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, StateError
 from keyquorum_core.leaves.types import Change, JobSubmitted, LedgerLeaf, RosterInUse, parse_leaf
@@ -27,8 +28,9 @@ _AT_ONCE = 256
 _RETRY_SECONDS = 1.0
 _TIDY_SECONDS = 1.0
 _NAMED = select(OutboxRow.leaf).where(OutboxRow.request_id == bindparam("name"))
-_OLDEST = select(OutboxRow.request_id, OutboxRow.leaf).order_by(OutboxRow.number).limit(_AT_ONCE)
-_FORGET = delete(OutboxRow).where(OutboxRow.request_id.in_(bindparam("names")))
+_OLDEST = "SELECT request_id, leaf FROM ledger_outbox ORDER BY number LIMIT ?"
+_ENTER = "INSERT INTO ledger_outbox (request_id, leaf) VALUES (?, ?) ON CONFLICT (request_id) DO NOTHING"
+_FORGET = "DELETE FROM ledger_outbox WHERE request_id = ?"
 
 _log = logger()
 
@@ -47,8 +49,7 @@ def enter(session: Session, leaf: LedgerLeaf, *subject: str) -> bytes:
     """Put a leaf into the outbox, once for its type and subject. Call this inside a transaction. Returns the request
     id."""
     name = request_id(leaf.TYPE, *subject)
-    if session.scalar(_NAMED, {"name": name}) is None:
-        session.add(OutboxRow(request_id=name, leaf=leaf.to_bytes()))
+    within(session).execute(_ENTER, (name, leaf.to_bytes()))
     return name
 
 
@@ -111,12 +112,11 @@ class Outbox:
             await self.append(name, leaf)
             await self._forget([name])
 
-    async def advance(self, name: bytes, leaf: bytes) -> None:
-        """As :meth:`settle`, for a leaf that the caller has just put into the outbox. It leaves the outbox with the
-        next ones, which saves two transactions."""
+    def tidy_soon(self) -> None:
+        """Continue within a second. The caller appends its own leaf, which then leaves the outbox with the next ones.
+        This saves two transactions."""
         if self._tidying is None:
             self._tidying = asyncio.get_running_loop().call_later(_TIDY_SECONDS, self.wake)
-        await self.append(name, leaf)
 
     async def run(self) -> None:
         """Move all leaves, first those from before a restart. Runs until it is cancelled."""
@@ -137,7 +137,7 @@ class Outbox:
 
     async def _some(self) -> bool:
         """Move the oldest leaves. Returns whether there may be more."""
-        rows = await self._database.read(lambda session: session.execute(_OLDEST).all())
+        rows = await self._database.read_plain(lambda database: database.execute(_OLDEST, (_AT_ONCE,)).fetchall())
         await asyncio.gather(*(self.append(bytes(name), bytes(leaf)) for name, leaf in rows))
         if rows:
             await self._forget([name for name, _ in rows])
@@ -154,4 +154,4 @@ class Outbox:
             # again.
 
     async def _forget(self, names: list[bytes]) -> None:
-        await self._database.write(lambda session: session.connection().execute(_FORGET, {"names": names}))
+        await self._database.write(lambda session: within(session).executemany(_FORGET, [(name,) for name in names]))

@@ -1,4 +1,4 @@
-"""Runs the few SQL statements that every release needs, and the most frequent reads of jobs, as plain text.
+"""Runs the few SQL statements that every release needs, and those that every job needs, as plain text.
 
 SQLAlchemy needs about ten times as long to build and run a short statement as SQLite needs for it. Everything else
 uses SQLAlchemy. Statements mark their values with ``?``.
@@ -13,10 +13,11 @@ from typing import Any, Protocol, TypeVar
 
 from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.engine import failed, is_writing
 
-__all__ = ["Statements", "look_up", "marks", "plain_transaction", "run_plain"]
+__all__ = ["Statements", "look_up", "marks", "plain_transaction", "run_plain", "within"]
 
 T = TypeVar("T")
 
@@ -34,15 +35,21 @@ class Statements(Protocol):
     def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> object: ...
 
 
-class _Postgres:
+class _Connected:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
+        self._mark = "?" if connection.dialect.name == "sqlite" else "%s"
 
     def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> Result:
-        return self._connection.exec_driver_sql(statement.replace("?", "%s"), values)
+        return self._connection.exec_driver_sql(statement.replace("?", self._mark), values)
 
     def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> object:
-        return self._connection.exec_driver_sql(statement.replace("?", "%s"), rows)
+        return self._connection.exec_driver_sql(statement.replace("?", self._mark), rows)
+
+
+def within(session: Session) -> Statements:
+    """The session's transaction. Its statements and the session's rows do not see each other's changes."""
+    return _Connected(session.connection())
 
 
 def marks(count: int) -> str:
@@ -55,7 +62,7 @@ def plain_transaction(engine: Engine) -> Iterator[Statements]:
     """As ``engine.begin()``, and with the same errors. Blocking."""
     if engine.dialect.name != "sqlite":
         with engine.begin() as connection:
-            yield _Postgres(connection)
+            yield _Connected(connection)
         return
     try:
         # The pool rolls back what is not committed.

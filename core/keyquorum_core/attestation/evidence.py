@@ -14,6 +14,7 @@ import base64
 import hashlib
 import re
 from dataclasses import dataclass
+from functools import lru_cache
 
 from keyquorum_core.attestation.binding import gpu_digest, gpu_nonce, report_data
 from keyquorum_core.encoding import jcs
@@ -40,6 +41,7 @@ SERVICE_TOKENS = "service-tokens"
 """The type of an item with the tokens of attestation services. It never counts as evidence."""
 
 _WHAT = "evidence document"
+_CACHED = 64 << 10
 _MAX_NONCES = 128
 _MAX_ITEMS = 24
 _MAX_ENDORSEMENTS = 64
@@ -139,6 +141,10 @@ class EvidenceDocument:
     @classmethod
     def parse(cls, data: bytes) -> EvidenceDocument:
         """Read a document of at most 4 MiB. Raises :class:`MalformedError` if it is invalid or not canonical."""
+        return _parse_cached(bytes(data)) if len(data) <= _CACHED else cls._parse(data)
+
+    @classmethod
+    def _parse(cls, data: bytes) -> EvidenceDocument:
         fields = Fields(loads(data, _WHAT, max_bytes=MAX_DOCUMENT_BYTES), _WHAT)
         fields.integer("v", 1, 1)
         document = cls(
@@ -199,3 +205,7 @@ def _item(value: object) -> EvidenceItem:
     )
     fields.done()
     return item
+
+
+# Each role reads a job's evidence at several steps.
+_parse_cached = lru_cache(maxsize=16)(EvidenceDocument._parse)

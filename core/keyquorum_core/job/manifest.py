@@ -17,7 +17,14 @@ from typing import Annotated, Final, Protocol
 
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.hpke import check_public, suite_of
-from keyquorum_core.crypto.signing import IDENTITY_MEMBER, Identity, PublicIdentity, open_envelope, peek_payload, sign
+from keyquorum_core.crypto.signing import (
+    IDENTITY_MEMBER,
+    Identity,
+    PublicIdentity,
+    open_envelope,
+    peek_payload,
+    sign_to_get_back,
+)
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.members import (
     Count,
@@ -63,6 +70,7 @@ from keyquorum_core.job.statements import (
 from keyquorum_core.times import between, duration, moment
 
 __all__ = [
+    "CACHED",
     "DATA_PURPOSE",
     "KEY_PURPOSES",
     "MANIFEST_TYPE",
@@ -71,6 +79,7 @@ __all__ = [
     "OUTCOMES",
     "PREDICATE_TYPE",
     "RESULT_TYPE",
+    "SMALL_BYTES",
     "ArtifactDigest",
     "Manifest",
     "Opening",
@@ -105,7 +114,10 @@ MAX_SUBJECTS: Final = 4096
 MAX_ARGUMENTS: Final = 64
 _MAX_ARGUMENT: Final = 4096
 _MAX_HPKE: Final = 320 << 10
-_CACHED: Final = 32 << 10
+CACHED: Final = 32 << 10
+"""A manifest of up to so many bytes is not parsed again if it was one of the last."""
+SMALL_BYTES: Final = 64 << 10
+"""An artifact of up to so many bytes can travel inside the call that hands its job on."""
 _MAX_PAYLOAD: Final = 768 << 10  # in base64 this is 1 MiB, the largest envelope
 
 _PATH: Final = Kind("a path", lambda value: isinstance(value, str))  # _check_path explains its rules in its error
@@ -334,6 +346,10 @@ def payload(manifest: Manifest) -> bytes:
 
 def parse(data: bytes) -> Manifest:
     """Strict inverse of :func:`payload`. Accepts only canonical bytes. Raises :class:`MalformedError`."""
+    return (_parse_cached if len(data) <= CACHED else _parse)(bytes(data))
+
+
+def _parse(data: bytes) -> Manifest:
     statement = Fields(loads(data, "manifest", max_bytes=_MAX_PAYLOAD), "manifest")
     statement.literal("_type", STATEMENT_TYPE)
     statement.literal("predicateType", PREDICATE_TYPE)
@@ -344,6 +360,10 @@ def parse(data: bytes) -> Manifest:
     if payload(manifest) != data:
         raise _bad("the manifest is not canonical", "RFC 8785 JSON, sorted sets", "the same values in another form")
     return manifest
+
+
+# Each role reads a job's manifest at several steps.
+_parse_cached = lru_cache(maxsize=32)(_parse)
 
 
 def subject(data: bytes) -> bytes:
@@ -364,7 +384,7 @@ def peek_manifest(envelope: bytes) -> Manifest:
 def sign_manifest(manifest: Manifest, identity: Identity) -> bytes:
     """A DSSE envelope. Raises :class:`RefusedError` (``UNKNOWN_OWNER``) unless the manifest names ``identity``."""
     _check_owner(manifest, identity.public)
-    return sign(identity, MANIFEST_TYPE, payload(manifest))
+    return sign_to_get_back(identity, MANIFEST_TYPE, payload(manifest))
 
 
 def open_manifest(envelope: bytes, owner: PublicIdentity) -> tuple[Manifest, bytes]:
@@ -373,7 +393,7 @@ def open_manifest(envelope: bytes, owner: PublicIdentity) -> tuple[Manifest, byt
 
     Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``, ``UNKNOWN_OWNER``.
     """
-    return (_open_cached if len(envelope) <= _CACHED else _open)(envelope, owner)
+    return (_open_cached if len(envelope) <= CACHED else _open)(envelope, owner)
 
 
 def _open(envelope: bytes, owner: PublicIdentity) -> tuple[Manifest, bytes]:

@@ -2,12 +2,15 @@
 
 The template is a launcher that never gets a job. It forks a copy of itself for each job, which becomes a child of the
 worker. So it holds nothing of any job, and nothing of one job reaches the next. It ends when the worker does.
+
+The copy for the next job is made while the worker waits for that job. No other job runs during its life.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -15,10 +18,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import IO
 
+from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.launcher import TEMPLATE
 from keyquorum_gpu_worker.jail.specification import PATH
 
-__all__ = ["Launcher", "discard", "prepare", "take"]
+__all__ = ["Launcher", "discard", "prepare", "prepare_copy", "take"]
 
 _ANSWER_SECONDS = 5.0
 
@@ -35,6 +39,7 @@ class Launcher:
 
 
 _templates: list[tuple[subprocess.Popen[bytes], socket.socket]] = []
+_copies: list[Launcher] = []
 
 
 def _start(arguments: Sequence[object], stdin: int, stdout: int, kept: Sequence[int]) -> subprocess.Popen[bytes]:
@@ -64,8 +69,36 @@ def prepare() -> None:
         on_error.pop_all()
 
 
+def prepare_copy() -> None:
+    """Have the template make the next job's launcher now. This blocks. Call it only between jobs."""
+    if _copies or not _templates:
+        return
+    kernel.set_subreaper(True)
+    try:
+        _copies.append(_launcher(_copy))
+    except (OSError, ValueError):  # it was stopped or killed
+        discard()
+    finally:
+        kernel.set_subreaper(False)
+
+
+def _is_waiting(copy: Launcher) -> bool:
+    return os.waitid(os.P_PID, copy.pid, os.WEXITED | os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is None
+
+
+def _discard_copy() -> None:
+    while _copies:
+        copy = _copies.pop()
+        with copy.spec, copy.log, copy.report:
+            os.kill(copy.pid, signal.SIGKILL)
+            os.waitpid(copy.pid, 0)
+
+
 def take(descriptors: Sequence[int] = ()) -> Launcher:
     """A launcher that has these descriptors. This process must be a subreaper. Raises :class:`OSError`."""
+    if _copies and not descriptors and _is_waiting(_copies[0]):
+        return _copies.pop()
+    _discard_copy()  # this job could stop it, and so spoil the next job
     if _templates and not descriptors:
         try:
             return _launcher(_copy)
@@ -107,7 +140,8 @@ def _copy(*ends: int) -> tuple[int, Callable[[], object]]:
 
 
 def discard() -> None:
-    """End the template."""
+    """End the template, and its waiting copy."""
+    _discard_copy()
     while _templates:
         template, control = _templates.pop()
         with template, control:

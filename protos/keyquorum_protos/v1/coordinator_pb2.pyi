@@ -1439,17 +1439,23 @@ class OpenRequest(_message.Message):
 
     JOB_ID_FIELD_NUMBER: _builtins.int
     REQUEST_ID_FIELD_NUMBER: _builtins.int
+    SUBMIT_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
     request_id: _builtins.str
+    @_builtins.property
+    def submit(self) -> Global___SubmitRequest:
+        """In place of a call of Submit before this one. Only if the roster has a cluster id."""
+
     def __init__(
         self,
         *,
         job_id: _builtins.str = ...,
         request_id: _builtins.str = ...,
+        submit: Global___SubmitRequest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["submit", b"submit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "request_id", b"request_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "request_id", b"request_id", "submit", b"submit"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1861,7 +1867,10 @@ class GetOutcomeRequest(_message.Message):
 
     JOB_ID_FIELD_NUMBER: _builtins.int
     SMALL_FIELD_NUMBER: _builtins.int
+    WAIT_FIELD_NUMBER: _builtins.int
     job_id: _builtins.str
+    wait: _builtins.bool
+    """For GetOutcome: wait up to two seconds for the job's end."""
     @_builtins.property
     def small(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """For GetOutcome: the kinds of artifacts that the answer should contain if they are small."""
@@ -1871,10 +1880,11 @@ class GetOutcomeRequest(_message.Message):
         *,
         job_id: _builtins.str = ...,
         small: _abc.Iterable[_builtins.str] | None = ...,
+        wait: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "small", b"small"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["job_id", b"job_id", "small", b"small", "wait", b"wait"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

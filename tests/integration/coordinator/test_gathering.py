@@ -9,8 +9,8 @@ import pytest
 
 from keyquorum_coordinator.jobs.dispatching import dispatch, gathering
 from keyquorum_coordinator.jobs.dispatching.queue import Queued
-from keyquorum_coordinator.jobs.stored.moves import take_all
 from keyquorum_coordinator.jobs.stored import moves
+from keyquorum_coordinator.jobs.stored.moves import take_all
 from keyquorum_coordinator.jobs.stored.states import MAX_ATTEMPTS
 from keyquorum_coordinator.jobs.stored.uploads import parts_of
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError

@@ -2,7 +2,8 @@
 
 Waiting workers cost no transactions: one task matches all of them with the ready jobs, whenever a job gets ready or a
 worker arrives. It hands the jobs over in one transaction and wakes only the chosen workers. If a worker left in the
-meantime, the job goes to the next one.
+meantime, the job goes to the next one. If that round leaves workers free, the next job goes to one of them in the
+transaction that makes it ready.
 
 Of the workers that can run a job, it chooses the one that has cached most of its inputs, then the one with the fewest
 GPUs to spare. If the job fits only when running jobs have ended, one such worker is kept for it. Otherwise small jobs
@@ -17,6 +18,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from typing import Any
 
 from keyquorum_coordinator.jobs.admission import facts_of
@@ -27,7 +29,7 @@ from keyquorum_coordinator.jobs.dispatching.queue import Queue, Queued
 from keyquorum_coordinator.jobs.dispatching.workers import Pause, WorkerRecord, Workers
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
-from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.jobs.stored.store import Also, JobStore
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum
 from keyquorum_runtime.system.logs import logger
@@ -57,6 +59,8 @@ class Dispatcher:
         self._clock = clock
         self._waiting: dict[str, list[asyncio.Future[StoredJob]]] = {}  # by worker, the longest waiting first
         self._held_up: dict[str, Pause] = {}  # jobs for which the cluster released no key
+        self._spare: dict[str, WorkerRecord] = {}  # workers for which the last round had no job
+        self._matching = asyncio.Lock()
         self._woken = asyncio.Event()
         self._matched = asyncio.Event()  # set after the next complete round of matching
         self._task: asyncio.Task[None] | None = None
@@ -71,7 +75,9 @@ class Dispatcher:
 
         Raises :class:`RefusedError` (``QUARANTINED``), and :class:`UnavailableError` if the coordinator stops."""
         running = room.running if room else ()
-        job = await self.gathering.resume(worker, running) or await self._jobs.resume(worker, running)
+        job = None
+        if running or not await self._jobs.is_clear(worker):
+            job = await self.gathering.resume(worker, running) or await self._jobs.resume(worker, running)
         self.workers.arrive(worker, machine, room)
         if job is not None:
             self.workers.begin(worker, job.job_id)
@@ -95,6 +101,35 @@ class Dispatcher:
             matched.cancel()
             self._leave(worker, future)
 
+    async def commit(self, job: StoredJob, opening: bytes, also: Also, bundle: bytes) -> StoredJob:
+        """As :meth:`JobStore.commit`. If no other job is before it, a waiting worker gets the job at once, with its
+        small ``bundle``. Do not cancel this."""
+        queued = Queued(-job.priority, 0, job.job_id, job.owner, Needs.of(facts_of(job).manifest))
+        if not self._matching.locked():
+            async with self._matching:
+                if (worker := self._spare_for(queued)) is not None:
+                    handed: Mapping[str, StoredJob] = {}
+                    try:
+                        ready, handed = await self._jobs.commit_for(worker, job.job_id, opening, also)
+                    finally:
+                        if not handed:
+                            self._woken.set()
+                    if handed:
+                        del self._spare[worker]
+                        self._queue.served(queued)
+                        self._deliver({worker: replace(handed[worker], bundle=bundle)})
+                    return ready
+        return await self._jobs.commit(job.job_id, opening, also)
+
+    def _spare_for(self, job: Queued) -> str | None:
+        """A worker that can begin this job now, and for which the queue has nothing."""
+        if job.needs.nodes > 1 or self._woken.is_set():
+            return None
+        now = self._clock()
+        free = (each for name, each in self._spare.items() if name in self._waiting and _is_free(each, now))
+        worker = self._choose(job, free, now)
+        return worker.name if worker is not None and (worker.room is None or worker.room.fits(job.needs)) else None
+
     def _leave(self, worker: str, future: asyncio.Future[StoredJob]) -> None:
         calls = self._waiting.get(worker, [])
         if future in calls:
@@ -117,7 +152,8 @@ class Dispatcher:
                 self._woken.clear()
                 matched, self._matched = self._matched, asyncio.Event()
                 try:
-                    await self._match()
+                    async with self._matching:
+                        await self._match()
                 except KeyquorumError as error:  # workers keep waiting: the next round tries again
                     _log.error("dispatch.failed", reason=str(error.reason), message=error.message)
                 finally:
@@ -139,8 +175,8 @@ class Dispatcher:
         """One round: go through the ready jobs in their order, until no worker is free."""
         now = self._clock()
         self._held_up = {job: pause for job, pause in self._held_up.items() if now < pause.until + pause.seconds}
-        records = [self.workers.hear(name) for name in self._waiting]
-        free = {each.name: each for each in records if each.asking and not (each.draining or each.paused(now))}
+        self._spare = {}
+        free = {each.name: each for each in map(self.workers.hear, self._waiting) if _is_free(each, now)}
         if not free:
             return
         chosen: dict[str, str] = {}
@@ -177,6 +213,8 @@ class Dispatcher:
         self._deliver({name: job for name, job in seated.items() if self._asks_for(name, job.job_id)})
         for job_id in gathered.keys() & {job.job_id for job in seated.values()}:
             self._queue.served(gathered[job_id])
+        if not gathered:
+            self._spare = free
 
     def _asks_for(self, worker: str, job_id: str) -> bool:
         waits = not all(future.done() for future in self._waiting.get(worker, []))
@@ -307,6 +345,10 @@ class Dispatcher:
             if count % 256 == 0:
                 await asyncio.sleep(0)  # releases go on meanwhile
         return out
+
+
+def _is_free(worker: WorkerRecord, now: float) -> bool:
+    return worker.asking and not (worker.draining or worker.paused(now))
 
 
 def _stopping() -> UnavailableError:

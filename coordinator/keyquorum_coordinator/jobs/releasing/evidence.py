@@ -10,10 +10,11 @@ import hashlib
 import re
 from typing import Final
 
-from sqlalchemy import bindparam, delete, select, update
+from sqlalchemy import delete, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.storage.evidence_tables import EvidencePieceRow
+from keyquorum_coordinator.storage.plain import within
 
 __all__ = ["KEPT_DAYS", "find", "forget_old", "keep"]
 
@@ -23,10 +24,10 @@ _AT_ONCE: Final = 1000
 _LONG: Final = re.compile(rb'(?<=")[A-Za-z0-9+/=]{1024,}')
 _LINK: Final = re.compile(rb"\x00([0-9a-f]{64})")  # JSON has no zero byte
 _DOCUMENT: Final = "d"
-_NAMED: Final = EvidencePieceRow.name.in_(bindparam("names"))
-_KNOWN: Final = select(EvidencePieceRow.name).where(_NAMED)
-_TODAY: Final = bindparam("today", type_=EvidencePieceRow.day.type)
-_USED: Final = update(EvidencePieceRow).where(_NAMED, EvidencePieceRow.day < _TODAY).values(day=_TODAY)
+_KEEP: Final = (
+    "INSERT INTO evidence_pieces (name, content, day) VALUES (?, ?, ?)"
+    " ON CONFLICT (name) DO UPDATE SET day = excluded.day WHERE evidence_pieces.day < excluded.day"
+)
 
 
 def keep(document: bytes, now: int, session: Session) -> None:
@@ -39,10 +40,7 @@ def keep(document: bytes, now: int, session: Session) -> None:
 
     outline = _LONG.sub(link, document)
     pieces[_DOCUMENT + hashlib.sha256(document).hexdigest()] = outline
-    day, names = now // _DAY, list(pieces)
-    known = set(session.scalars(_KNOWN, {"names": names}))
-    session.connection().execute(_USED, {"names": names, "today": day})
-    session.add_all(EvidencePieceRow(name=name, content=pieces[name], day=day) for name in pieces.keys() - known)
+    within(session).executemany(_KEEP, [(name, content, now // _DAY) for name, content in pieces.items()])
 
 
 def find(sha256: str, session: Session) -> bytes:

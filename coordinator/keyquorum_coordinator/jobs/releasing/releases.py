@@ -13,11 +13,10 @@ import contextlib
 import hashlib
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, astuple, dataclass
 from functools import partial
 from typing import Any
 
-from sqlalchemy import bindparam, delete, insert, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
@@ -33,7 +32,8 @@ from keyquorum_coordinator.keys.quorums import CertifiedEpochs
 from keyquorum_coordinator.ledger.outbox import request_id
 from keyquorum_coordinator.ledger.sequencer import Entry, Sequencer
 from keyquorum_coordinator.ledger.witnessing.cosigning import Witnesses
-from keyquorum_coordinator.storage.database import Database, JobRow, ReceiptRow, ReleaseRow
+from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.plain import Statements, marks, within
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.attestation.evidence import EvidenceDocument
@@ -55,9 +55,13 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["ProvenLeaf", "ReceiptRecord", "ReleaseRecord", "Releases", "load_release"]
 
 _COMMIT_SECONDS = 0.25
-_RECEIPTS = select(ReceiptRow).where(ReceiptRow.job_id == bindparam("job")).order_by(ReceiptRow.custodian)
-_ADD_RECEIPT = insert(ReceiptRow)
-_FORGET_RECEIPTS = delete(ReceiptRow).where(ReceiptRow.job_id == bindparam("job"))
+_RECEIPT = 'custodian, key_id, epoch, "window", sealed_sha256, signature, window_statement'
+_RECEIPTS = f"SELECT {_RECEIPT} FROM receipts WHERE job_id = ? ORDER BY custodian"  # noqa: S608 - constants
+_ADD_RECEIPT = f"INSERT INTO receipts (job_id, {_RECEIPT}) VALUES ({marks(8)})"  # noqa: S608
+_RELEASE = "SELECT worker, leaf, leaf_index, evidence FROM releases WHERE job_id = ?"
+_ADD_RELEASE = (
+    "INSERT INTO releases (job_id, worker, leaf, leaf_index, evidence, recorded_at) VALUES (?, ?, ?, ?, ?, ?)"
+)
 
 _log = logger()
 
@@ -119,15 +123,18 @@ class Releases:
         self._tasks: set[asyncio.Task[None]] = set()
         self._recording: dict[str, asyncio.Task[None]] = {}
 
-    async def to_owner(self, job: StoredJob) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
+    async def to_owner(
+        self, job: StoredJob, *before: Callable[[], Awaitable[None]]
+    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """Yield (leaf, answer) for every custodian that answers. Raises ``NO_QUORUM`` at the end if there was no
-        quorum.
+        quorum. ``before`` append leaves that precede the release's leaf, and share its durable write.
 
         Raises ``QUOTA``, and as :meth:`Sequencer.append` if the ledger does not take the leaf, before custodians are
         asked."""
         facts = facts_of(job)
         leaf = self._leaf(job, facts.manifest_sha256, "owner", facts.owner_recipient_sha256, Leaf.NO_EVIDENCE)
-        entry, shown = await self._enter(leaf)
+        earlier = asyncio.gather(*(append() for append in before))
+        _, (entry, shown) = await asyncio.gather(earlier, self._enter(leaf))
         quorum = await self.rule(job.key_id, job.epoch)
         request = pb.ReleaseRequest(manifest=job.manifest, leaf=leaf)
         await self._show_start(job, request)
@@ -138,12 +145,13 @@ class Releases:
             async with release:
                 async for arrival in release:
                     yield shown, arrival
-            patience = 0.0  # a caller that reads to the end may rely on the state
+            if not before:  # a caller that reads to the end may rely on the state. One that submits here commits next
+                patience = 0.0
         finally:
             self._on_release("owner", release.quorum_after)
             if release.quorum_after is not None and job.state is JobState.SUBMITTED:
                 opened = self._spawn(self._opened(job.job_id, patience))
-        if opened is not None:
+        if opened is not None and not patience:
             await asyncio.wait([opened])
         release.conclude()
 
@@ -155,8 +163,8 @@ class Releases:
         grant: bytes = b"",
         late: Callable[[bytes, Arrival], None] | None = None,
     ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
-        """As :meth:`to_owner`, for a key request. ``before`` append leaves that precede the release's leaf, and share
-        its durable write. With ``header``, the owner opens this data set, or with ``grant`` another's.
+        """As :meth:`to_owner`, for a key request.
+        With ``header``, the owner opens this data set, or with ``grant`` another's.
 
         With ``late``, a quorum is asked first (:meth:`Fanout.release`). It is called with the leaf and each answer that
         comes after the caller has left."""
@@ -252,7 +260,7 @@ class Releases:
     async def recorded(self, job_id: str) -> ReleaseRecord | None:
         """The latest recorded release to a worker. Waits for a record that is being written."""
         await self.written(job_id)
-        return await self._database.read(lambda session: load_release(session, job_id))
+        return await self._database.read_plain(lambda database: load_release(database, job_id))
 
     async def of_ranks(self, job_id: str) -> dict[int, ReleaseRecord]:
         """As :meth:`recorded`, for each rank of the latest attempt."""
@@ -431,22 +439,13 @@ def _store(session: Session, record: _Record, receipts: Sequence[ReceiptRecord],
     job = record.job
     if job.seat and not _store_rank(session, record, receipts):
         return
-    present = by_key(session, JobRow, job.job_id)
-    if present is None or present.worker != job.worker:
+    database = within(session)
+    if not database.execute("SELECT 1 FROM jobs WHERE job_id = ? AND worker = ?", (job.job_id, job.worker)).fetchall():
         return  # the job was taken from this worker meanwhile, so another worker's release will count
-    session.connection().execute(_FORGET_RECEIPTS, {"job": job.job_id})
-    session.merge(
-        ReleaseRow(
-            job_id=job.job_id,
-            worker=job.worker,
-            leaf=record.leaf,
-            leaf_index=record.leaf_index,
-            evidence=record.evidence,
-            recorded_at=now,
-        )
-    )
-    session.flush()
-    session.connection().execute(_ADD_RECEIPT, [{"job_id": job.job_id, **asdict(each)} for each in receipts])
+    database.execute("DELETE FROM receipts WHERE job_id = ?", (job.job_id,))
+    database.execute("DELETE FROM releases WHERE job_id = ?", (job.job_id,))
+    database.execute(_ADD_RELEASE, (job.job_id, job.worker, record.leaf, record.leaf_index, record.evidence, now))
+    database.executemany(_ADD_RECEIPT, [(job.job_id, *astuple(each)) for each in receipts])
 
 
 def _store_rank(session: Session, record: _Record, receipts: Sequence[ReceiptRecord]) -> bool:
@@ -475,18 +474,9 @@ def _load_ranks(session: Session, job_id: str) -> dict[int, ReleaseRecord]:
     }
 
 
-def load_release(session: Session, job_id: str) -> ReleaseRecord | None:
+def load_release(database: Statements, job_id: str) -> ReleaseRecord | None:
     """The latest recorded release to a worker."""
-    row = by_key(session, ReleaseRow, job_id)
-    if row is None:
-        return None
-    return ReleaseRecord(row.worker, row.leaf, row.leaf_index, row.evidence, tuple(_load_receipts(session, job_id)))
-
-
-def _load_receipts(session: Session, job_id: str) -> list[ReceiptRecord]:
-    return [
-        ReceiptRecord(
-            row.custodian, row.key_id, row.epoch, row.window, row.sealed_sha256, row.signature, row.window_statement
-        )
-        for row in session.scalars(_RECEIPTS, {"job": job_id})
-    ]
+    for worker, leaf, leaf_index, evidence in database.execute(_RELEASE, (job_id,)).fetchall():
+        receipts = tuple(ReceiptRecord(*row) for row in database.execute(_RECEIPTS, (job_id,)).fetchall())
+        return ReleaseRecord(worker, leaf, leaf_index, evidence, receipts)
+    return None

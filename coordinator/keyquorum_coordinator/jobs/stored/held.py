@@ -5,16 +5,17 @@ from __future__ import annotations
 import io
 from contextlib import aclosing
 
-from sqlalchemy import bindparam, delete, select
+from sqlalchemy import delete
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
+from keyquorum_coordinator.storage.plain import Statements
 from keyquorum_coordinator.storage.review_tables import HeldRow
 from keyquorum_core.datasets.review import Lock, read_start
 
 __all__ = ["decisions_for", "lock_of", "note_held"]
 
-_DECISIONS = select(HeldRow.decision).filter_by(job_id=bindparam("job"), reader=bindparam("reader"))
+_DECISIONS = "SELECT decision FROM held_results WHERE job_id = ? AND reader = ?"
 
 
 async def lock_of(artifacts: ArtifactStore, job_id: str) -> Lock:
@@ -40,6 +41,6 @@ async def note_held(artifacts: ArtifactStore, job_id: str) -> None:
     await artifacts.database.write(enter)
 
 
-def decisions_for(session: Session, job_id: str, reader: str) -> list[bytes]:
+def decisions_for(database: Statements, job_id: str, reader: str) -> list[bytes]:
     """The signed decisions about a job's result for this reader."""
-    return [each for each in session.scalars(_DECISIONS, {"job": job_id, "reader": reader}) if each]
+    return [each for (each,) in database.execute(_DECISIONS, (job_id, reader)).fetchall() if each]

@@ -5,12 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from sqlalchemy import BindParameter, ColumnElement, bindparam, delete, func, select, update
+from sqlalchemy import BindParameter, ColumnElement, bindparam, func, select, update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, state_of
+from keyquorum_coordinator.storage import plain
 from keyquorum_coordinator.storage.database import ArtifactRow, EventRow, LogPieceRow
 from keyquorum_core.encoding.names import SHA256_HEX, check, within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
@@ -94,7 +95,7 @@ def pieces_after(session: Session, job_id: str, after: int) -> list[LogPiece]:
 
 def drop_pieces(session: Session, job_id: str, signer: str) -> None:
     """Delete the pieces of the attempt whose whole log is now stored as an artifact."""
-    session.connection().execute(_DROP, {"job": job_id, "signer": signer})
+    plain.within(session).execute("DELETE FROM log_pieces WHERE job_id = ? AND signer = ?", (job_id, signer))
 
 
 def checkpoints_of(session: Session, job_id: str, rank: int = 0) -> list[ArtifactState]:
@@ -126,4 +127,3 @@ def _checkpoints(job_id: str | BindParameter[str]) -> tuple[ColumnElement[bool],
 _NEWEST_FIRST: Final = (
     select(ArtifactRow.kind).where(*_checkpoints(bindparam("job"))).order_by(ArtifactRow.updated_at.desc())
 )
-_DROP: Final = delete(LogPieceRow).filter_by(job_id=bindparam("job"), signer=bindparam("signer"))

@@ -11,7 +11,8 @@ from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.states import JobState
-from keyquorum_coordinator.storage.database import ArtifactRow, JobRow, ReleaseRow
+from keyquorum_coordinator.storage.database import ArtifactRow, JobRow
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rows import by_key
 from keyquorum_core.attestation.evidence import EvidenceDocument
 from keyquorum_core.attestation.naming import claims_development
@@ -42,6 +43,7 @@ __all__ = [
 ]
 
 _DECIDED = ("policy_sha256", "policy_version", "decision_sha256")
+_EVIDENCE = "SELECT evidence FROM releases WHERE job_id = ? AND worker = ?"
 _WITHOUT_ERROR = {
     JobState.COMPLETED: "",
     JobState.FAILED: str(Reason.JOB_FAILED),
@@ -141,17 +143,16 @@ def result_leaf(session: Session, row: JobRow, now: int, error: KeyquorumError |
     digests = {"result": NOTHING, "log": NOTHING}
     evidence = None
     if row.statement:
-        release = by_key(session, ReleaseRow, row.job_id)
-        if release is not None and release.worker == row.worker:
-            evidence = release.evidence
+        found = within(session).execute(_EVIDENCE, (row.job_id, row.worker)).fetchall()
+        evidence = found[0][0] if found else None
         for kind in digests:
             artifact = by_key(session, ArtifactRow, row.job_id, kind)
             if artifact is not None and artifact.complete:
                 digests[kind] = (artifact.sha256 or b"").hex()
     leaf: Callable[..., Result] = Result
     machines = [evidence]
-    if row.statement and (others := seats.of_job(session, row.job_id)[1:]):
-        machines += [each.evidence for each in others]
+    if row.statement and len(seats.names(session, row.job_id)) > 1:
+        machines += [each.evidence for each in seats.of_job(session, row.job_id)[1:]]
         leaf = partial(ResultOfRanks, ranks_evidence_sha256=tuple(map(_sha256, machines)))
     return leaf(
         job_id=row.job_id,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from keyquorum_coordinator.jobs.stored.states import JobState
 from keyquorum_coordinator.storage.database import EventRow, JobRow
@@ -36,6 +36,8 @@ class StoredJob:
     rank: int = 0
     seat: str = ""
     """Set if this is the job as one of its ranks has it. ``worker`` is then the worker of that rank."""
+    bundle: bytes = field(default=b"", repr=False)
+    """The small bundle, if the job goes from its commit straight to a worker. It then has no checkpoints."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,6 +16,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.jobs.stored.records import StoredJob, job_of
 from keyquorum_coordinator.jobs.stored.states import HELD
 from keyquorum_coordinator.storage.database import JobRow
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_coordinator.storage.rank_tables import OfferRow, SeatRow
 from keyquorum_core.datasets.review import framed, read_frame
 from keyquorum_core.errors import Reason, RefusedError
@@ -28,6 +29,7 @@ __all__ = [
     "clear",
     "holds",
     "listed",
+    "names",
     "of_held_jobs",
     "of_job",
     "outdated",
@@ -78,9 +80,16 @@ def of_job(session: Session, job_id: str) -> Sequence[SeatRow]:
     return session.scalars(_OF_JOB, {"job": job_id}).all()
 
 
+def names(session: Session, job_id: str) -> list[str]:
+    """The names of the job's seats, without changes that this session has not flushed."""
+    return [
+        seat for (seat,) in within(session).execute("SELECT seat FROM seats WHERE job_id = ?", (job_id,)).fetchall()
+    ]
+
+
 def outdated(session: Session, job_id: str, seat: str) -> bool:
     """Whether the job has ranks, and ``seat`` does not belong to its present attempt."""
-    present = [each.seat for each in of_job(session, job_id)]
+    present = names(session, job_id)
     return bool(present) and seat not in present
 
 

@@ -20,19 +20,21 @@ from keyquorum_coordinator.jobs.stored.artifacts import ArtifactStore
 from keyquorum_coordinator.jobs.stored.uncommitted import touch
 from keyquorum_coordinator.jobs.stored.uploads import ArtifactState, object_path
 from keyquorum_coordinator.storage.database import ArtifactPartRow, ArtifactRow
+from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+from keyquorum_core.job.manifest import SMALL_BYTES
 
 __all__ = ["SMALL_BYTES", "Places", "places_of", "read_small", "states_of", "store_with"]
 
 T = TypeVar("T")
 
-SMALL_BYTES: Final = 64 << 10
 _READ_SECONDS: Final = 1.0
 _OF_JOB: Final = select(ArtifactRow).where(ArtifactRow.job_id == bindparam("job"))
 _SMALL: Final = (
-    select(ArtifactRow.kind, ArtifactRow.generation, ArtifactRow.committed)
-    .where(ArtifactRow.job_id == bindparam("job"), ArtifactRow.complete)
-    .where(ArtifactRow.committed.between(1, SMALL_BYTES))
+    'SELECT kind, generation, "committed" FROM artifacts WHERE job_id = ? AND complete AND "committed" BETWEEN 1 AND ?'
+)
+_ADD_PART: Final = (
+    'INSERT INTO artifact_parts (job_id, kind, number, "offset", size, prefix_sha256) VALUES (?, ?, 0, 0, ?, ?)'
 )
 
 Places = Mapping[str, tuple[str, int]]
@@ -125,16 +127,13 @@ def _record(session: Session, job_id: str, states: Collection[ArtifactState], ge
         session.add(row)
         session.info[each.kind] = row  # the job's leaf needs it, and the session would forget it
     session.flush()
-    session.add_all(
-        ArtifactPartRow(job_id=job_id, kind=e.kind, number=0, offset=0, size=e.committed, prefix_sha256=e.sha256)
-        for e in states
-    )
+    within(session).executemany(_ADD_PART, [(job_id, each.kind, each.committed, each.sha256) for each in states])
     return replaced
 
 
-def places_of(session: Session, job_id: str, kinds: Collection[str]) -> Places:
+def places_of(database: Statements, job_id: str, kinds: Collection[str]) -> Places:
     """Where those of these artifacts are that are complete and small."""
-    rows = session.execute(_SMALL, {"job": job_id})
+    rows = database.execute(_SMALL, (job_id, SMALL_BYTES)).fetchall()
     return {kind: (object_path(job_id, kind, generation, 0), size) for kind, generation, size in rows if kind in kinds}
 
 

@@ -32,16 +32,17 @@ from keyquorum_coordinator.jobs.stored.states import (
 )
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import Database, EventRow, JobRow
-from keyquorum_coordinator.storage.plain import Statements
+from keyquorum_coordinator.storage.plain import Statements, marks, within
 from keyquorum_coordinator.storage.rows import by_key, copies
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.statements import Opening
 from keyquorum_core.leaves.types import JobSubmitted
 
-__all__ = ["Also", "JobStore", "NewJob"]
+__all__ = ["Also", "JobStore", "NewJob", "load_job"]
 
 MAX_EVENTS_PER_READ = 200
 _MAX_COUNTED = 10_000
+_OWNER_FIRST_SECONDS = 0.01  # the leaf about a job's end lets the answer to the waiting owner go first
 # The states that a worker reports. "downloading" belongs to the end of attesting and is shown in the event's detail.
 _REPORTED = {
     "attesting": JobState.ATTESTING,
@@ -56,6 +57,13 @@ _IF_READY = (
 )
 _LEFT = (JobRow.worker == bindparam("worker")) & JobRow.state.in_(HELD) & JobRow.job_id.not_in(bindparam("running"))
 _ANY_LEFT = select(JobRow.job_id).where(_LEFT).limit(1)
+_HELD = marks(len(HELD))
+_ANYTHING = (
+    f"SELECT 1 FROM jobs WHERE worker = ? AND state IN ({_HELD})"  # noqa: S608 - only marks
+    f" UNION ALL SELECT 1 FROM seats JOIN jobs USING (job_id) WHERE seats.worker = ? AND state IN ({_HELD})"
+    " UNION ALL SELECT 1 FROM offers WHERE worker = ?"
+    " UNION ALL SELECT 1 FROM worker_quarantine WHERE worker = ? AND lifted_at IS NULL LIMIT 1"
+)
 Also = Callable[[Session], None]
 """More work for the transaction that changes a job. It is called after the checks, and only if the job changes."""
 
@@ -99,6 +107,7 @@ class JobStore:
         self._on_leaf = on_leaf
         # Weak references: an event disappears with its last waiter, also for a job that never changes again.
         self._changes: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
+        self._ends: WeakValueDictionary[str, asyncio.Event] = WeakValueDictionary()
         self._ready: Callable[[], object] = lambda: None
         self._confirmed: dict[str, bool] = {}  # by job; an opening never changes
 
@@ -110,7 +119,7 @@ class JobStore:
 
     async def get(self, job_id: str) -> StoredJob:
         """The job. Raises :class:`StateError` (``NOT_FOUND``)."""
-        return await self.database.read_plain(lambda database: _job(database, job_id))
+        return await self.database.read_plain(lambda database: load_job(database, job_id))
 
     async def of_owner(self, owner: str, limit: int, after: str, most_bytes: int) -> tuple[list[StoredJob], bool]:
         """A page of the owner's jobs, newest first, and whether more follow.
@@ -157,12 +166,16 @@ class JobStore:
     async def with_events(self, job_id: str, after: int) -> tuple[StoredJob, list[StoredJobEvent]]:
         """The answers of :meth:`get` and :meth:`events` at one moment."""
         return await self.database.read_plain(
-            lambda database: (_job(database, job_id), _events(database, job_id, after))
+            lambda database: (load_job(database, job_id), _events(database, job_id, after))
         )
 
     def is_watched(self, job_id: str) -> bool:
-        """Whether a caller of this coordinator waits for the job's next change."""
-        return job_id in self._changes
+        """Whether a caller of this coordinator waits for the job's next change, or for its end."""
+        return job_id in self._changes or job_id in self._ends
+
+    def end_of(self, job_id: str) -> asyncio.Event:
+        """As :meth:`changes`, but only for the job's end."""
+        return self._ends.setdefault(job_id, asyncio.Event())
 
     def changes(self, job_id: str) -> asyncio.Event:
         """An event that is set at the job's next change.
@@ -239,25 +252,27 @@ class JobStore:
         """Store the checked opening, which makes the job ready. Idempotent; a different opening is refused
         (``EXISTS``)."""
         now = self._now()
+        return await self._changed(job_id, lambda session: _commit(session, job_id, opening, also, now)[0])
 
-        def work(session: Session) -> StoredJob:
-            row = moves.row_of(session, job_id)
-            state = JobState(row.state)
-            if row.opening is not None:
-                if row.opening == opening:
-                    return job_of(row)
-                raise StateError(Reason.EXISTS, f"job {job_id} already has an opening", actual=f"state {state}")
-            if row.not_after <= now and is_legal(state, JobState.EXPIRED):
-                raise moves.expired(row, now)
-            also(session)
-            if state is JobState.SUBMITTED:  # killed before it recorded the release; the owner has the key
-                moves.move(session, row, JobState.OPENED, now)
-            row.opening = opening
-            row.ready_at = now
-            moves.move(session, row, JobState.READY, now)
-            return job_of(row)
+    async def commit_for(
+        self, worker: str, job_id: str, opening: bytes, also: Also
+    ) -> tuple[StoredJob, dict[str, StoredJob]]:
+        """:meth:`commit`, and in the same transaction :meth:`hand_over` to this worker. Returns the answers of both.
 
-        return await self._changed(job_id, work)
+        Only a worker that :meth:`is_clear` gets it. If it does not get the job, the caller must offer it to others."""
+        now = self._now()
+
+        def work(session: Session) -> tuple[StoredJob, dict[str, StoredJob]]:
+            job, is_new = _commit(session, job_id, opening, also, now)
+            if not (is_new and _is_clear(within(session), worker)):
+                return job, {}
+            return job, {worker: moves.claim(session, moves.row_of(session, job_id), worker, now)}
+
+        job, handed = await self.database.write(work)
+        self.notify(job_id)
+        if handed:
+            self.touch(job_id, worker)
+        return job, handed
 
     async def cancel(self, job_id: str, why: str) -> StoredJob:
         """Cancel the job. Raises :class:`StateError` (``STATE``) if it ended in another way."""
@@ -270,6 +285,10 @@ class JobStore:
         return await self._changed(job_id, work)
 
     # -- the worker ---------------------------------------------------------------------------------------------------
+
+    async def is_clear(self, worker: str) -> bool:
+        """Whether the worker has no job, rank, offer or quarantine. Then there is nothing to :meth:`resume`."""
+        return await self.database.read_plain(lambda database: _is_clear(database, worker))
 
     async def resume(self, worker: str, running: Collection[str] = ()) -> StoredJob | None:
         """A job that the worker holds but is not ``running``, or None. A worker that asks for it was restarted.
@@ -387,7 +406,9 @@ class JobStore:
             self.check_output_write(session, job_id, worker)
             return replace(job_of(moves.row_of(session, job_id)), worker=worker)
 
-        job = await self.database.read(work)
+        job = await self.get(job_id)
+        if job.worker != worker or job.state not in HELD:  # it may have a rank
+            job = await self.database.read(work)
         self.touch(job_id, worker)
         return job
 
@@ -486,7 +507,7 @@ class JobStore:
             if row.cancelling is not None and state is JobState.COMPLETED:  # the owner was told otherwise
                 raise StateError(Reason.STATE, f"job {job_id} was cancelled", details={"sign_as": "cancelled"})
             also(session)
-            if not seats.of_job(session, job_id):  # the pieces of ranks are mixed, and readers need them without gaps
+            if not seats.names(session, job_id):  # the pieces of ranks are mixed, and readers need them without gaps
                 drop_pieces(session, job_id, signer)
             row.statement = statement or None
             moves.pass_through(session, row, steps, now)
@@ -522,6 +543,8 @@ class JobStore:
             self.notify(job.job_id)
             if job.state is JobState.READY:
                 self._ready()
+            if job.state in FINAL:
+                self._tell_end(job.job_id)
         self._on_leaf()
 
     # -- inside -------------------------------------------------------------------------------------------------------
@@ -534,9 +557,18 @@ class JobStore:
         self.notify(job_id)
         if job.state is JobState.READY:
             self._ready()
-        if job.state in FINAL:
+        if job.state in FINAL and self._tell_end(job_id):
+            asyncio.get_running_loop().call_later(_OWNER_FIRST_SECONDS, self._on_leaf)
+        elif job.state in FINAL:
             self._on_leaf()
         return job
+
+    def _tell_end(self, job_id: str) -> bool:
+        """Returns whether a caller waits for this end."""
+        waiting = self._ends.pop(job_id, None)
+        if waiting is not None:
+            waiting.set()
+        return waiting is not None
 
     def notify(self, job_id: str) -> None:
         """Wake the callers that wait for a change of this job."""
@@ -545,7 +577,32 @@ class JobStore:
             waiting.set()
 
 
-def _job(database: Statements, job_id: str) -> StoredJob:
+def _is_clear(database: Statements, worker: str) -> bool:
+    held = [str(state) for state in HELD]
+    return not database.execute(_ANYTHING, (worker, *held, worker, *held, worker, worker)).fetchall()
+
+
+def _commit(session: Session, job_id: str, opening: bytes, also: Also, now: int) -> tuple[StoredJob, bool]:
+    """The job, and whether it has got its opening only now."""
+    row = moves.row_of(session, job_id)
+    state = JobState(row.state)
+    if row.opening is not None:
+        if row.opening == opening:
+            return job_of(row), False
+        raise StateError(Reason.EXISTS, f"job {job_id} already has an opening", actual=f"state {state}")
+    if row.not_after <= now and is_legal(state, JobState.EXPIRED):
+        raise moves.expired(row, now)
+    also(session)
+    if state is JobState.SUBMITTED:  # the release is not recorded yet; the owner has the key
+        moves.move(session, row, JobState.OPENED, now)
+    row.opening = opening
+    row.ready_at = now
+    moves.move(session, row, JobState.READY, now)
+    return job_of(row), True
+
+
+def load_job(database: Statements, job_id: str) -> StoredJob:
+    """Raises :class:`StateError` (``NOT_FOUND``)."""
     rows = copies(database, JobRow, "job_id = ?", job_id)
     if not rows:
         raise moves.not_found(job_id)
