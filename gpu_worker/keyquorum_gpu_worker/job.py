@@ -180,10 +180,7 @@ class _Work:
         )
         async with beat:
             try:
-                documents = await asyncio.to_thread(open_documents, self._job, around.roster, int(around.clock()))
-                take_gpus(around.gpus, documents.manifest.resources.gpus)
-                await asyncio.to_thread(around.provider.require, documents.manifest)
-                keys = JobKeys.generate(suite_of(documents.manifest.owner_hpke))
+                documents, keys = await asyncio.to_thread(self._accept)
                 if documents.manifest.options.nodes > 1:
                     self._meeting = Meeting(around, self._job, documents, self._stop)
                     await self._meeting.open(keys)
@@ -222,6 +219,14 @@ class _Work:
                 end.layers,
                 time.monotonic() - self._started,
             )
+
+    def _accept(self) -> tuple[JobDocuments, JobKeys]:
+        """Verify the job, check that it can run here, and make its keys. This blocks."""
+        around = self._with
+        documents = open_documents(self._job, around.roster, int(around.clock()))
+        take_gpus(around.gpus, documents.manifest.resources.gpus)
+        around.provider.require(documents.manifest)
+        return documents, JobKeys.generate(suite_of(documents.manifest.owner_hpke))
 
     async def _make(
         self,

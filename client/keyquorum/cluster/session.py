@@ -155,13 +155,17 @@ class Session:
 
     async def for_new_job(self, connection: Connection, key_id: str) -> KeyRecord:
         """As :meth:`newest`. If this session knows the epoch already, only the custodians are asked."""
-        records = (each for each in self.certificates.values() if each.key_id == key_id)
-        known = max(records, key=lambda each: each.epoch, default=None)
-        if known is not None and known.state == "active" and self.profile.roster.cluster_id:
+        if (known := self.last_newest(key_id)) is not None:
             known = await keyring.if_still_newest(connection, self.profile, known)
             if known is not None:
                 return known
         return await self.newest(connection, key_id)
+
+    def last_newest(self, key_id: str) -> KeyRecord | None:
+        """The epoch that was the newest when this session last asked, if custodians can say whether it still is."""
+        records = (each for each in self.certificates.values() if each.key_id == key_id)
+        known = max(records, key=lambda each: each.epoch, default=None)
+        return known if known is not None and known.state == "active" and self.profile.roster.cluster_id else None
 
     async def certified(self, connection: Connection, key_id: str, epoch: int) -> KeyRecord:
         """One epoch with its verified certificate, which never changes and is cached. Raises :class:`StateError`

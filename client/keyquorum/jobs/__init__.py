@@ -2,6 +2,7 @@
 
 - ``methods``: the client's methods for jobs; start reading here
 - ``submit``: signs, encrypts and uploads a job
+- ``newest_epoch``: asks for the newest epoch while a small job is handed in
 - ``submitted``: a submitted job, and how its key was opened
 - ``job``: the state and the history of a job
 - ``watching``: follows a job's events

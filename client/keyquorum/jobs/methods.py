@@ -7,8 +7,8 @@ import logging
 import os
 import time
 from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
-from contextlib import aclosing
-from dataclasses import replace
+from contextlib import aclosing, closing
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -25,12 +25,13 @@ from keyquorum.data.sealed.opening import open_header
 from keyquorum.jobs.apart import Apart, forget_parts
 from keyquorum.jobs.arrays import ArrayFolder, indexes_of, submit_all
 from keyquorum.jobs.folders.attachments.packages import wheels_for
-from keyquorum.jobs.folders.folder import read_folder
+from keyquorum.jobs.folders.folder import JobFolder, JobSettings, read_folder
 from keyquorum.jobs.folders.regions import Regions
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.grants.named_data import resolve
 from keyquorum.jobs.job import Job, JobEvent, in_words, job_from_wire, own_manifest
 from keyquorum.jobs.key_cache import RootCache
+from keyquorum.jobs.newest_epoch import NewestEpoch
 from keyquorum.jobs.outcomes.held import fetch_held
 from keyquorum.jobs.outcomes.logs import read_log
 from keyquorum.jobs.outcomes.outcome import no_statement, outcome_from_wire
@@ -71,6 +72,20 @@ _LOG = logging.getLogger("keyquorum")
 TRANSFERS = 8  # submits at the same time, and as many downloads; the others wait for their turn
 _SOON_SECONDS = 5.0
 COSIGNED_SECONDS = 15.0  # how long to wait until custodians have cosigned a checkpoint that includes the release
+
+
+@dataclass(frozen=True, slots=True)
+class _Order:
+    """The arguments of a submit."""
+
+    folder: JobFolder
+    settings: JobSettings
+    provenance: list[Path]
+    start: int | None
+    end: int | None
+    priority: int
+    name: str
+    report: ProgressCallback
 
 
 class JobMethods:
@@ -142,42 +157,55 @@ class JobMethods:
             )
             owner = await self._session.unlocked("owner")
             connection = self._session.connection("owner")
+            is_small = sum(file.size for file in found.files) <= SMALL_BYTES
+            # A delegate seals its job's key to the epoch at once, and approvers are not asked about a doubtful job.
+            early = is_small and owner.delegate is None and not self._session.reason
             with connection.waiting(end or time.time() + DEFAULT_WINDOW):
-                record = await self._session.for_new_job(connection, key)
-                settings = replace(settings, regions=await self._regions.spell(connection, settings.regions))
-                settings = await GrantMethods(self._session).for_grants(found, await resolve(self._session, settings))
-            await self._session.check_usable(record)
-            profile, root = self._session.profile, b""
-            apart = Apart(profile.state_dir, found, allowed=bool(profile.roster.cluster_id))
-            subjects, settings = await apart.plan(
-                connection, owner, record, settings, report, provenance=bool(statements)
-            )
-            if owner.delegate is not None:
-                root, settings = await seal_for_team(self._session, record, settings)
-                owner = await self._session.unlocked("owner")  # with a workload's present token
-            prepared = await asyncio.to_thread(
-                prepare,
-                owner,
-                settings,
-                subjects,
-                key_id=record.key_id,
-                epoch=record.epoch,
-                suite=record.suite,
-                now=int(self._session.clock()),
-                not_before=start,
-                not_after=end,
-                provenance=[Path(each) for each in statements],
-            )
-            request = pb.SubmitRequest(manifest=prepared.envelope, priority=priority_of(priority))
-            if name:
-                request.sealed_name = seal_name(name, owner.identity, prepared.binding.job_id)
-            try:
-                span = Span("client", "submit", prepared.binding.job_id, label=ROOT)
-                with span, connection.waiting(prepared.manifest.not_after):
-                    return await self._hand_in(request, prepared, apart, record, report, root)
-            except KeyquorumError as error:
-                error.details.setdefault("job", prepared.binding.job_id)
-                raise
+                epoch = NewestEpoch(self._session, connection, key, early=early)
+            with closing(epoch):
+                with connection.waiting(end or time.time() + DEFAULT_WINDOW):
+                    await epoch.at_hand()
+                    settings = replace(settings, regions=await self._regions.spell(connection, settings.regions))
+                    settings = await resolve(self._session, settings)
+                    settings = await GrantMethods(self._session).for_grants(found, settings)
+                order = _Order(found, settings, [Path(each) for each in statements], start, end, priority, name, report)
+                return await epoch.use(partial(self._submit_under, order, epoch))
+
+    async def _submit_under(self, order: _Order, epoch: NewestEpoch, record: KeyRecord) -> SubmittedJob:
+        owner, connection = await self._session.unlocked("owner"), self._session.connection("owner")
+        await self._session.check_usable(record)
+        profile, root = self._session.profile, b""
+        apart = Apart(profile.state_dir, order.folder, allowed=bool(profile.roster.cluster_id))
+        subjects, settings = await apart.plan(
+            connection, owner, record, order.settings, order.report, provenance=bool(order.provenance)
+        )
+        if owner.delegate is not None:
+            root, settings = await seal_for_team(self._session, record, settings)
+            owner = await self._session.unlocked("owner")  # with a workload's present token
+        prepared = await asyncio.to_thread(
+            prepare,
+            owner,
+            settings,
+            subjects,
+            key_id=record.key_id,
+            epoch=record.epoch,
+            suite=record.suite,
+            now=int(self._session.clock()),
+            not_before=order.start,
+            not_after=order.end,
+            provenance=order.provenance,
+        )
+        job = prepared.binding.job_id
+        request = pb.SubmitRequest(manifest=prepared.envelope, priority=priority_of(order.priority))
+        request.only_if_active = epoch.note_job(job)
+        if order.name:
+            request.sealed_name = seal_name(order.name, owner.identity, job)
+        try:
+            with Span("client", "submit", job, label=ROOT), connection.waiting(prepared.manifest.not_after):
+                return await self._hand_in(request, prepared, apart, record, order.report, root, epoch)
+        except KeyquorumError as error:
+            error.details.setdefault("job", job)
+            raise
 
     async def submit_array(
         self, folder: str | os.PathLike[str], array: str | Iterable[int], **options: Any
@@ -221,6 +249,7 @@ class JobMethods:
         record: KeyRecord,
         report: ProgressCallback,
         root: bytes,
+        epoch: NewestEpoch,
     ) -> SubmittedJob:
         """Send the manifest, get the job's key from the custodians unless it has a ``root``, and send the folder."""
         owner = await self._session.unlocked("owner")
@@ -256,6 +285,8 @@ class JobMethods:
             submit=request if in_one_call else None,
             waits=waits,
         )
+        # The coordinator could have a retired epoch serve the job, and use its stolen seeds. Nothing is encrypted yet.
+        await epoch.require_confirmed()
         self._warn(job.job_id, opened)
         await asyncio.to_thread(self._cache.store, job, opened.key, owner.recipient)
         others = candidates_of(opened) if self._session.profile.roster.cluster_id else ()  # 0.2 cannot read them

@@ -48,6 +48,7 @@ from keyquorum_coordinator.jobs.stored.small import Places, places_of, read_smal
 from keyquorum_coordinator.jobs.stored.states import FINAL, HELD, JobState
 from keyquorum_coordinator.jobs.stored.store import MAX_EVENTS_PER_READ, Also, JobStore, load_job
 from keyquorum_coordinator.jobs.telemetry import StoredBatch, TelemetryStore
+from keyquorum_coordinator.keys.epochs import is_retired
 from keyquorum_coordinator.keys.quorums import CertifiedEpochs, Handed
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import Outbox, request_id
@@ -70,7 +71,7 @@ from keyquorum_core.release.key_request import KeyRequest, peek_request
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.rpc.guard import Peer
 
-__all__ = ["Enclosed", "JobRequests"]
+__all__ = ["Enclosed", "JobRequests", "Submission"]
 
 _MAX_CLAIM_WAIT = 300
 _POLL = 5.0  # seconds; another coordinator on the same database can't wake the callers that wait here
@@ -84,6 +85,16 @@ _Outcome = tuple[StoredJob, ReleaseRecord | None, bytes, list[tuple[ReleaseRecor
 Admitted = TypeVar("Admitted")
 _Decide = Callable[[JobFacts], Decision]
 _Admission = Callable[[bytes, str, int, Epochs, _Decide], Admitted]
+
+
+@dataclass(frozen=True, slots=True)
+class Submission:
+    """What an owner hands in. With ``only_if_active``, a retired epoch takes no new job."""
+
+    manifest: bytes
+    priority: int = 0
+    sealed_name: bytes = b""
+    only_if_active: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,25 +159,22 @@ class JobRequests:
 
     # -- owners -------------------------------------------------------------------------------------------------------
 
-    async def submit(self, peer: Peer, manifest: bytes, priority: int = 0, sealed_name: bytes = b"") -> StoredJob:
+    async def submit(self, peer: Peer, given: Submission) -> StoredJob:
         """Admit a job. Its ledger leaf is written before the owner gets the answer; a refusal is recorded there too."""
-        job, enter_leaf = await self._store_new(peer, manifest, priority, sealed_name)
+        job, enter_leaf = await self._store_new(peer, given)
         await enter_leaf()
         return job
 
-    async def submit_and_open(
-        self, peer: Peer, manifest: bytes, priority: int = 0, sealed_name: bytes = b""
-    ) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
+    async def submit_and_open(self, peer: Peer, given: Submission) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """:meth:`submit`, then :meth:`open`. Their two leaves share one write of the ledger."""
-        job, enter_leaf = await self._store_new(peer, manifest, priority, sealed_name)
+        job, enter_leaf = await self._store_new(peer, given)
         async with aclosing(self._open(peer, _owned(peer, job), enter_leaf)) as answers:
             async for each in answers:
                 yield each
 
-    async def _store_new(
-        self, peer: Peer, manifest: bytes, priority: int, sealed_name: bytes
-    ) -> tuple[StoredJob, Callable[[], Awaitable[None]]]:
+    async def _store_new(self, peer: Peer, given: Submission) -> tuple[StoredJob, Callable[[], Awaitable[None]]]:
         """The admitted job, and the function that moves its leaf from the outbox to the ledger."""
+        manifest, priority, sealed_name = given.manifest, given.priority, given.sealed_name
         check_priority(priority)
         if len(sealed_name) not in (0, SEALED_SIZE):
             raise MalformedError(
@@ -177,6 +185,8 @@ class JobRequests:
         def stands(session: Session) -> None:
             nonlocal is_new
             self.withdrawals.require_asker(session, owner=new.owner_fingerprint, leaf=new.leaf)
+            if given.only_if_active and is_retired(within(session), new.key_id, new.epoch):
+                raise StateError(Reason.KEY_STATE, f"epoch {new.epoch} of key {new.key_id} is retired")
             is_new = True
 
         try:

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 from keyquorum_coordinator import __version__
-from keyquorum_coordinator.api.access import Enclosed, JobRequests
+from keyquorum_coordinator.api.access import Enclosed, JobRequests, Submission
 from keyquorum_coordinator.api.cluster_status import StatusReporter
 from keyquorum_coordinator.api.collateral import CollateralService
 from keyquorum_coordinator.api.messages import (
@@ -235,17 +235,14 @@ class JobsService(rpc.JobsServicer):
         self._job_requests = job_requests
 
     async def Submit(self, request: pb.SubmitRequest, context: Context) -> pb.Job:
-        peer = peer_of(context)
-        job = job_message(
-            await self._job_requests.submit(peer, request.manifest, request.priority, request.sealed_name)
-        )
+        job = job_message(await self._job_requests.submit(peer_of(context), _submission(request)))
         job.small_bytes = SMALL_BYTES
         return job
 
     async def Open(self, request: pb.OpenRequest, context: Context) -> AsyncIterator[pb.AnswerEvent]:
-        peer, new = peer_of(context), request.submit
+        peer = peer_of(context)
         asked = (
-            self._job_requests.submit_and_open(peer, new.manifest, new.priority, new.sealed_name)
+            self._job_requests.submit_and_open(peer, _submission(request.submit))
             if request.HasField("submit")
             else self._job_requests.open(peer, request.job_id)
         )
@@ -466,6 +463,10 @@ class WorkersService(rpc.WorkersServicer):
                 peer_of(context), request.job_id, request.statement, error, request.seat, enclosed
             )
         )
+
+
+def _submission(request: pb.SubmitRequest) -> Submission:
+    return Submission(request.manifest, request.priority, request.sealed_name, request.only_if_active)
 
 
 async def _answer_events(

@@ -11,9 +11,16 @@ from sqlalchemy import select
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.storage.database import Database, KeyRow
-from keyquorum_coordinator.storage.plain import look_up
+from keyquorum_coordinator.storage.plain import Statements, look_up
 
-__all__ = ["KnownEpochs"]
+__all__ = ["KnownEpochs", "is_retired"]
+
+_STATE = "SELECT state FROM keys WHERE key_id = ? AND epoch = ?"
+
+
+def is_retired(database: Statements, key_id: str, epoch: int) -> bool:
+    """Whether the database has this epoch, and it is no longer active."""
+    return any(state != "active" for (state,) in database.execute(_STATE, (key_id, epoch)).fetchall())
 
 
 class KnownEpochs:
@@ -28,7 +35,7 @@ class KnownEpochs:
         reported = [state for link in self._links.values() if (state := link.keys.get((key_id, epoch))) is not None]
         if "active" in reported:  # an epoch stays active even if some custodians report an older state
             return "active"
-        rows = look_up(self._database.engine, "SELECT state FROM keys WHERE key_id = ? AND epoch = ?", key_id, epoch)
+        rows = look_up(self._database.engine, _STATE, key_id, epoch)
         stored: str | None = rows[0][0] if rows else None
         return reported[-1] if reported and stored != "active" else stored
 

@@ -20,7 +20,7 @@ from keyquorum_core.crypto.signing import Identity, PublicIdentity
 from keyquorum_core.encoding.members import Bool, JobId, JsonRecord, Kind, Sha256, Time, integer, text
 from keyquorum_core.encoding.names import MAX_INTEGER, within
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.artifact import binding, decrypt_stream, encrypt_stream
+from keyquorum_core.job.artifact import EncryptingWriter, binding, decrypt_stream
 
 __all__ = [
     "MAX_BATCHES",
@@ -151,7 +151,8 @@ def seal_records(key: bytes, records: Iterable[Record], job: str, maker: bytes, 
     public identity."""
     out = io.BytesIO()
     plain = b"".join(record.to_bytes() + b"\n" for record in records)
-    encrypt_stream(key, io.BytesIO(plain), out, binding(job, f"telemetry/{sequence}", maker))
+    with EncryptingWriter(key, out, binding(job, f"telemetry/{sequence}", maker)) as writer:
+        writer.write(plain)
     return out.getvalue()
 
 

@@ -7,11 +7,13 @@ import io
 import signal
 import tempfile
 from contextlib import ExitStack
+from functools import partial
 from typing import BinaryIO, cast
 
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
+from keyquorum_core.job.manifest import SMALL_BYTES
 from keyquorum_gpu_worker.attempt.bundle import find_bundle, stored_apart
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.holding import Holder
@@ -123,7 +125,8 @@ class Execution:
         # The log's ciphertext stays in memory, so that this works even if the job's folder was full. An empty log is
         # uploaded, too. Owners refuse a statement without a log, so a log cannot be withheld.
         key, bound = self._sealing("log")
-        sealed["log"] = await asyncio.to_thread(seal_log, key, end.log, bound, io.BytesIO())
+        seal = partial(seal_log, key, end.log, bound, io.BytesIO())
+        sealed["log"] = seal() if len(end.log) <= SMALL_BYTES else await asyncio.to_thread(seal)
         return sealed
 
     # -- the steps that a rank of a job on several machines changes ---------------------------------------------------

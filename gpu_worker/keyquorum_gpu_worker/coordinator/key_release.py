@@ -183,20 +183,22 @@ async def gather(
     said: Callable[[str, dict[str, object]], None] = lambda event, values: None,
 ) -> Combination:
     """Attest and ask until ``answers`` are enough. An agent holds no job, and makes the call with its own ``send``."""
+
+    def attest(statements: Sequence[bytes]) -> tuple[Challenge, bytes, bytes, RefusedError | None]:
+        challenge, began = read_windows(statements, roster, int(clock())), clock()
+        evidence = make_evidence(challenge, keys, sources)
+        slow = too_slow(clock() - began)
+        return challenge, evidence, sign_presentation(keys.identity, job_id, hashlib.sha256(evidence).hexdigest()), slow
+
     deadline = time.monotonic() + patience
     pause = 0.25
     while True:
         if not windows:
             asking = pb.GetChallengeRequest(job_id="" if send else job_id)
             windows = to_verify(await link.unary(link.workers.GetChallenge, asking)).window_statements
-        challenge, windows = await asyncio.to_thread(read_windows, windows, roster, int(clock())), ()
-        began = clock()
-        evidence = await asyncio.to_thread(make_evidence, challenge, keys, sources)
-        slow = too_slow(clock() - began)
+        (challenge, evidence, presentation, slow), windows = await asyncio.to_thread(attest, windows), ()
         if slow is not None:
             said(slow.message, {"limit": slow.expected})
-        digest = hashlib.sha256(evidence).hexdigest()
-        presentation = await asyncio.to_thread(sign_presentation, keys.identity, job_id, digest)
         answers.ask(evidence=evidence, windows=challenge.windows.values())
         answers.rejected |= challenge.doubts
         said("asking the custodians for the key", {"windows": sorted(challenge.windows), "evidence": sources.name})

@@ -1083,21 +1083,25 @@ class SubmitRequest(_message.Message):
     MANIFEST_FIELD_NUMBER: _builtins.int
     PRIORITY_FIELD_NUMBER: _builtins.int
     SEALED_NAME_FIELD_NUMBER: _builtins.int
+    ONLY_IF_ACTIVE_FIELD_NUMBER: _builtins.int
     manifest: _builtins.bytes
     priority: _builtins.int
     """From -100 to 100. Among the jobs of one owner, those with a higher priority run first."""
     sealed_name: _builtins.bytes
     """Empty, or the job's name, encrypted so that only its sender can read it (docs/spec/manifest.md)."""
+    only_if_active: _builtins.bool
+    """Take no new job if its epoch is retired. The owner has not heard from the custodians yet which one is the newest."""
     def __init__(
         self,
         *,
         manifest: _builtins.bytes = ...,
         priority: _builtins.int = ...,
         sealed_name: _builtins.bytes = ...,
+        only_if_active: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest", "priority", b"priority", "sealed_name", b"sealed_name"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["manifest", b"manifest", "only_if_active", b"only_if_active", "priority", b"priority", "sealed_name", b"sealed_name"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

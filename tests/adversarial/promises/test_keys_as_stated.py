@@ -200,6 +200,27 @@ async def test_a_client_that_knows_the_old_epoch_moves_to_the_new_one(scene):
             assert after.epoch == 2
 
 
+@pytest.mark.parametrize("coordinator", ["honest", "takes the job", "hides the new epoch"])
+async def test_a_job_that_begins_under_the_last_known_epoch_gets_no_files_if_it_is_retired(
+    scene, tmp_path, monkeypatch, coordinator
+):
+    folder = job_folder(tmp_path / "job")
+    async with connect(scene) as client, connect(scene) as operator:
+        earlier = {(await client.submit(folder, key="key-1")).id for _ in range(2)}
+        await operator.key_rotate("key-1")
+        if coordinator != "honest":
+            monkeypatch.setattr("keyquorum_coordinator.api.access.is_retired", lambda *_: False)
+        if coordinator == "hides the new epoch":
+            call_newest(scene, monkeypatch, 1)
+            await fails(Reason.EPOCH, client.submit(folder, key="key-1"))
+        else:
+            assert (await client.submit(folder, key="key-1")).job.epoch == 2
+    stored, _ = await scene.running.server.jobs.of_owner("alice", 10, "", 1 << 20)
+    found = sorted((job.epoch, job.state, bool(job.opening)) for job in stored if job.job_id not in earlier)
+    stray, good = (1, "cancelled", False), (2, "ready", True)
+    assert found == {"honest": [good], "takes the job": [stray, good], "hides the new epoch": [stray]}[coordinator]
+
+
 async def test_a_custodian_that_hangs_does_not_delay_a_look_up(scene, monkeypatch):
     async def hang(*_, **__):
         await asyncio.Event().wait()

@@ -7,8 +7,13 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum_coordinator.api import access
 from keyquorum_coordinator.jobs.stored.small import SMALL_BYTES
+from keyquorum_coordinator.jobs.stored.store import JobStore
+from keyquorum_coordinator.ledger.outbox import request_id
+from keyquorum_coordinator.storage.database import QuarantineRow
 from keyquorum_core.errors import Reason
+from keyquorum_core.leaves.types import JobSubmitted
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from tests.integration.coordinator.test_coordinator_telemetry import Teller
@@ -180,3 +185,67 @@ async def test_an_empty_opening_makes_no_job_ready(scene, bundle):
     ).reason is Reason.MALFORMED
     request = pb.CommitRequest(job_id=job, opening=scene.owner.opening(job, b"bundle"), bundle=b"bundle")
     assert (await scene.alice.jobs.Commit(request)).opening == request.opening
+
+
+async def test_a_job_is_handed_in_with_the_call_that_opens_it(scene):
+    job, manifest = scene.owner.manifest()
+    request = pb.OpenRequest(job_id=job, submit=pb.SubmitRequest(manifest=manifest, priority=7))
+    assert (
+        await refusal(scene.running.caller("owner", "bob").jobs.Open(request).read())
+    ).reason is Reason.UNKNOWN_OWNER
+    for _ in range(2):
+        events = [each async for each in scene.alice.jobs.Open(request)]
+        assert all(each.answer.HasField("share") for each in events)
+    submitted, _ = await scene.running.server.sequencer.find(request_id(JobSubmitted.TYPE, job))
+    assert submitted < TlogProof.parse(events[0].leaf_proof).index
+    assert (await scene.alice.jobs.Get(pb.GetJobRequest(job_id=job))).priority == 7
+
+
+async def commit_while_a_worker_waits(scene, before=lambda session: None):
+    """Returns the worker's call."""
+    server = scene.running.server
+    dispatcher, job = server.job_requests.dispatcher, await submit(scene.alice, scene.owner)
+    waiting = asyncio.ensure_future(claim(scene.teller.caller, wait=60))
+    async with asyncio.timeout(60):
+        while not dispatcher._spare:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    await server.database.write(before)
+    request = pb.CommitRequest(job_id=job, opening=scene.owner.opening(job, b"bundle"), bundle=b"bundle")
+    assert (await scene.alice.jobs.Commit(request)).state == "ready"
+    scene.job = job
+    return waiting
+
+
+async def test_a_waiting_worker_gets_the_job_with_its_commit(scene, monkeypatch):
+    monkeypatch.delattr(JobStore, "hand_over")
+    claimed = await (await commit_while_a_worker_waits(scene))
+    assert (claimed.job_id, claimed.state, claimed.bundle) == (scene.job, "claimed", b"bundle")
+    events = await scene.running.server.jobs.events(scene.job, 0)
+    assert [each.state for each in events] == ["submitted", "opened", "ready", "claimed"]
+
+
+async def test_a_worker_that_came_into_quarantine_while_it_waited_gets_no_job(scene):
+    def quarantine(session):
+        (name,) = scene.running.server.job_requests.dispatcher._spare
+        empty = dict.fromkeys(("message", "job_id", "evidence_sha256", "custodians"), "")
+        session.add(QuarantineRow(worker=name, reason="EVIDENCE", raised_at=1, **empty))
+
+    assert (await refusal(await commit_while_a_worker_waits(scene, quarantine))).reason is Reason.QUARANTINED
+    assert (await scene.running.server.jobs.get(scene.job)).state == "ready"
+
+
+async def test_only_the_owner_waits_for_the_outcome_and_only_for_a_moment(scene, monkeypatch):
+    end = await scene.until_the_end()
+    request = pb.GetOutcomeRequest(job_id=scene.job, small=["result"], wait=True)
+    monkeypatch.setattr(access, "_END_SECONDS", 0.01)
+    assert (await refusal(scene.alice.jobs.GetOutcome(request))).reason is Reason.STATE
+    monkeypatch.setattr(access, "_END_SECONDS", 600)
+    assert (await refusal(scene.running.caller("owner", "bob").jobs.GetOutcome(request))).reason is Reason.NOT_FOUND
+    waiting = scene.alice.jobs.GetOutcome(request, timeout=60)
+    async with asyncio.timeout(60):
+        while not scene.running.server.job_requests._awaited_ends:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    monkeypatch.setattr(access, "_MOST_ENDS", 1)
+    assert (await refusal(scene.alice.jobs.GetOutcome(request))).reason is Reason.STATE
+    await scene.teller.caller.workers.Complete(end)
+    assert (await waiting).artifacts["result"] == OUTPUT["result"]

@@ -67,3 +67,30 @@ def test_a_job_runs_without_the_template(template, number, monkeypatch):
     assert run()[0] == "completed"
     assert template not in spared  # a process of the job can get this number
     assert template not in children_of(os.getpid())
+
+
+def waiting_copy(template, monkeypatch):
+    monkeypatch.setattr(spare, "_ANSWER_SECONDS", 120)
+    before = set(children_of(os.getpid()))
+    spare.prepare_copy()
+    (pid,) = set(children_of(os.getpid())) - before
+    return pid
+
+
+def test_a_copy_that_was_made_ahead_runs_one_job(template, monkeypatch):
+    copy = waiting_copy(template, monkeypatch)
+    with monkeypatch.context() as patch:
+        patch.delattr(spare, "_launcher")
+        ahead = run()
+    assert copy not in children_of(os.getpid())
+    assert ahead == run()
+    assert ahead[:2] == ("completed", b"0 1 2 ")
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_a_job_runs_without_the_waiting_copy(template, number, monkeypatch):
+    copy = waiting_copy(template, monkeypatch)
+    os.kill(copy, number)
+    os.waitid(os.P_PID, copy, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
+    assert run()[0] == "completed"
+    assert copy not in children_of(os.getpid())

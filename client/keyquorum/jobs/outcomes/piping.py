@@ -10,10 +10,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
+from keyquorum_core.encoding.streams import Source
+
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
-__all__ = ["piped"]
+__all__ = ["at_once", "piped"]
 
 _PIECES: Final = 8
 
@@ -39,7 +41,7 @@ class _Pipe(io.RawIOBase):
 
 
 @asynccontextmanager
-async def piped(consume: Callable[[io.RawIOBase], None]) -> AsyncIterator[Callable[[bytes], Awaitable[None]]]:
+async def piped(consume: Callable[[Source], None]) -> AsyncIterator[Callable[[bytes], Awaitable[None]]]:
     """Yields a function that passes bytes to ``consume``, which runs in a thread. The thread ends with the block.
 
     An :class:`OSError` of ``consume`` is raised at once. Its other errors are raised only if the block raises none:
@@ -65,3 +67,15 @@ async def piped(consume: Callable[[io.RawIOBase], None]) -> AsyncIterator[Callab
         pipe.pieces.put(b"")
         await asyncio.shield(asyncio.gather(consumed, return_exceptions=True))
     consumed.result()
+
+
+@asynccontextmanager
+async def at_once(consume: Callable[[Source], None]) -> AsyncIterator[Callable[[bytes], Awaitable[None]]]:
+    """As :func:`piped`, for so few bytes that a thread would take longer. ``consume`` runs after the block."""
+    pieces: list[bytes] = []
+
+    async def write(data: bytes) -> None:
+        pieces.append(bytes(data))
+
+    yield write
+    consume(io.BytesIO(b"".join(pieces)))

@@ -17,13 +17,14 @@ from typing import BinaryIO, Self
 
 from keyquorum.cluster.files.placing import place
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
-from keyquorum.jobs.outcomes.piping import piped
+from keyquorum.jobs.outcomes.piping import at_once, piped
 from keyquorum.jobs.outcomes.verify import VerifiedOutcome
 from keyquorum_core.derivation import DerivedKey
+from keyquorum_core.encoding.streams import Source
 from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.artifact import DecryptingReader, binding, plaintext_size
 from keyquorum_core.job.bundle import BundleLimits, read_bundle
-from keyquorum_core.job.manifest import ArtifactDigest, Manifest, ResultStatement
+from keyquorum_core.job.manifest import SMALL_BYTES, ArtifactDigest, Manifest, ResultStatement
 
 __all__ = ["JobFailedError", "Rank", "Result", "ResultFiles", "fetch_result"]
 
@@ -326,7 +327,7 @@ async def fetch_result(
             bound = binding(job, kind, outcome.evidence.signing_key)
             take = partial(_keep, log=log) if kind == "log" else partial(_unpack, files=files, limit=limit)
             decrypt = partial(_decrypt, key.purpose_key(purpose), bound, plaintext_size(digest.size), progress, take)
-            async with piped(decrypt) as write:
+            async with (at_once if digest.size <= SMALL_BYTES else piped)(decrypt) as write:
                 await copy(kind, write, digest.size, bytes.fromhex(digest.sha256))
     except OSError as error:
         if files is not None:
@@ -361,7 +362,7 @@ def _decrypt(
     total: int,
     progress: ProgressCallback,
     take: Callable[[DecryptingReader], None],
-    source: io.RawIOBase,
+    source: Source,
 ) -> None:
     def report(done: int) -> None:
         progress(Progress(Stage.DECRYPT, done, total))

@@ -1,0 +1,86 @@
+"""Asks the custodians for a key's newest epoch while a small job is handed in (docs/adr/0075-small-jobs.md).
+
+The job begins under the epoch that was the newest last time. Its manifest and the release of its key need no secrecy.
+The job's files do, so they are encrypted only after a quorum has confirmed the epoch. Otherwise the job begins again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import TypeVar
+
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.keys import KeyRecord
+from keyquorum.cluster.session import Session
+from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.claimed import ignored
+
+__all__ = ["NewestEpoch"]
+
+T = TypeVar("T")
+_CANCEL_SECONDS = 5.0
+
+
+class NewestEpoch:
+    """The question of one submit, which is sent at once. Only with ``early``, work begins before its answer."""
+
+    def __init__(self, session: Session, connection: Connection, key_id: str, *, early: bool) -> None:
+        self._session, self._connection = session, connection
+        self._roster = session.profile.roster.digest
+        self._assumed = session.last_newest(key_id) if early else None
+        self._job = ""
+        self._answer = asyncio.create_task(session.for_new_job(connection, key_id))
+        self._answer.add_done_callback(lambda done: done.cancelled() or done.exception())
+
+    def close(self) -> None:
+        """Stop asking."""
+        self._answer.cancel()
+
+    async def at_hand(self) -> None:
+        """Wait until there is an epoch to begin with. Raises the errors of :meth:`Session.for_new_job`."""
+        if self._assumed is None:
+            await self._answer
+
+    async def use(self, submit: Callable[[KeyRecord], Awaitable[T]]) -> T:
+        """Call ``submit``, and once more if its epoch was not the newest. It must call :meth:`require_confirmed`."""
+        if (assumed := self._assumed) is not None:
+            try:
+                return await submit(assumed)
+            except KeyquorumError as error:
+                if self._assumed is None:
+                    raise
+                # With KEY_STATE, the coordinator has taken no job. It has no say about the epoch, so ask again.
+                if await self._is_confirmed(assumed) and error.reason is not Reason.KEY_STATE:
+                    raise
+            self._assumed = None
+            await self._cancel_job()
+        return await submit(await self._answer)
+
+    def note_job(self, job_id: str) -> bool:
+        """Call this before the job is handed in. Returns whether its epoch is only assumed."""
+        self._job = job_id
+        return self._assumed is not None
+
+    async def require_confirmed(self) -> None:
+        """Wait for the custodians. Raises an error for :meth:`use` unless the job's epoch is the newest."""
+        if self._assumed is not None and not await self._is_confirmed(self._assumed):
+            raise StateError(Reason.EPOCH, "the custodians do not confirm the epoch under which the job has begun")
+        self._assumed = None
+
+    async def _is_confirmed(self, assumed: KeyRecord) -> bool:
+        try:
+            newest = await self._answer
+        except KeyquorumError:
+            return False
+        # With a newer roster, other custodians' answers count.
+        same_roster = self._session.profile.roster.digest == self._roster
+        return same_roster and (newest.certificate_sha256, newest.state) == (assumed.certificate_sha256, "active")
+
+    async def _cancel_job(self) -> None:
+        if self._job:
+            request = pb.CancelJobRequest(job_id=self._job, why="its epoch was not confirmed as the newest")
+            with suppress(KeyquorumError):  # without an opening, the job never runs, and soon expires
+                ignored(await self._connection.once(self._connection.jobs.Cancel, request, timeout=_CANCEL_SECONDS))
