@@ -1,12 +1,12 @@
 """Measures the processor time of each role for one operation, and from it the rate on a machine of its own.
 
 Each role does its work in one Python process, which uses about one core. So ``per_second`` is one second divided by
-the role's processor time. The cluster has "3 of 5", and two coordinators on PostgreSQL, whose time is not counted.
+the role's processor time. The cluster has "3 of 5", and two coordinators on PostgreSQL, which uses several cores.
 
 - ``key_request``: an owner's key request, one at a time and many at a time.
-- ``renewal``: a worker's release with new evidence, as for the renewal of a lease.
+- ``renewal``: a worker's release with new evidence, as for the renewal of a lease; alone and many at a time.
 - ``report``: a busy worker's sign of life.
-- ``two_coordinators``: the same key requests, half of them at each coordinator.
+- ``two_coordinators``: the same three, half of them at each coordinator.
 - ``idle_workers``: the share of a core that the dispatcher needs while 10 000 workers wait and ask again.
 - ``ten_thousand_workers``: the cores that 10 000 busy workers need, with the default key policy.
 """
@@ -14,13 +14,15 @@ the role's processor time. The cluster has "3 of 5", and two coordinators on Pos
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from benchmarks.release import KEY, cpu_seconds, lift_quota, open_parties
+from benchmarks.release import KEY, lift_quota, open_parties
 from keyquorum.aio import AsyncClient, connect
 from keyquorum_coordinator import migrations
 from keyquorum_coordinator.jobs.dispatching.dispatch import Dispatcher
@@ -34,6 +36,7 @@ from keyquorum_gpu_worker.coordinator.connection import Link
 from keyquorum_gpu_worker.coordinator.documents import open_documents
 from keyquorum_gpu_worker.coordinator.heartbeat import HEARTBEAT_SECONDS
 from keyquorum_gpu_worker.coordinator.key_release import obtain_key
+from keyquorum_gpu_worker.jail.processes import descendants
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, create
@@ -50,11 +53,20 @@ Call = Callable[[], Awaitable[object]]
 Figures = dict[str, dict[str, float]]
 
 
+def _cpu_seconds(pid: int) -> float:
+    """The processor time of a process and of all that it has started."""
+    ticks = 0
+    for each in (pid, *descendants(pid)):
+        with suppress(OSError):  # it has ended, and counts for its parent
+            ticks += sum(map(int, Path(f"/proc/{each}/stat").read_text().rpartition(")")[2].split()[11:15]))
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
 async def _spent(roles: Mapping[str, Sequence[int]], callers: Sequence[Call], each: int) -> Figures:
     """Runs all callers at the same time, ``each`` times. A role with several processes gets their mean."""
 
     def used() -> dict[str, float]:
-        others = {name: (cpu_seconds(pids) - time.process_time()) / len(pids) for name, pids in roles.items()}
+        others = {name: sum(map(_cpu_seconds, pids)) / len(pids) for name, pids in roles.items()}
         return {"caller": time.process_time(), **others}
 
     async def repeat(call: Call) -> None:
@@ -69,8 +81,11 @@ async def _spent(roles: Mapping[str, Sequence[int]], callers: Sequence[Call], ea
     return {name: {"cpu_ms": round(1e3 * one, 2), "per_second": round(1 / one)} for name, one in seconds.items()}
 
 
-async def _held_jobs(cluster: Cluster, client: AsyncClient, link: Link, folder: Path) -> tuple[list[Call], list[Call]]:
-    """For each of some running jobs, a call that renews its lease and one that reports."""
+async def _held_jobs(
+    cluster: Cluster, client: AsyncClient, links: Sequence[Link], folder: Path
+) -> tuple[list[Call], list[Call]]:
+    """For each of some running jobs and each link, a call that renews its lease and one that reports."""
+    link = links[0]
     roster, sources = open_parties(cluster.layout).roster, load_sources(link.config)
     renewals: list[Call] = []
     reports: list[Call] = []
@@ -85,17 +100,24 @@ async def _held_jobs(cluster: Cluster, client: AsyncClient, link: Link, folder: 
         )
         claimed = await link.unary(link.workers.Claim, pb.ClaimRequest(job_id=job.id, certificate=True))
         documents = open_documents(part(claimed, lambda each: each.job), roster, int(time.time()))
-        renewals.append(partial(obtain_key, link, documents, roster, JobKeys.generate(Suite.MLKEM768_X25519), sources))
-        for state in ("attesting", "running"):
-            report = partial(link.unary, link.workers.Report, pb.ReportRequest(job_id=job.id, state=state))
-            ignored(await report())
-        reports.append(report)
+        keys = JobKeys.generate(Suite.MLKEM768_X25519)
+        for each in links:
+            renewals.append(partial(obtain_key, each, documents, roster, keys, sources))
+            for state in ("attesting", "running"):
+                report = partial(each.unary, each.workers.Report, pb.ReportRequest(job_id=job.id, state=state))
+                ignored(await report())
+            reports.append(report)
     return renewals, reports
+
+
+def _split(calls: Sequence[Call]) -> list[Call]:
+    return [*calls[0::4], *calls[3::4]]
 
 
 async def _with_cluster(cluster: Cluster, doors: Sequence[Door], scratch: Path, each: int) -> dict[str, object]:
     layout = cluster.layout
-    first = {"coordinator": [doors[0].process.pid]}
+    first = {"coordinator": [doors[0].process.pid], "postgresql": [doors[0].database_pid]}
+    both = first | {"second_coordinator": [doors[1].process.pid]}
     custodians = {"custodian": [process.pid for process in cluster.custodians.values()]}
     async with AsyncExitStack() as stack:
         passphrase = layout.owner_passphrase.read_text()
@@ -104,14 +126,19 @@ async def _with_cluster(cluster: Cluster, doors: Sequence[Door], scratch: Path, 
         asks = [partial(one.derive_key, "data", "bench", key=KEY, classification="research") for one in clients]
         alone = await _spent(first | custodians, asks[:1], 5 * each)
         together = await _spent(first | custodians, asks[:1] * 32, each)
-        shared = await _spent(first | {"second_coordinator": [doors[1].process.pid]} | custodians, asks * 16, each)
+        shared = {"key_request": await _spent(both | custodians, asks * 16, each)}
 
-        config = load_config(layout.worker)
-        link = Link(config, open_parties(layout).roster, load_tls(config))
-        stack.push_async_callback(link.close)
-        renewals, reports = await _held_jobs(cluster, clients[0], link, scratch / "job")
+        config, roster = load_config(layout.worker), open_parties(layout).roster
+        links = [Link(replace(config, coordinator=door.address), roster, load_tls(config)) for door in doors]
+        for link in links:
+            stack.push_async_callback(link.close)
+        renewals, reports = await _held_jobs(cluster, clients[0], links, scratch / "job")
+        # The calls alternate between the coordinators. [::2] has each job at the first, _split each job at one of them.
+        report = await _spent(first, reports[::2] * 16, each)
+        shared["report"] = await _spent(both, _split(reports) * 16, each)
         renewal = await _spent(first | custodians, renewals[:1], 3 * each)
-        report = await _spent(first, reports * 16, each)
+        renewing = await _spent(first | custodians, renewals[::2], each // 2)
+        shared["renewal"] = await _spent(both | custodians, _split(renewals), each // 2)
 
     def cores(figures: Figures, role: str, every: float) -> float:
         return round(WORKERS / every * figures[role]["cpu_ms"] / 1e3, 2)
@@ -119,7 +146,7 @@ async def _with_cluster(cluster: Cluster, doors: Sequence[Door], scratch: Path, 
     return {
         "key_request": {"alone": alone, "32_at_a_time": together},
         "two_coordinators": shared,
-        "renewal": renewal,
+        "renewal": {"alone": renewal, f"{JOBS}_at_a_time": renewing},
         "report": report,
         "ten_thousand_workers": {
             "renewals_per_second": round(WORKERS / RENEWAL_SECONDS, 1),

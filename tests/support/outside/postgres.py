@@ -62,6 +62,12 @@ class Postgres:
             host="127.0.0.1", port=self.port, user="keyquorum", dbname=database, autocommit=True, connect_timeout=5
         )
 
+    def pid(self) -> int:
+        """The server's first process, which starts all others."""
+        with self.connect() as connection:
+            (folder,) = connection.execute("SHOW data_directory").fetchone()
+        return int(Path(folder, "postmaster.pid").read_text().split()[0])
+
     def database(self) -> str:
         """A new, empty database: its SQLAlchemy URL."""
         self._databases += 1

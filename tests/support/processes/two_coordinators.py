@@ -25,6 +25,7 @@ class Door:
     address: str
     metrics: str
     profile: Path
+    database_pid: int
 
 
 @contextmanager
@@ -46,7 +47,8 @@ def two_coordinators(cluster: Cluster, folder: Path) -> Iterator[tuple[Door, Doo
         profile.write_text(layout.profile.read_text().replace(own, address))
         try:
             cluster.start([*cluster.custodians.values(), first, second])
-            yield Door(first, own, metrics, layout.profile), Door(second, address, other_metrics, profile)
+            pid = server.pid()
+            yield Door(first, own, metrics, layout.profile, pid), Door(second, address, other_metrics, profile, pid)
         finally:
             cluster.stop()
             second.stop()
