@@ -30,7 +30,7 @@ from keyquorum_core.job.manifest import ArtifactDigest
 from keyquorum_core.job.ranks import kind_of
 from keyquorum_core.operators.roster import Roster
 from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.attempt.execution import Execution
+from keyquorum_gpu_worker.attempt.execution import Execution, head_start_for
 from keyquorum_gpu_worker.attempt.interim import Interim
 from keyquorum_gpu_worker.attempt.ranks.execution import RankExecution
 from keyquorum_gpu_worker.attempt.ranks.interim import RankInterim
@@ -41,6 +41,7 @@ from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
 from keyquorum_gpu_worker.coordinator.key_release import obtain_key
 from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
 from keyquorum_gpu_worker.coordinator.transfer import CHUNK_BYTES, patient, upload
+from keyquorum_gpu_worker.jail.head_start import HeadStart
 from keyquorum_gpu_worker.job_end import LAPSED, NOT_RUN, Ending, JobEnd
 from keyquorum_gpu_worker.keys import JobKeys
 from keyquorum_gpu_worker.lease import JobLease, QuorumLease, Stop, keep, with_lasting_cause
@@ -152,6 +153,7 @@ class _Work:
         self._small_bytes = 0 if self._seat else min(hint(job).small_bytes, CHUNK_BYTES)
         self._windows = () if self._seat or surroundings.beside_others else tuple(to_verify(job).window_statements)
         self._meeting: Meeting | None = None
+        self._head_start: HeadStart | None = None
         self._stop = stop
         self._lost = lost
         self._lose = lose
@@ -163,6 +165,8 @@ class _Work:
         try:
             return await self._run()
         finally:
+            if self._head_start is not None:
+                self._head_start.close()
             if self._meeting is not None:
                 await self._meeting.close()
 
@@ -184,6 +188,7 @@ class _Work:
                 if documents.manifest.options.nodes > 1:
                     self._meeting = Meeting(around, self._job, documents, self._stop)
                     await self._meeting.open(keys)
+                self._head_start = head_start_for(around, documents.manifest)
                 combination, grant = await self._obtain_key(documents, keys)
             except JobLostError:
                 raise
@@ -247,7 +252,7 @@ class _Work:
             live = self._with, self._job, documents, signer, beat, self._telemetry
             work = self._with, documents, key, end, beat, self._stop, self._telemetry
             if (meeting := self._meeting) is None:
-                execution = Execution(*work, Interim(*live), self._data)
+                execution = Execution(*work, Interim(*live), self._data, self._head_start)
             else:
                 tasks.append(asyncio.create_task(self._attend(meeting, lease)))
                 execution = RankExecution(meeting, *work, RankInterim(*live, meeting), self._data)

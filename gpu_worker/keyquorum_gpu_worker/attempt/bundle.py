@@ -23,6 +23,7 @@ from keyquorum_runtime.caller.transfer import Waits
 __all__ = ["StoredBundle", "find_bundle", "stored_apart"]
 
 T = TypeVar("T")
+_AT_ONCE: Final = 8 << 10  # to start a thread takes longer than to unpack so few bytes
 _REFERENCE: Final = BundleLimits(max_files=1, max_file_bytes=1024)
 
 
@@ -40,6 +41,8 @@ class StoredBundle:
     async def read(self, link: Link, consume: Callable[[bytes, Source, bytes], T], waits: Waits) -> T:
         """Run ``consume(key, ciphertext, bound)`` during the download. Raises as :func:`download_through`."""
         if self.kind == "bundle" and 0 < len(self.documents.bundle) == self.size:
+            if self.size <= _AT_ONCE:
+                return consume(self.key, io.BytesIO(self.documents.bundle), self.bound)
             with ThreadPoolExecutor(1) as thread:  # even if this is cancelled, the thread ends before the job's folder
                 reading = thread.submit(consume, self.key, io.BytesIO(self.documents.bundle), self.bound)
                 return await asyncio.wrap_future(reading)

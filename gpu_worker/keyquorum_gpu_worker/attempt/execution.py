@@ -13,7 +13,7 @@ from typing import BinaryIO, cast
 from keyquorum_core.derivation import DerivedKey
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.artifact import binding
-from keyquorum_core.job.manifest import SMALL_BYTES
+from keyquorum_core.job.manifest import SMALL_BYTES, Manifest
 from keyquorum_gpu_worker.attempt.bundle import find_bundle, stored_apart
 from keyquorum_gpu_worker.attempt.data import JobData
 from keyquorum_gpu_worker.attempt.holding import Holder
@@ -24,6 +24,7 @@ from keyquorum_gpu_worker.coordinator.documents import JobDocuments
 from keyquorum_gpu_worker.coordinator.heartbeat import Heartbeat
 from keyquorum_gpu_worker.coordinator.telemetry import TelemetrySender
 from keyquorum_gpu_worker.environment.provider import Environment
+from keyquorum_gpu_worker.jail.head_start import HeadStart
 from keyquorum_gpu_worker.jail.runner import JobRun, run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, failure
 from keyquorum_gpu_worker.jail.specification import Setup, choose_user
@@ -33,13 +34,22 @@ from keyquorum_gpu_worker.lease import Stop
 from keyquorum_gpu_worker.machine.gpus import take_gpus
 from keyquorum_gpu_worker.plaintext import Sealed, Unpacking, room_for_files, seal_log, seal_output
 
-__all__ = ["Execution"]
+__all__ = ["Execution", "head_start_for"]
 
 _TERMINATED = frozenset({-signal.SIGTERM, 128 + signal.SIGTERM, -signal.SIGKILL})
 """Exit codes of a job that got SIGTERM, of its shell, and of one whose supervisor got it."""
 _OF_THIS_MACHINE = frozenset({Reason.STORAGE, Reason.SANDBOX})
 """Reasons why the job's program could not begin here. The worker reports them instead of signing a statement, so that
 another worker gets the job."""
+
+
+def head_start_for(around: Surroundings, manifest: Manifest) -> HeadStart | None:
+    """Begin to build the job's jail, if it depends on nothing that is encrypted."""
+    options = manifest.options
+    if manifest.software_id or options.data or options.secrets or options.egress or options.nodes > 1:
+        return None
+    setup = Setup(gpus=take_gpus(around.gpus, manifest.resources.gpus), variables=options.env)
+    return HeadStart.begin(around.scratch, manifest.entrypoint, manifest.resources, setup)
 
 
 class Execution:
@@ -56,7 +66,9 @@ class Execution:
         telemetry: TelemetrySender,
         interim: Interim,
         data: JobData,
+        head_start: HeadStart | None = None,
     ) -> None:
+        self._head_start = head_start
         self._with = around
         self._documents = documents
         self._key = key
@@ -73,11 +85,13 @@ class Execution:
     async def run(self, files: ExitStack) -> dict[str, Sealed]:
         """Returns the encrypted artifacts; ``files`` closes them. Afterwards, there is no plaintext any more."""
         around, end, data = self._with, self._end, self._data
-        user = await asyncio.to_thread(choose_user, around.scratch)
+        ahead = self._head_start
+        user = ahead.user if ahead else await asyncio.to_thread(choose_user, around.scratch)
         sealed: dict[str, Sealed] = {}
         with ExitStack() as stack:
             try:
-                folder = stack.enter_context(ScratchFolder(around.scratch, user))
+                folder = ahead.folder if ahead else ScratchFolder(around.scratch, user)
+                stack.callback(ahead.close if ahead else folder.remove)
                 manifest = self._documents.manifest
                 # Without namespaces, a job can set the modes and times of its software. In the cache, they would
                 # carry data to the grantee's next job, or change what reviewed code does.
@@ -171,7 +185,10 @@ class Execution:
             if not (part.kind == "software" and environment.cached):
                 await self._make_room(folder, environment, part.size)
                 await part.read(link, unpacking.read, waits)
-        await asyncio.to_thread(unpacking.finish, fixed_modes=self._data.fixed_modes)
+        if self._data.fixed_modes or unpacking.parts:  # it then visits every file
+            await asyncio.to_thread(unpacking.finish, fixed_modes=self._data.fixed_modes)
+        else:
+            unpacking.finish(fixed_modes=False)
 
     async def _make_room(self, folder: ScratchFolder, environment: Environment, size: int) -> None:
         await asyncio.to_thread(environment.make_room, size + self._data.size)
@@ -216,6 +233,7 @@ class Execution:
                 using=(lambda used: None) if self._data.restricted else self._telemetry.usage,
                 printed=self._interim.printed,
                 setup=self._setup(environment.complete(setup, self._end.log)),
+                begun=self._head_start,
             ),
         )
         try:

@@ -86,6 +86,8 @@ class JailSpec:
     """For a job on several machines: the descriptors of its user and network namespaces, and its host name."""
     detached: dict[str, int] = field(default_factory=dict)
     """The descriptors of those sources of ``mounts`` that are not in their places yet."""
+    waits: bool = False
+    """Whether the program starts only when a byte arrives on the descriptor of the reports."""
 
     @property
     def descriptors(self) -> tuple[int, ...]:
@@ -273,6 +275,8 @@ class _Launcher:
         self.step("landlock", lambda: self._confine_files(supervisor=False))
         self.step("folder", lambda: os.chdir(spec.folder))
         self.step("descriptors", lambda: self._close_descriptors(to_supervisor.fileno()))
+        if spec.waits and not os.read(self._report, 1):  # the worker has given up the job
+            os._exit(REFUSED_STATUS)
         self._layers["seccomp"] = True
         self.say(event="jailed", layers=self._layers)
         self.step("seccomp", lambda: self._filter_calls(to_supervisor))

@@ -17,6 +17,7 @@ from pathlib import Path
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import kernel, spare
+from keyquorum_gpu_worker.jail.head_start import HeadStart
 from keyquorum_gpu_worker.jail.limits import LOOK_SECONDS, Watch
 from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder
@@ -83,22 +84,24 @@ def run_job(
     using: Callable[[dict[str, int]], None] = lambda used: None,
     printed: Callable[[bytes], None] = lambda data: None,
     setup: Setup | None = None,
+    begun: HeadStart | None = None,
 ) -> JobRun:
     """Run a job to its end and end all of its processes. This blocks. A process can run only one job at a time.
 
     ``confined`` gets the protections just before the job starts. ``using`` gets the job's resource usage after every
-    measurement, and ``printed`` each piece of the log that is kept.
+    measurement, and ``printed`` each piece of the log that is kept. ``begun`` may have the job's jail already.
 
     Raises :class:`RefusedError`: ``SANDBOX`` if the job could not be confined (it did not run) or could not be ended,
     and ``JOB_FAILED`` if its entrypoint cannot be executed.
     """
     setup = setup or Setup()
     spec = specify(entrypoint, folder, resources, user, setup)
+    waiting = None if begun is None else begun.take(spec)
     with contextlib.ExitStack() as stack:
         spared = set(children_of(os.getpid()))
         kernel.set_subreaper(True)
         stack.callback(kernel.set_subreaper, False)
-        launcher = spare.take(spec.descriptors)
+        launcher = waiting or spare.take(spec.descriptors)
         stack.enter_context(launcher.report)
         # A template that was stopped is gone now. A process of the job could get its number, and outlive the job.
         spared &= set(children_of(os.getpid())) - {launcher.pid}
@@ -107,11 +110,12 @@ def run_job(
         events = _Events(confined, setup.egress.values())
         to_launcher, log = launcher.spec, launcher.log
         try:
-            with (
-                contextlib.suppress(BrokenPipeError),
-                to_launcher,
-            ):  # the launcher has already ended; its report says why
-                to_launcher.write(spec.to_json())
+            with contextlib.suppress(BrokenPipeError):  # the launcher has already ended; its report says why
+                if waiting:
+                    launcher.report.send(b".")
+                else:
+                    with to_launcher:
+                        to_launcher.write(spec.to_json())
             _follow(launcher.pid, log.fileno(), launcher.report, output, events, watch)
         finally:
             with contextlib.suppress(ProcessLookupError, PermissionError):
@@ -141,7 +145,10 @@ class _Events:
 
     def read(self, report: socket.socket) -> bool:
         """Returns False at the report's end."""
-        data, listeners, _, _ = socket.recv_fds(report, 1 << 16, 1)
+        try:
+            data, listeners, _, _ = socket.recv_fds(report, 1 << 16, 1)
+        except ConnectionResetError:  # a launcher that should wait has ended before it read its byte
+            return False
         for descriptor in listeners:
             next(self._egress)(socket.socket(fileno=descriptor))
         self._text += data

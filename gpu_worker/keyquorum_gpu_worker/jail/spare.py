@@ -22,7 +22,7 @@ from keyquorum_gpu_worker.jail import kernel
 from keyquorum_gpu_worker.jail.launcher import TEMPLATE
 from keyquorum_gpu_worker.jail.specification import PATH
 
-__all__ = ["Launcher", "discard", "prepare", "prepare_copy", "take"]
+__all__ = ["Launcher", "discard", "has_copy", "prepare", "prepare_copy", "take"]
 
 _ANSWER_SECONDS = 5.0
 
@@ -82,8 +82,10 @@ def prepare_copy() -> None:
         kernel.set_subreaper(False)
 
 
-def _is_waiting(copy: Launcher) -> bool:
-    return os.waitid(os.P_PID, copy.pid, os.WEXITED | os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is None
+def has_copy() -> bool:
+    """Whether a copy waits, and was neither stopped nor killed."""
+    changes = os.WEXITED | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
+    return any(os.waitid(os.P_PID, copy.pid, changes) is None for copy in _copies)
 
 
 def _discard_copy() -> None:
@@ -96,7 +98,7 @@ def _discard_copy() -> None:
 
 def take(descriptors: Sequence[int] = ()) -> Launcher:
     """A launcher that has these descriptors. This process must be a subreaper. Raises :class:`OSError`."""
-    if _copies and not descriptors and _is_waiting(_copies[0]):
+    if has_copy() and not descriptors:
         return _copies.pop()
     _discard_copy()  # this job could stop it, and so spoil the next job
     if _templates and not descriptors:

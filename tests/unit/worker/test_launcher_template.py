@@ -5,15 +5,17 @@ from __future__ import annotations
 import os
 import signal
 import threading
+from dataclasses import replace
 
 import pytest
 
 from keyquorum_core.job.manifest import Resources
 from keyquorum_gpu_worker.jail import runner, spare
-from keyquorum_gpu_worker.jail.processes import children_of, end_all
+from keyquorum_gpu_worker.jail.head_start import HeadStart
+from keyquorum_gpu_worker.jail.processes import children_of, descendants, end_all
 from keyquorum_gpu_worker.jail.runner import CHECK_SECONDS, run_job
 from keyquorum_gpu_worker.jail.scratch import ScratchFolder, choose_base
-from keyquorum_gpu_worker.jail.specification import choose_user
+from keyquorum_gpu_worker.jail.specification import Setup, choose_user
 
 OPEN_FILES = """
 import os
@@ -94,3 +96,50 @@ def test_a_job_runs_without_the_waiting_copy(template, number, monkeypatch):
     os.waitid(os.P_PID, copy, os.WEXITED | os.WSTOPPED | os.WNOWAIT)
     assert run()[0] == "completed"
     assert copy not in children_of(os.getpid())
+
+
+RESOURCES = Resources(cpus=1, memory_mib=256, gpus=0, wall_seconds=CHECK_SECONDS, output_mib=1)
+LATE = ("python", "late.py")
+
+
+@pytest.fixture
+def begun(template, monkeypatch):
+    waiting_copy(template, monkeypatch)
+    made = HeadStart.begin(choose_base(None), LATE, RESOURCES, Setup(variables={"WHEN": "early"}))
+    yield made
+    made.close()
+    assert not made.folder.path.exists()
+    assert descendants(template) == []
+
+
+def run_late(begun, when="early", resources=RESOURCES):
+    """The program comes into the folder when its jail has been begun."""
+    (begun.folder.work / "late.py").write_text(f"import os; print(os.environ['WHEN']){OPEN_FILES}")
+    (begun.folder.work / "late.py").chmod(0o644)
+    setup, stop = Setup(variables={"WHEN": when}), threading.Event()
+    ended = run_job(LATE, begun.folder, resources, user=begun.user, cancelled=stop, setup=setup, begun=begun)
+    return ended.outcome, bytes(ended.log), ended.layers
+
+
+def test_a_jail_that_was_built_ahead_confines_as_a_new_one(begun, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.delattr(spare, "take")
+        ahead = run_late(begun)
+    assert ahead == ("completed", b"early\n0 1 2 ", run()[2])
+
+
+def test_a_jail_that_was_built_for_something_else_is_not_used(begun):
+    launcher = begun._launcher.pid
+    assert run_late(begun, "late", replace(RESOURCES, memory_mib=128))[:2] == ("completed", b"late\n0 1 2 ")
+    assert launcher not in children_of(os.getpid())
+
+
+def test_a_jail_whose_job_gets_no_key_leaves_nothing(begun):
+    launcher = begun._launcher.pid
+    begun.close()
+    with pytest.raises(ProcessLookupError):
+        os.killpg(launcher, 0)
+
+
+def test_without_a_waiting_copy_there_is_no_head_start(template):
+    assert HeadStart.begin(choose_base(None), LATE, RESOURCES, Setup()) is None

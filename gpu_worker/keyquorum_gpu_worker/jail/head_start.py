@@ -1,0 +1,75 @@
+"""Builds a job's jail around its empty folder, while the worker still waits for the job's key.
+
+The launcher takes all of its steps, but waits before the job's program. It is used only if the job then needs exactly
+this jail. Otherwise it is ended, and the job gets a new one.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+from dataclasses import replace
+from pathlib import Path
+
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.job.manifest import Resources
+from keyquorum_gpu_worker.jail import kernel, spare
+from keyquorum_gpu_worker.jail.launcher import JailSpec
+from keyquorum_gpu_worker.jail.processes import children_of, end_all
+from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from keyquorum_gpu_worker.jail.specification import Setup, choose_user, specify
+
+__all__ = ["HeadStart"]
+
+
+class HeadStart:
+    """A job's folder and user, and the launcher that waits in them. No other job may run until :meth:`close`."""
+
+    def __init__(self, folder: ScratchFolder, user: int | None, spec: JailSpec, launcher: spare.Launcher) -> None:
+        self.folder, self.user = folder, user
+        self._spec = spec
+        self._launcher: spare.Launcher | None = launcher
+
+    @classmethod
+    def begin(cls, scratch: Path, entrypoint: tuple[str, ...], resources: Resources, setup: Setup) -> HeadStart | None:
+        """None if no launcher is at hand, or if anything fails. The job's usual start then reports the error."""
+        if not spare.has_copy():
+            return None
+        with contextlib.suppress(KeyquorumError, OSError), contextlib.ExitStack() as on_error:
+            user = choose_user(scratch)
+            folder = on_error.enter_context(ScratchFolder(scratch, user))
+            spec = specify(entrypoint, folder, resources, user, setup)  # raises if the entrypoint is in the bundle
+            begun = cls(folder, user, spec, launcher := spare.take())
+            on_error.callback(begun.close)
+            with launcher.spec:
+                launcher.spec.write(replace(spec, waits=True).to_json())
+            on_error.pop_all()
+            return begun
+        return None
+
+    def take(self, spec: JailSpec) -> spare.Launcher | None:
+        """The launcher, if it has this specification. It starts the program when a byte is sent to its report."""
+        # A jail that was built for other limits or files must not run the job.
+        if spec != self._spec:
+            self._end_launcher()
+        launcher, self._launcher = self._launcher, None
+        return launcher
+
+    def close(self) -> None:
+        """End the launcher unless it was taken, and remove the folder. A second call does nothing."""
+        self._end_launcher()
+        self.folder.remove()
+
+    def _end_launcher(self) -> None:
+        launcher, self._launcher = self._launcher, None
+        if launcher is None:
+            return
+        spared = set(children_of(os.getpid())) - {launcher.pid}
+        kernel.set_subreaper(True)
+        try:
+            with launcher.log, launcher.report, contextlib.suppress(ProcessLookupError, PermissionError):
+                os.killpg(launcher.pid, signal.SIGKILL)
+            end_all(spared)
+        finally:
+            kernel.set_subreaper(False)
