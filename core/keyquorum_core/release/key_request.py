@@ -41,7 +41,6 @@ __all__ = [
     "KEY_PURPOSES",
     "KEY_REQUEST_TYPE",
     "KEY_REQUEST_TYPE_2",
-    "KEY_REQUEST_TYPE_3",
     "MAX_REQUEST_LIFETIME",
     "KeyRequest",
     "SignedRequest",
@@ -57,9 +56,7 @@ __all__ = [
 
 KEY_REQUEST_TYPE: Final = "application/vnd.keyquorum.key-request.v1+json"
 KEY_REQUEST_TYPE_2: Final = "application/vnd.keyquorum.key-request.v2+json"
-"""The type of a request for new data."""
-KEY_REQUEST_TYPE_3: Final = "application/vnd.keyquorum.key-request.v3+json"
-"""The type of a request with any later member."""
+"""The type of a request with any member that release 0.2 does not know."""
 MAX_REQUEST_LIFETIME: Final = 24 * 3600
 """The longest time from ``not_before`` to ``not_after``, in seconds."""
 
@@ -80,11 +77,7 @@ class KeyRequest(JsonRecord, SignedRecord):
     """
 
     NAME: ClassVar[str] = "key request"
-    PAYLOAD_TYPES: ClassVar[tuple[str, ...]] = (
-        KEY_REQUEST_TYPE,
-        KEY_REQUEST_TYPE_2,
-        KEY_REQUEST_TYPE_3,
-    )
+    PAYLOAD_TYPES: ClassVar[tuple[str, ...]] = (KEY_REQUEST_TYPE, KEY_REQUEST_TYPE_2)
     MAX_BYTES: ClassVar[int] = 448 << 10
 
     key_id: KeyId
@@ -142,9 +135,7 @@ class KeyRequest(JsonRecord, SignedRecord):
 
     @property
     def payload_type(self) -> str:
-        if self.slots or self.delegate is not None:
-            return KEY_REQUEST_TYPE_3
-        return KEY_REQUEST_TYPE_2 if self.new_data else KEY_REQUEST_TYPE
+        return KEY_REQUEST_TYPE_2 if self.new_data or self.slots or self.delegate is not None else KEY_REQUEST_TYPE
 
     @property
     def asker(self) -> PublicIdentity:

@@ -10,7 +10,7 @@ from keyquorum_core.crypto.signing import sign
 from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.release.ciphertext import SlotKey
-from keyquorum_core.release.key_request import KEY_REQUEST_TYPE_2, KEY_REQUEST_TYPE_3, KeyRequest
+from keyquorum_core.release.key_request import KEY_REQUEST_TYPE, KEY_REQUEST_TYPE_2, KeyRequest
 from keyquorum_core.release.slots import Scope
 from scripts.vectors.vector_files import NOW, Vector, b64, fixed, flip, identity, recipient, write
 
@@ -76,7 +76,7 @@ def requests() -> list[Vector]:
             "expect": "ok",
         }
 
-    def bad(name: str, payload: bytes, payload_type: str = KEY_REQUEST_TYPE_3) -> Vector:
+    def bad(name: str, payload: bytes, payload_type: str = KEY_REQUEST_TYPE_2) -> Vector:
         envelope = b64(sign(ALICE, payload_type, payload))
         return {"name": name, "operation": "request", "envelope": envelope, "expect": "MALFORMED"}
 
@@ -84,7 +84,7 @@ def requests() -> list[Vector]:
     return [
         case("new-data", REQUEST),
         case("stored-data", replace(REQUEST, new_data=False)),
-        bad("older-type", payload, KEY_REQUEST_TYPE_2),
+        bad("older-type", payload, KEY_REQUEST_TYPE),
         bad("repeated-slot", payload.replace(slots, b64(bytes(48)).encode())),
         bad("part-of-a-slot", payload.replace(slots, b64(REQUEST.slots[:47]).encode())),
         bad("other-purpose", payload.replace(b'"purpose":"data"', b'"purpose":"tokenize"')),
