@@ -31,6 +31,7 @@ STORIES = {
     "stolen keys": Story(KEY, (Leaf.ROSTER, Leaf.STOLEN)),
     "new witness": Story(GRANTED, (Leaf.ROSTER, Leaf.WITHDRAWAL), Successor.WITNESS),
     "new custodian": Story(GRANTED, (Leaf.ROSTER, Leaf.WITHDRAWAL), Successor.CUSTODIAN),
+    "another rule": Story(GRANTED, (Leaf.ROSTER, Leaf.WITHDRAWAL), Successor.GROWTH),
     "restore": Story(GRANTED, (Leaf.ROSTER, Leaf.WITHDRAWAL), Successor.RESTORED),
     "reset": Story(GRANTED, (Leaf.EPOCH_2, Leaf.WITHDRAWAL), reset=True),
     "continuation": Story(GRANTED, (Leaf.EPOCH_2, Leaf.WITHDRAWAL), continuation=True),
@@ -40,6 +41,7 @@ LONGER = {
     "a late grant": Story(KEY, (Leaf.GRANT, Leaf.NARROWING, Leaf.LATE_CHANGE)),
     "a new custodian and a continuation": Story(GRANTED, (Leaf.ROSTER,), Successor.CUSTODIAN, continuation=True),
     "a new witness and a continuation": Story(GRANTED, (Leaf.ROSTER,), Successor.WITNESS, continuation=True),
+    "another rule and stolen keys": Story(KEY, (Leaf.ROSTER, Leaf.STOLEN), Successor.GROWTH),
     "no content and a continuation": Story(GRANTED, (Leaf.WITHDRAWAL, Leaf.NO_CONTENT), continuation=True),
     "a restore during a rotation": Story(GRANTED, (Leaf.ROSTER, Leaf.EPOCH_2, Leaf.WITHDRAWAL), Successor.RESTORED),
 }

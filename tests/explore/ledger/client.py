@@ -139,7 +139,7 @@ class Client:
     def _conclusion(self, digest: str, honest: tuple[tuple[str, Statement], ...], repeated: Statement) -> Belief:
         scene = self._scene
         roster = scene.first if digest == scene.first.digest else scene.second
-        stated = {**dict(honest), **dict.fromkeys(scene.cluster.corrupt, repeated)}
+        stated = {**dict(honest), **dict.fromkeys(scene.corrupt, repeated)}
         envelopes = {name: self._sign(statement, name) for name, statement in stated.items()}
         statements = Statements(roster, self._question, envelopes, {})
         reports, values = set(), set()

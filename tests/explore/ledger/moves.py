@@ -85,7 +85,7 @@ class Moves:
 
     def __init__(self, scene: Scene, story: Story) -> None:
         self.scene, self.story, self._without = scene, story, scene.without
-        self._corrupt = frozenset(scene.cluster.corrupt)
+        self._corrupt = scene.corrupt
         self._trusts = {each.version: each.log_trust() for each in (scene.first, scene.second)}
         self.members = {version: frozenset(trust.quorum.ids) for version, trust in self._trusts.items()}
         self._decides = cache(self._can_decide)

@@ -113,6 +113,7 @@ class Successor(StrEnum):
     CUSTODIAN = "new replaces b"
     RESTORED = "new replaces b, whose disk is lost"
     WITNESS = "w2 is the only witness"
+    GROWTH = "new and the corrupt z join, and a quorum needs one more"
 
 
 @dataclass(frozen=True)
@@ -185,6 +186,9 @@ def _second_roster(first: Roster, successor: Successor) -> Roster:
     changes: dict[str, object] = {}
     if successor is Successor.WITNESS:
         changes = _witnesses(("w2",))
+    elif successor is Successor.GROWTH:
+        rule = {"at_least": first.quorum["at_least"] + 1}
+        changes = {"custodians": (*first.custodians, _custodian("new"), _custodian("z")), "quorum": rule}
     elif successor is not Successor.OPERATOR:
         changes = {"custodians": (*(each for each in first.custodians if each.id != "b"), _custodian("new"))}
     operators = (Operator("second", identity("second").public),)
@@ -227,6 +231,7 @@ class Scene:
 
     def __init__(self, cluster: Cluster, successor: Successor, without: Defence | None) -> None:
         self.cluster, self.successor, self.without = cluster, successor, without
+        self.corrupt = frozenset(cluster.corrupt) | ({"z"} if successor is Successor.GROWTH else set())
         self.first, self.second, self.contents = _signed(cluster, successor)
         self.digests = {leaf: name_of(content).digest for leaf, content in self.contents.items()}
         topics = (name_of(self.contents[each]).topic for each in (Leaf.EPOCH_1, Leaf.GRANT))
