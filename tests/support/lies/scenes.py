@@ -21,9 +21,18 @@ from keyquorum.admin.operators.orders import peek_order
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, decision
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic
-from keyquorum_core.changes.owners import DataSetValue, ListedService, ServiceValue, cipher_topic, ended, withdrawn
+from keyquorum_core.changes.owners import (
+    DataSetValue,
+    ListedService,
+    ServiceValue,
+    cipher_topic,
+    ended,
+    releasing,
+    withdrawn,
+)
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer, acceptance_topic, transfer_topic
+from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.release.ciphertext import epoch_of
 from keyquorum_custodian.operator.client import decide, fetch_approvals
@@ -131,6 +140,28 @@ def _key_with_files(me: Person) -> None:
     me.facts.plain, me.facts.encrypted = _file(me, "plaintext"), me.path()
     me.client.encrypt(me.name, me.facts.plain, me.facts.encrypted, **RESEARCH)
     me.facts.job, me.facts.service = _job(me), describe(me.path(), me.name)
+
+
+def _secret(me: Person) -> None:
+    me.facts.text, me.facts.secret = me.path().name, me.path()
+    me.facts.secret.write_bytes(me.client.cipher(me.name, **RESEARCH).encrypt(me.facts.text.encode()))
+
+
+def _key_with_secret(me: Person) -> None:
+    _new_key(me)
+    _secret(me)
+
+
+def _outdated_secret(me: Person) -> None:
+    _key_with_secret(me)
+    _rotate(me)
+    me.client.cipher(me.name, **RESEARCH).set_oldest(2)
+
+
+def _release(me: Person) -> None:
+    """The coordinator can leave an epoch out. The command must then not name it."""
+    if 1 not in me.run("secret release --key {name} --yes")["released"]:
+        raise CommandFailedError
 
 
 def _status(me):
@@ -296,6 +327,30 @@ KEYS = [
         prepare=_rotated_key,
         done=lambda me: bool(me.stage.newest(cipher_topic(me.identity, me.owner, me.name, "secrets"))),
         ways={"secret oldest": _command("secret oldest 2 --key {name}")},
+        own=False,
+    ),
+    Changing(
+        prepare=_outdated_secret,
+        done=lambda me: bool(me.stage.newest(releasing(me.name, 1, slots_file(me.owner, "secrets")))),
+        ways={"secret release": _release},
+        own=False,
+    ),
+    Resolving(
+        prepare=_key_with_secret,
+        change=_rotate,
+        truth=lambda me: max(me.stage.epochs(me.name)),
+        ways={"secret rewrap": _command(f"secret rewrap {{secret}} {_SECRET}", _says("epoch"))},
+        own=False,
+    ),
+    Resolving(
+        prepare=_key_with_secret,
+        change=_secret,
+        truth=lambda me: me.facts.text,
+        ways={
+            "secret decrypt": _command(
+                f"secret decrypt {{secret}} {{out}} {_SECRET}", lambda said, out: out.read_text()
+            )
+        },
         own=False,
     ),
 ]
@@ -575,6 +630,13 @@ SERVICES = [
 # -- the operators' revocations ----------------------------------------------------------------------------------------
 
 
+_SUBJECTS = {
+    **{each: each for each in ("job", "hardware", "measurement")},
+    **dict.fromkeys(("worker", "owner", "policy", "roster"), "worker"),
+}
+"""For each target, the fact that has the form of its subjects."""
+
+
 def _revocations(me: Person) -> bytes:
     """A revocation applies from its leaf on, before custodians store the list as accepted."""
     return me.stage.newest(Topic("revocations"))
@@ -583,6 +645,7 @@ def _revocations(me: Person) -> bytes:
 def _subject(me: Person) -> None:
     digest = hashlib.sha256(me.path().name.encode()).hexdigest()
     me.facts.worker, me.facts.job = digest, "".join(chr(ord("a") + int(each, 16)) for each in digest[:25]) + "a"
+    me.facts.hardware, me.facts.measurement = f"tpm2:{digest}", f"sev-snp:{digest}"
 
 
 def _signed_revocation(me: Person) -> None:
@@ -594,7 +657,7 @@ def _signed_revocation(me: Person) -> None:
 def _is_revoked(me: Person) -> bool:
     envelope = _revocations(me)
     subjects = {each["subject"] for each in peek_bulletin(envelope).body["revoked"]} if envelope else set()
-    return bool(subjects & {me.facts.worker, me.facts.job})
+    return bool(subjects & {me.facts.worker, me.facts.job, me.facts.hardware, me.facts.measurement})
 
 
 def _revoke(me: Person) -> None:
@@ -621,7 +684,10 @@ REVOCATIONS = [
         prepare=_subject,
         done=_is_revoked,
         ways={
-            "revoke worker": _command("revoke worker {worker} --reason test --unknown"),
+            **{
+                f"revoke {target}": _command(f"revoke {target} {{{subject}}} --reason test --unknown")
+                for target, subject in _SUBJECTS.items()
+            },
             "job revoke": _command("job revoke {job} --reason test --unknown"),
         },
         own=False,
@@ -698,6 +764,12 @@ def _keep(me: Person) -> None:
     me.facts.heir = me.other
 
 
+def _ordered_transfer(me: Person) -> None:
+    _keep(me)
+    me.facts.order = me.path()
+    me.facts.order.write_bytes(me.client.order_transfer(me.owner, me.other))
+
+
 def _be_named(me: Person) -> None:
     with Person(me.stage, me.other, me.name, me.folder).connected() as giver:
         me.facts.giver, me.facts.transfer = me.other, giver.client.transfer(me.owner).digest
@@ -712,6 +784,15 @@ TRANSFERS = [
         prepare=_keep,
         done=lambda me: _heir(me) == me.other,
         ways={"transfer": _give, "identity transfer": _command("identity transfer --to {heir} --yes")},
+    ),
+    Changing(
+        prepare=_ordered_transfer,
+        done=lambda me: _heir(me) == me.other,
+        ways={
+            "transfer_send": lambda me: me.client.transfer_send(me.facts.order.read_bytes()),
+            "identity send": _command("identity send {order}"),
+        },
+        own=False,
     ),
     Changing(
         prepare=_give,
@@ -773,7 +854,12 @@ TEAMS = [
         prepare=_delegate,
         change=_delegate,
         truth=lambda me: dict(_delegation(me).claims),
-        ways={"team": lambda me: next(each.claims for each in me.client.team() if each.name == me.name)},
+        ways={
+            "team": lambda me: next(each.claims for each in me.client.team() if each.name == me.name),
+            "team show": lambda me: next(
+                each["claims"] for each in me.run("team show")["delegations"] if each["name"] == me.name
+            ),
+        },
     ),
 ]
 
@@ -799,6 +885,7 @@ JOBS = [
         ways={
             "result": _result,
             "logs": lambda me: b"".join(me.client.logs(me.facts.id)).decode().strip(),
+            "job logs": _command("job logs {id}", lambda said, out: said["log"].strip()),
             "job result": _command("job result {id} --out {out}", lambda said, out: (out / "name").read_text()),
         },
     )
@@ -826,12 +913,9 @@ NO_SCENE = {
         "certificate_offers, fetch_packed, grant_review, order_destruction, telemetry, job fetch, job telemetry"
     ),
     "It uses the same calls as a scene.": (
-        "age_file_key, secret decrypt, secret release, secret rewrap,"
-        " approvals, approval list, data_ids,"
-        " confirm, team profile, team show, drill_documents, grant_digest, cluster calendar, console,"
-        " data confirm, drill prepare, grant digest, job logs,"
-        " prepare detokenize, prepare run, revoke hardware, revoke job, revoke measurement, revoke owner,"
-        " revoke policy, revoke roster, order_transfer, transfer_send, identity send"
+        "age_file_key, approvals, approval list, data_ids, confirm, team profile, drill_documents, grant_digest,"
+        " cluster calendar, console, data confirm, drill prepare, grant digest, prepare detokenize, prepare run,"
+        " order_transfer"
     ),
     "It only calls the methods of a cipher.": "gateway serve",
     "It reads the ledger over HTTP (test_lying_log.py).": (
