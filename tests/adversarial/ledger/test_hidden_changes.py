@@ -176,6 +176,32 @@ def test_a_review_shows_a_returning_owner_whatever_the_board_withholds(scene, wi
     assert "mallory" in owners_at(scene)
 
 
+@both_rosters
+@pytest.mark.parametrize("between", ["the board shows it", "the board hides it"])
+def test_a_review_shows_what_a_list_that_it_never_approved_has_changed(scene, between):
+    """Against the list before it, the last one only adds bob."""
+    scene.deliver("ch-1").choose("review")
+    scene.join("owner", "alice", folder="twin")
+    owners = {**scene.words("mallory"), "alice": scene.request("twin").words}
+
+    def sign(owners):
+        (item,) = scene.apply(operators=scene.words(*OPERATORS), owners=owners, classifications=["research", "medical"])
+        scene.inbox("per").sign(item.digest, *(owners["alice"] for _ in scene.inbox("per").item(item.digest).words_of))
+        return scene.board.register.accepted[MEMBERS].envelope
+
+    skipped = sign(owners)
+    if between == "the board shows it":
+        assert len(scene.deliver("ch-1").waiting()) == 1
+    sign(owners | scene.words("bob"))
+    if between == "the board hides it":
+        scene.board.lie = lambda items: [each for each in items if each != skipped]
+    ((_, changes),) = scene.deliver("ch-1").waiting()
+    assert f"+ owner bob: {scene.request('bob').words}" in changes
+    assert any("owner alice" in each and owners["alice"] in each for each in changes)
+    with scene.custodian("ch-1") as node:
+        assert scene.request("twin").person[1] not in node.owners.all().values()
+
+
 # -- members -----------------------------------------------------------------------------------------------------------
 
 

@@ -35,6 +35,7 @@ from tests.support.ceremonies import Destroy, Make, Rebuild, certificate_of, der
 from tests.support.custodian import new_roster
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.promises import open_committee
+from tests.support.scenes.transitions import next_roster
 
 DAY = 86400
 ROTATED = [(1, "retired"), (2, "active")]
@@ -216,6 +217,23 @@ def test_a_quorum_of_an_earlier_roster_cannot_plant_an_epoch(tmp_path, ledger_de
         committee.open_all()
         assert "too few custodians vouch" in refused(Reason.CEREMONY, plant, committee, found, envelope, seeds).message
         assert epochs(committee) == [(1, "active")]
+
+
+@pytest.mark.parametrize("since", ["both were replaced", "the cluster has grown"])
+def test_a_former_quorum_plants_no_epoch_in_a_ledger_that_has_its_roster(committee, since):
+    found, envelope, seeds = invented(committee, committee.roster, 2)
+    if since == "both were replaced":
+        for name in ("is-1", "no-1"):
+            committee.close()
+            committee.directory(name).rename(committee.folder / f"lost-{name}")
+            next_roster(committee, replace=name)
+    else:
+        next_roster(committee, add=("ch-2", "CH"))
+        next_roster(committee, add=("jp-1", "JP"), rule={"at_least": 3})
+    enter(committee, envelope)
+    assert not is_valid(committee, envelope)
+    refused(Reason.LEDGER_UNWITNESSED, plant, committee, found, envelope, seeds)
+    assert epochs(committee) == [(1, "active")]
 
 
 @pytest.mark.parametrize("roster", ["an earlier one", "the present one"])
