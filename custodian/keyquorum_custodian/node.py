@@ -339,7 +339,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     owners = Owners(config.path(config.owners), partial(require_member, bulletins))
     control = Control(owners, reader.changes, RequestIdentities(config.directory))
     waiting = WaitingPeriods(store, reader, steady, config.waiting_period)
-    _vouch_for_transfers(waiting, control, withdrawn)
+    _vouch_for_transfers(waiting, control, withdrawn, roster, reader.changes)
     waiting.words[Notice.KIND] = release_in_words
     gate = Gate(
         config.id,
@@ -450,9 +450,18 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     )
 
 
-def _vouch_for_transfers(waiting: WaitingPeriods, control: Control, withdrawn: Withdrawn) -> None:
+def _vouch_for_transfers(
+    waiting: WaitingPeriods, control: Control, withdrawn: Withdrawn, roster: Roster, changes: Changes
+) -> None:
+    def verified(change: Bulletin) -> Transfer:
+        found = Transfer.read(change)
+        if found.by_operators:
+            # The coordinator could keep the roster that replaces stolen operators' keys out of the ledger.
+            transfers.open_transfer(changes.content(change.digest), roster)
+        return found
+
     def require_standing(change: Bulletin) -> None:
-        found, revocations = Transfer.read(change), withdrawn.current()
+        found, revocations = verified(change), withdrawn.current()
         # The coordinator could keep a revocation out of the ledger. This custodian's admin can install it by hand.
         revocations.require_standing("owner", found.heir_fingerprint)
         if not found.by_operators:
@@ -465,7 +474,7 @@ def _vouch_for_transfers(waiting: WaitingPeriods, control: Control, withdrawn: W
     def words(change: Bulletin) -> str:
         return Transfer.read(change).words() + ("" if control.is_accepted(change) else ", not accepted by the heir yet")
 
-    waiting.to_begin[transfers.KIND] = lambda change: control.require_credible(Transfer.read(change))
+    waiting.to_begin[transfers.KIND] = lambda change: control.require_credible(verified(change))
     waiting.to_end[transfers.KIND] = require_standing
     waiting.words[transfers.KIND] = words
 

@@ -41,6 +41,10 @@ WHERE log = ? AND leaf_index >= ? AND digest <> '' ORDER BY leaf_index LIMIT 100
 _EARLIER: Final = """
 SELECT log, decided FROM ledger_reading JOIN accepted_logs USING (log) WHERE log <> ? AND accepted > 0 ORDER BY accepted
 """
+_CARRIED: Final = """
+SELECT max(own.leaf_index) FROM changes AS own JOIN changes AS earlier USING (history)
+WHERE own.log = ? AND earlier.log = ? AND earlier.leaf_index < ?
+"""
 _LAST: Final = "SELECT history, time FROM changes WHERE log = ? AND leaf_index < ? ORDER BY leaf_index DESC LIMIT 1"
 
 
@@ -142,9 +146,15 @@ class Changes:
         query = "SELECT leaf FROM changes WHERE log = ? ORDER BY leaf_index LIMIT 2048 OFFSET ?"
         return [blob(leaf) for (leaf,) in self._keystore.select(query, log, first)]
 
-    def state_of(self, tag: str) -> TopicState:
-        newest, decided = self.at(tag, MAX_INTEGER), self.at(tag, self.decided_size)
-        return TopicState(tag, *_stated(newest), *_stated(decided))
+    def states_of(self, tags: Iterable[str]) -> tuple[TopicState, ...]:
+        # Until a continuation is decided, callers would be told that no topic has a decided change.
+        size = self.decided_size or self._carried()
+        return tuple(TopicState(tag, *_stated(self.at(tag, MAX_INTEGER)), *_stated(self.at(tag, size))) for tag in tags)
+
+    def _carried(self) -> int:
+        """How many of this log's first leaves have only changes that an earlier log has decided, in the same order."""
+        found = (self._keystore.select(_CARRIED, self._log, log.log, size)[0][0] for log, size in self._earlier_logs)
+        return max((number(index) + 1 for index in found if index is not None), default=0)
 
     def index_of(self, digest: str) -> int | None:
         """The leaf of the valid change with this digest."""

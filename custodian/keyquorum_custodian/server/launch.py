@@ -79,9 +79,10 @@ def _open_sealed(directory: Path) -> SealedNode:
 
 
 def _mend_roster(directory: Path) -> None:
-    """Asks the board if the roster expired while the custodian was stopped, or its installation was interrupted."""
+    """Finishes an interrupted installation of a roster. Asks the board if the roster has expired meanwhile."""
     from keyquorum_custodian.config import load_config
     from keyquorum_custodian.node import load_roster
+    from keyquorum_custodian.transitions.rosters import finish_install
     from keyquorum_custodian.trust.delivery import Delivery
 
     config = load_config(directory)
@@ -89,6 +90,8 @@ def _mend_roster(directory: Path) -> None:
         load_roster(config, int(time.time()))
     except KeyquorumError:
         with suppress(KeyquorumError):  # opening the custodian reports the roster's problem
+            finish_install(config)
+        with suppress(KeyquorumError):
             delivery = Delivery(config)
             with suppress(UnavailableError):
                 delivery.member.look()

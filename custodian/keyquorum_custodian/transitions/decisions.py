@@ -6,7 +6,7 @@ next roster's, and that leaf too. While a roster's leaf is not decided, the deci
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import lru_cache
 
 from keyquorum_core.changes import handover
@@ -54,9 +54,11 @@ class Decisions:
         self._present = Voters(roster)
         self._requests = Requests(keystore, approvals, "lost-custodian")
         self._waits = ""
-        self._voters = lru_cache(maxsize=4)(lambda digest: Voters(peek_roster(changes.content(digest))))
+        self._voters = lru_cache(maxsize=16)(lambda digest: Voters(peek_roster(changes.content(digest))))
         self._before: Voters | None = None
         """The voters that this custodian required before its log had a decided roster."""
+        self._in_earlier_log: Voters | None = None
+        """The same, if an earlier log has decided their roster. That roster can name this log."""
         self._inherited = 0
         """Its decision time under them."""
         self._blank = True
@@ -68,7 +70,7 @@ class Decisions:
         stored = LedgerStore(keystore).vouchers((earlier or self._changes).log)
         if (found := self._new_log.earlier_roster()) is not None:
             self._before, self._blank = Voters(peek_roster(found.content)), False
-            self._inherited = stored.get(DECIDED, 0)
+            self._in_earlier_log, self._inherited = self._before, stored.get(DECIDED, 0)
             return
         # An upgraded custodian goes on from its last roster without an oldest release. A new or restored one only if
         # that is the roster before this one: it can have any number of old rosters, from a ceremony or its backup.
@@ -98,7 +100,7 @@ class Decisions:
             return size
         while (following := self._changes.after(ROSTER.tag, in_force.index)) is not None:
             before = self._voters(in_force.digest)
-            if not self._hands_over(before, following, sizes, ask=True):
+            if not self._hand_over([before], following, sizes, ask=True):
                 reached = before.reached(sizes, self._remaining(before))
                 return max(size, in_force.index + 1, min(following.index, reached))
             in_force = following
@@ -107,6 +109,9 @@ class Decisions:
         self._requests.withdraw()
         # The voters of a later roster do not count this custodian, so their vouchers say nothing about its view.
         if voters.roster.version > self._roster.version and self._me not in remaining:  # check
+            return size
+        # Witnesses cosign both logs, so they would decide this one beside its continuation.
+        if voters.roster.log_key != self._roster.log_key:  # check
             return size
         # An unread leaf could be a roster.
         if read >= accepted:
@@ -127,7 +132,7 @@ class Decisions:
         own = None if index is None else self._changes.at(ROSTER.tag, index + 1)
         if own is None:
             return None
-        cosigned, previous = _beyond(own, sizes), self._changes.at(ROSTER.tag, own.index)
+        cosigned = _beyond(own, sizes)
         # A custodian without a memory could be led into a fork that the others have left.
         if self._blank and not self._present.introduce(cosigned, self._me, self._restore_state.unheard):  # check
             self._waits = f"this custodian is new or restored, and needs the cosignatures of {self._missing(cosigned)}"
@@ -135,16 +140,32 @@ class Decisions:
         if not self._present.trust.decides(cosigned):  # check
             self._waits = f"it needs the cosignatures of {self._present.trust.deciders()}"
             return None
-        before = self._before or (None if previous is None else self._voters(previous.digest))
-        if before is not None and not self._hands_over(before, own, sizes, ask=self._before is not None):
-            return None
-        return own
+        return own if self._hand_over(self._earlier(own), own, sizes, ask=self._before is not None) else None
 
-    def _hands_over(self, before: Voters, leaf: InForce, sizes: Mapping[str, int], *, ask: bool) -> bool:
-        """Whether the voters of the roster ``before`` have decided the next roster's ``leaf``."""
+    def _earlier(self, own: InForce) -> list[Voters]:
+        """The voters that must hand over to the roster at which this custodian starts, the oldest first."""
+        found = self._changes.at(ROSTER.tag, own.index)
+        if self._before is None:
+            return [] if found is None else [self._voters(found.digest)]
+        between = []
+        # The coordinator could show the decision of a roster in between only to others, who then go on under it.
+        while found is not None and int(found.means) > self._before.roster.version:
+            between.append(self._voters(found.digest))
+            found = self._changes.at(ROSTER.tag, found.index)
+        return [self._before, *reversed(between)]
+
+    def _hand_over(self, earlier: Sequence[Voters], leaf: InForce, sizes: Mapping[str, int], *, ask: bool) -> bool:
+        """Whether the voters of each of these rosters have decided a later roster's ``leaf``."""
+        left = {name for each in earlier for name in each.custodians - self._remaining(each)}
+        return all(self._hands_over(each, leaf, sizes, left, ask=ask) for each in earlier)
+
+    def _hands_over(
+        self, before: Voters, leaf: InForce, sizes: Mapping[str, int], left: Collection[str], *, ask: bool
+    ) -> bool:
+        """The same for one roster. One approval covers all custodians that have ``left``."""
         remaining = self._remaining(before)
         cosigned, custodians = _beyond(leaf, sizes) & remaining, remaining & before.custodians
-        same_log = before.roster.log_key == self._roster.log_key
+        same_log = before.roster.log_key == self._roster.log_key and before is not self._in_earlier_log
         # Witnesses cosign both logs, so they cannot decide a continuation.
         if same_log and before.trust.decides(cosigned):
             return True
@@ -157,7 +178,9 @@ class Decisions:
         left_behind = not same_log and custodians != before.custodians
         # The coordinator could only claim that a custodian is lost. This custodian's admin can find out.
         must_ask = ask and self._me in custodians and (left_behind or not before.could_decide(custodians))
-        if must_ask and not self._approved(before):  # check
+        # The others cosign without their approvals. So a newcomer could serve beside one that the witnesses keep going.
+        must_ask = must_ask or (bool(before.roster.independent) and custodians != before.custodians)
+        if must_ask and not self._approved(left):  # check
             self._waits = f"custodians have left, so run: keyquorum-custodian approve {self._requests.open} --dir DIR"
             return False
         # One of them may be the only one that knows of a decision.
@@ -166,8 +189,8 @@ class Decisions:
             return False
         return True
 
-    def _approved(self, before: Voters) -> bool:
-        left = ", ".join(sorted(before.custodians - self._remaining(before)))
+    def _approved(self, names: Collection[str]) -> bool:
+        left = ", ".join(sorted(names))
         lines = (
             f"roster {self._roster.version} no longer has the keys of {left}, so the old voters cannot decide it",
             "Approve only if their operators confirm that these custodians are lost, or stopped for good.",

@@ -26,7 +26,7 @@ from keyquorum_runtime.joining.differences import changes as differences
 from keyquorum_runtime.joining.install import content_of
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["Rosters", "keep_handover"]
+__all__ = ["Rosters", "finish_install", "keep_handover"]
 
 _HANDOVER: Final = "handover"
 
@@ -35,6 +35,23 @@ def keep_handover(keystore: Keystore, roster: Roster, old: Identity, new: Identi
     """Before renewed keys replace the old ones, sign with those that the new ones vote in their place."""
     with keystore.transaction():
         keystore.put_meta(_HANDOVER, sign_handover(old, new.public, roster, now))
+
+
+def finish_install(config: CustodianConfig) -> None:
+    """Write the roster, if a crash came after its operators were pinned. Raises as :func:`open_successor` does."""
+    newest, pins = peek_roster(content_of(config.path(config.roster))), content_of(config.path(config.operators))
+    if pins == _pins(newest):
+        return
+    last = None
+    while envelope := content_of(config.path(config.rosters) / f"{newest.version + 1}.json"):
+        last, newest = (envelope, newest), open_successor(envelope, newest)
+    # Only the pins show that the admin has accepted this roster.
+    if last is not None and pins == _pins(newest):  # check
+        replace_file(config.path(config.roster), own_signatures(*last))
+
+
+def _pins(roster: Roster) -> bytes:
+    return operators_file(roster.operator_identities(), roster.operator_threshold)
 
 
 class Rosters:
@@ -114,8 +131,7 @@ class Rosters:
         for version, envelope in enumerate(chain, self._roster.version + 1):
             replace_file(config.path(config.rosters) / f"{version}.json", envelope)
         if (newest.operators, newest.operator_threshold) != (self._roster.operators, self._roster.operator_threshold):
-            pins = operators_file(newest.operator_identities(), newest.operator_threshold)
-            replace_file(config.path(config.operators), pins)
+            replace_file(config.path(config.operators), _pins(newest))
         replace_file(config.path(config.roster), own_signatures(chain[-1], before))
 
     def _offers(self) -> list[bytes]:

@@ -1,7 +1,7 @@
 """Installs a roster with new operators in a custodian's folder, and pins these operators.
 
 The custodian reads the files at its next start, and checks that the roster follows the last one it used. The files are
-replaced one after the other, ``roster.json`` last. After a crash in between, the call must be repeated.
+replaced one after the other, ``roster.json`` last. After a crash in between, the next start writes it.
 """
 
 from __future__ import annotations

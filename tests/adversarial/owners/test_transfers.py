@@ -34,6 +34,7 @@ from keyquorum_core.job.service import Service, revocation_id
 from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.roster import Operator, sign_roster
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_custodian.cli.owners import owner_add
 from keyquorum_custodian.outlook.judge import Judge
@@ -42,6 +43,7 @@ from keyquorum_custodian.trust.delivery import Delivery
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
+from keyquorum_custodian.trust.roster_files import install, read_next
 from keyquorum_local.layout import SERVICES
 from keyquorum_runtime.joining.memory import JoiningStore
 from tests.support import policies
@@ -699,3 +701,23 @@ def test_a_new_log_cannot_end_a_waiting_period_before_the_revocation_that_cancel
     assert scene.asks(scene.heir, scene.header) != "ok", "the thief's heir gets the data"
     assert set(refusals) == set(committee.ids)
     assert any("another order" in each for each in asked(scene.node, "continuation")[0].difference)
+
+
+@pytest.mark.parametrize("ordered", ["before", "after"])
+def test_operators_whom_the_installed_roster_has_replaced_transfer_nothing(scene, ordered):
+    """The coordinator keeps that roster out of the ledger, where their signatures therefore still count."""
+    committee = scene.committee
+    content = scene.announce(by_operators=True, entered=ordered == "before")
+    committee.close()
+    before, per = committee.roster, Identity.generate()
+    place = {"version": before.version + 1, "previous": before.digest, "first_roster": before.cluster_id}
+    roster = replace(before, **place, operators=(Operator("per", per.public),))
+    for name in committee.ids:
+        install(read_next(committee.directory(name), sign_roster(roster, [committee.operator.identity, per])))
+    committee.open_all()
+    if ordered == "after":
+        enter(committee, content, acceptance(committee, scene.bob, content))
+    scene.offers()
+    scene.passes(PERIOD)
+    assert not scene.offers()
+    assert "this custodian does not agree" in scene.node.waiting.warnings()[0]

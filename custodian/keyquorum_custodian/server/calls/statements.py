@@ -45,7 +45,7 @@ def state(node: Node, question: Question) -> Statement:
         history=history,
         knows=question.history if changes.knows(question.history) else "",
         knows_decided=changes.knows(question.history or NO_HISTORY, changes.decided_size),
-        topics=tuple(changes.state_of(tag) for tag in question.topics),
+        topics=changes.states_of(question.topics),
         asked=question.changes,
         applied=tuple(indexes),
         decided=tuple(each for each, index in indexes.items() if index < changes.decided_size),
