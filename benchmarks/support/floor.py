@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from benchmarks.support.floor_server import INFO, SIGNING_SEED, STREAM, UNARY
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.tls.certificates import self_signed
 
 _VERIFY = Ed25519PrivateKey.from_private_bytes(SIGNING_SEED).public_key()
 
@@ -39,8 +40,8 @@ class Floor:
 
     async def __aenter__(self) -> Floor:
         now = int(time.time())
-        server = tls.self_signed("floor", "custodian", "floor", now=now)
-        client = tls.self_signed("floor", "coordinator", "floor", now=now)
+        server = self_signed("floor", "custodian", "floor", now=now)
+        client = self_signed("floor", "coordinator", "floor", now=now)
         self._scratch.mkdir(parents=True, exist_ok=True)
         for name, data in (
             ("server.pem", server.certificate),

@@ -42,7 +42,8 @@ from keyquorum_core.release.protocol import (
     sign_answer,
     window_of,
 )
-from keyquorum_runtime.tls.connections import CertificateAuthority, TlsIdentity, self_signed
+from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
+from keyquorum_runtime.tls.connections import TlsIdentity
 
 CLUSTER = "test"
 COORDINATOR = "main"

@@ -53,6 +53,7 @@ from keyquorum_custodian.node import Node, open_node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.tls.certificates import self_signed
 from tests.support import forked, policies
 from tests.support.ceremonies import Make, order
 from tests.support.ledger import MemoryLog, update_message
@@ -383,7 +384,7 @@ def _build(
     now = int(clock())
     folder.mkdir(exist_ok=True, parents=True)
     operator, owner = save_keys(folder, "olga", "operator"), save_keys(folder, owner_name, "owner")
-    coordinator = tls.self_signed(cluster, "coordinator", "main", now=now)
+    coordinator = self_signed(cluster, "coordinator", "main", now=now)
     (folder / "coordinator-cert.pem").write_bytes(coordinator.certificate)
     (folder / "coordinator-key.pem").write_bytes(coordinator.key)
     made = [

@@ -57,7 +57,7 @@ from keyquorum_core.quorum import Quorum
 from keyquorum_runtime.disk.atomic import make_folder, replace_file
 from keyquorum_runtime.disk.files import parse_toml, read_bytes
 from keyquorum_runtime.tls.expiry import Expiry, own_expiry
-from keyquorum_runtime.tls.tls_files import TlsFiles
+from keyquorum_runtime.tls.tls_files import CallerFiles, TlsFiles
 
 if TYPE_CHECKING:
     from keyquorum.cluster.workloads.workload import Workload
@@ -313,7 +313,7 @@ def _principal(fields: Fields, role: str, base: Path) -> Principal | None:
     paths = [base / section.text(member, max_length=4096) for member in ("tls_certificate", "tls_key")]
     acts_for = section.text("acts_for", max_length=64) if role == "owner" and "acts_for" in section else ""
     section.done()
-    files = TlsFiles([(paths[0], paths[1])], f"{role} {name}")
+    files = CallerFiles([(paths[0], paths[1])], f"{role} {name}")
     files.look()
     acts_for = os.environ.get(ACTS_FOR_VARIABLE, acts_for) if role == "owner" else ""
     if acts_for in ("", name):

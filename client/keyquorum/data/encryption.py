@@ -13,7 +13,7 @@ from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
-from keyquorum.data.formats import keyed, sealed
+from keyquorum.data.formats import sealed
 from keyquorum.data.formats.epochs import kept_epoch
 from keyquorum.data.sealed.file import is_sealed
 from keyquorum_core.encoding.streams import Source
@@ -39,6 +39,8 @@ def _recognise(source: DataSource) -> tuple[_Format, DataFile]:
     with reading(source) as opened:
         if is_sealed(opened):
             return sealed, sealed.read(opened)
+        from keyquorum.data.formats import keyed
+
         return keyed, keyed.read(opened)
 
 
@@ -69,6 +71,8 @@ async def encrypt(
     await session.check_usable(newest)
     to = None if data_key else await sealed.sealing_key(session, newest)
     if to is None:
+        from keyquorum.data.formats import keyed
+
         return await keyed.encrypt(session, newest, source, sink, progress, **about)
     return await sealed.encrypt(session, to, source, sink, progress, **about)
 
@@ -81,6 +85,7 @@ async def decrypt(session: Session, source: DataSource, sink: DataSink, progress
 
 async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: ProgressCallback) -> DataFile:
     """Move the file to a later epoch, by default the newest, and tell the custodians."""
+    from keyquorum.data.formats import keyed
     from keyquorum.data.notices import tracked_move
 
     _, found = await _own_file(session, path)
@@ -105,6 +110,7 @@ async def rewrap(session: Session, path: Path, to_epoch: int | None, progress: P
 
 async def confirm(session: Session, path: Path, progress: ProgressCallback) -> DataFile:
     """Move the file to the confirmed key of its epoch. Only a data key can be unconfirmed."""
+    from keyquorum.data.formats import keyed
     from keyquorum.data.notices import tracked_move
 
     _, found = await _own_file(session, path)
@@ -137,6 +143,7 @@ async def ids_of(session: Session, path: Path, *, ending: bool) -> dict[tuple[st
 
 async def _ending_ids(session: Session, path: Path) -> tuple[DataFile, list[str]]:
     from keyquorum.data.file_ids import Nowhere, may_end_header_id, scan
+    from keyquorum.data.formats import keyed
 
     read = await scan(path)
     found = read.found

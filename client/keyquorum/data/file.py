@@ -11,8 +11,9 @@ from keyquorum_core.job.artifact import plaintext_size
 if TYPE_CHECKING:
     from keyquorum_core.job.data_file import DataHeader
 
-__all__ = ["NO_KEY_CHECK", "DataFile"]
+__all__ = ["DEFAULT_NAME", "NO_KEY_CHECK", "DataFile"]
 
+DEFAULT_NAME = "files"
 NO_KEY_CHECK = bytes(16)
 """What programs of release 0.2 get as the key check of a sealed data set, which has none."""
 
@@ -124,7 +125,7 @@ class DataFile:
         if self.content_id:
             facts["content_id"] = self.content_id
         return facts | {
-            "key_check": self.header.key_check,
+            "key_check": NO_KEY_CHECK.hex() if self.sealed else self.header.key_check,
             "size": self.size,
             "rewrap_before": self.rewrap_before,
             "confirmed": self.confirmed,

@@ -11,13 +11,12 @@ from typing import TYPE_CHECKING, overload
 from weakref import WeakValueDictionary
 
 from keyquorum.cluster.arguments import Time, wrong
+from keyquorum.cluster.files.streams import DataSink, DataSource
 from keyquorum.cluster.opened import opens
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data import encryption, key_requests
-from keyquorum.data.file import DataFile
-from keyquorum.data.formats import keyed
-from keyquorum.data.keys import DEFAULT_NAME, DataKey, DataSink, DataSource
+from keyquorum.data.file import DEFAULT_NAME, DataFile
 from keyquorum.data.sealed import opening
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.derivation import DerivedKey
@@ -25,6 +24,7 @@ from keyquorum_core.errors import MalformedError, Reason
 
 if TYPE_CHECKING:
     from keyquorum.data.age.recipient import AgeRecipient
+    from keyquorum.data.keys import DataKey
     from keyquorum.data.small.cipher import AsyncCipher
 
 __all__ = ["DataMethods"]
@@ -129,6 +129,8 @@ class DataMethods:
         Raises :class:`StateError` (``KEY_STATE``) if the epoch was destroyed, and :class:`UnavailableError`
         (``NO_QUORUM``) if too few custodians answer.
         """
+        from keyquorum.data.formats import keyed
+
         return await keyed.open_key(
             self._session,
             key,

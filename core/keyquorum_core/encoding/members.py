@@ -88,8 +88,16 @@ class Kind:
 
 def text(pattern: str | re.Pattern[str]) -> Kind:
     """A text that ``pattern`` matches as a whole."""
-    whole = re.compile(pattern, re.ASCII) if isinstance(pattern, str) else pattern
-    return Kind(whole.pattern, lambda value: isinstance(value, str) and whole.fullmatch(value) is not None)
+    words = pattern if isinstance(pattern, str) else pattern.pattern
+    match = None if isinstance(pattern, str) else pattern.fullmatch
+
+    def fits(value: object) -> bool:
+        nonlocal match
+        if match is None:  # a command uses few of the kinds that it imports
+            match = re.compile(words, re.ASCII).fullmatch
+        return isinstance(value, str) and match(value) is not None
+
+    return Kind(words, fits)
 
 
 def string(most: int = 256, least: int = 1) -> Kind:

@@ -39,7 +39,8 @@ from keyquorum_core.operators.roster import RELEASE, Operator, Roster, open_card
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_runtime.listeners.ports import choose_port
 from keyquorum_runtime.system.children import child_environment
-from keyquorum_runtime.tls.connections import CertificateAuthority, TlsIdentity
+from keyquorum_runtime.tls.certificates import CertificateAuthority
+from keyquorum_runtime.tls.connections import TlsIdentity
 
 __all__ = ["CUSTODIANS", "QUORUM", "Layout", "Spawn", "admit_owner", "create", "open_layout", "program"]
 

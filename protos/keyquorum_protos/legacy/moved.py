@@ -34,4 +34,8 @@ NAMES: Final[dict[str, dict[str, str]]] = {
     "keyquorum_runtime.joining.memory": {
         "Memory": "keyquorum_runtime.joining.memory:JoiningStore",
     },
+    "keyquorum_runtime.tls.connections": {
+        "CertificateAuthority": "keyquorum_runtime.tls.certificates:CertificateAuthority",
+        "self_signed": "keyquorum_runtime.tls.certificates:self_signed",
+    },
 }

@@ -14,7 +14,6 @@ import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_protos.v1.coordinator_pb2_grpc import ArtifactsStub
-from keyquorum_runtime.blocks.layout import SAME_HOST
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed
 from keyquorum_runtime.rpc.errors import from_rpc_error, sent_status
 from keyquorum_runtime.rpc.retry import Backoff
@@ -56,6 +55,8 @@ class CoordinatorConnection(ABC):
 
     def store_url(self, url: str) -> str:
         """A signed URL without a host means the host at which this caller reaches the coordinator."""
+        from keyquorum_runtime.blocks.layout import SAME_HOST
+
         if not url.startswith(SAME_HOST):
             return url
         return f"http://{self._tls.address.rpartition(':')[0]}:{url.removeprefix(SAME_HOST)}"

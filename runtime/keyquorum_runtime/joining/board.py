@@ -19,8 +19,8 @@ from keyquorum_core.joining.link import Link, pin_of
 from keyquorum_protos.v1 import board_pb2 as pb
 from keyquorum_protos.v1.board_pb2_grpc import BoardStub
 from keyquorum_runtime.rpc.errors import KEEP_TLS, from_rpc_error
-from keyquorum_runtime.tls.certificates import dns_name
 from keyquorum_runtime.tls.dialing import channel_target, name_proxy, proxy_for
+from keyquorum_runtime.tls.pairs import dns_name
 from keyquorum_runtime.web.route import Route
 
 __all__ = ["BOARD_NAME", "MAX_BOARD", "MAX_MESSAGE", "BoardClient", "by_digest"]

@@ -1,6 +1,7 @@
 """Certificates, and the encrypted connections that use them.
 
 - ``certificates``: issues and reads TLS certificates
+- ``pairs``: a certificate with its key, and their dates
 - ``connections``: encrypted connections
 - ``dialing``: reaches a server directly or through a proxy
 - ``channels``: a channel whose certificates can change

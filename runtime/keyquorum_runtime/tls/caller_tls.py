@@ -18,10 +18,10 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, Unavaila
 from keyquorum_protos.v1 import certificates_pb2 as pb
 from keyquorum_protos.v1.certificates_pb2_grpc import CertificatesStub
 from keyquorum_runtime.disk.atomic import replace_file
-from keyquorum_runtime.tls.certificates import DAY, LONGEST_DAYS, dates_of, is_authority, is_single, same_names
 from keyquorum_runtime.tls.connections import connector, open_channel
 from keyquorum_runtime.tls.dialing import name_proxy
 from keyquorum_runtime.tls.expiry import expired_peer, own_expiry
+from keyquorum_runtime.tls.pairs import DAY, dates_of
 from keyquorum_runtime.tls.tls_files import TlsFiles, TlsInMemory
 
 if TYPE_CHECKING:
@@ -145,6 +145,8 @@ class CallerTls:
 
 def _fault(old: bytes, new: bytes, now: int) -> str:
     """Why ``new`` must not overwrite the caller's only certificate. Raises :class:`MalformedError`."""
+    from keyquorum_runtime.tls.certificates import LONGEST_DAYS, is_authority, is_single, same_names
+
     begins, ends = dates_of(new)
     # The profile could not be loaded again, also for commands that need no coordinator.
     if not is_single(new):

@@ -17,8 +17,7 @@ import hashlib
 import secrets
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
@@ -27,6 +26,19 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_runtime.tls.pairs import (
+    DAY,
+    TlsIdentity,
+    TlsSource,
+    check_pair,
+    dates_of,
+    dns_name,
+    encoded_key,
+    private_key,
+    spiffe_id,
+    unmatched,
+    unreadable,
+)
 
 __all__ = [
     "AUTHORITY_DAYS",
@@ -55,7 +67,6 @@ __all__ = [
     "spiffe_id",
 ]
 
-DAY: Final = 86400
 OWN_DAYS: Final = 90
 """Lifetime of the certificates that a custodian or coordinator issues itself."""
 LONGEST_DAYS: Final = 825
@@ -76,32 +87,6 @@ _UNUSABLE: Final = (
     x509.DuplicateExtension,
     x509.UnsupportedGeneralNameType,
 )
-
-
-def spiffe_id(cluster: str, role: str, name: str) -> str:
-    return f"spiffe://{cluster}/{role}/{name}"
-
-
-def dns_name(cluster: str, role: str, name: str) -> str:
-    return f"{name}.{role}.{cluster}.keyquorum"
-
-
-class TlsSource(Protocol):
-    """Something that knows which certificate to use for a new connection."""
-
-    def current(self) -> TlsIdentity: ...
-
-
-@dataclass(frozen=True, slots=True)
-class TlsIdentity:
-    """A certificate and its private key, both in PEM format."""
-
-    certificate: bytes
-    key: bytes = field(repr=False)
-
-    def current(self) -> TlsIdentity:
-        """Returns this identity, so that it can serve as a :class:`TlsSource` that never changes."""
-        return self
 
 
 # -- certificates of custodians and coordinators -----------------------------------------------------------------------
@@ -140,7 +125,7 @@ def issue_own(authority: TlsIdentity, *, now: int, days: int = OWN_DAYS) -> TlsI
     key = ec.generate_private_key(ec.SECP256R1())
     end = min(now + days * DAY, _end(issuer))
     builder = _builder(names, _subject(*common.split(" ", 1)), key.public_key(), now - DAY, end)
-    return _pem(builder.issuer_name(issuer.subject).sign(_private(authority.key), hashes.SHA256()), key)
+    return _pem(builder.issuer_name(issuer.subject).sign(private_key(authority.key), hashes.SHA256()), key)
 
 
 # -- certificates of callers -------------------------------------------------------------------------------------------
@@ -153,11 +138,11 @@ class CertificateAuthority:
     """
 
     def __init__(self, identity: TlsIdentity) -> None:
-        self._key = _private(identity.key)
-        public = _encoded(self._key.public_key())
-        found = [each for each in _load_all(identity.certificate) if _encoded(each.public_key()) == public]
+        self._key = private_key(identity.key)
+        public = encoded_key(self._key.public_key())
+        found = [each for each in _load_all(identity.certificate) if encoded_key(each.public_key()) == public]
         if not found:
-            raise _unmatched("the callers' authority")
+            raise unmatched("the callers' authority")
         self._certificate = found[0]
         self.identity = identity
 
@@ -234,19 +219,12 @@ class CertificateAuthority:
 
 def new_request(role: str, name: str, existing: bytes = b"") -> tuple[bytes, bytes]:
     """A new private key, or the ``existing`` one, and a signing request for it (PKCS #10), all in PEM format."""
-    key = _private(existing, f"{role} {name}") if existing else ec.generate_private_key(ec.SECP256R1())
+    key = private_key(existing, f"{role} {name}") if existing else ec.generate_private_key(ec.SECP256R1())
     request = x509.CertificateSigningRequestBuilder().subject_name(_subject(role, name)).sign(key, hashes.SHA256())
     return _private_pem(key), request.public_bytes(serialization.Encoding.PEM)
 
 
 # -- reading -----------------------------------------------------------------------------------------------------------
-
-
-def dates_of(certificate: bytes, what: str = "the peer") -> tuple[int, int]:
-    """First and last moment of a certificate (PEM), in Unix seconds. Raises :class:`MalformedError`. ``what`` names the
-    owner in errors."""
-    found = _load(certificate, what)
-    return int(found.not_valid_before_utc.timestamp()), _end(found)
 
 
 def is_later(offered: str, present: str) -> bool:
@@ -305,41 +283,18 @@ def same_names(one: bytes, two: bytes) -> bool:
     return names[0] == names[1]
 
 
-def check_pair(identity: TlsIdentity, what: str) -> None:
-    """Raises :class:`MalformedError` unless the certificate can be read and the key belongs to it. ``what`` names the
-    owner in errors, for example "the coordinator"."""
-    if _encoded(_load(identity.certificate, what).public_key()) != _encoded(_private(identity.key, what).public_key()):
-        raise _unmatched(what)
-
-
 _PublicKey = ec.EllipticCurvePublicKey | rsa.RSAPublicKey
 
 
-def _load(certificate: bytes, what: str = "the peer") -> x509.Certificate:
-    return _load_all(certificate, what)[0]
+def _load(certificate: bytes) -> x509.Certificate:
+    return _load_all(certificate)[0]
 
 
-def _load_all(certificates: bytes, what: str = "the peer") -> list[x509.Certificate]:
+def _load_all(certificates: bytes) -> list[x509.Certificate]:
     try:
         return x509.load_pem_x509_certificates(certificates)
     except (ValueError, x509.InvalidVersion):
-        raise MalformedError(
-            Reason.MALFORMED, f"the TLS certificate of {what} cannot be read", expected="a complete PEM file"
-        ) from None
-
-
-def _private(key: bytes, what: str = "the authority") -> ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey:
-    try:
-        found = serialization.load_pem_private_key(key, None)
-    except (ValueError, TypeError):
-        found = None
-    if not isinstance(found, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey):
-        raise MalformedError(
-            Reason.MALFORMED,
-            f"the TLS key of {what} cannot be read",
-            expected="a complete PEM file with an elliptic-curve or RSA key, without a passphrase",
-        )
-    return found
+        raise unreadable("the peer") from None
 
 
 def _key_of(request: bytes) -> _PublicKey:
@@ -364,14 +319,6 @@ def _checked(key: object) -> _PublicKey:
         return key  # type: ignore[return-value]
     raise MalformedError(
         Reason.MALFORMED, "this kind of key cannot be used in TLS here", expected="P-256, P-384, or RSA from 2048 bits"
-    )
-
-
-def _unmatched(what: str) -> MalformedError:
-    return MalformedError(
-        Reason.MALFORMED,
-        f"the TLS certificate and the TLS key of {what} do not belong together",
-        next_step="Put back both files of one pair.",
     )
 
 
@@ -449,12 +396,6 @@ def _time(seconds: int) -> datetime.datetime:
 
 def _end(certificate: x509.Certificate) -> int:
     return int(certificate.not_valid_after_utc.timestamp())
-
-
-def _encoded(key: object) -> bytes:
-    return key.public_bytes(  # type: ignore[attr-defined, no-any-return]
-        serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo
-    )
 
 
 def _private_pem(key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) -> bytes:

@@ -10,7 +10,7 @@ from typing import Any, Self, cast
 import grpc
 import grpc.aio
 
-from keyquorum_runtime.tls.certificates import TlsIdentity, TlsSource
+from keyquorum_runtime.tls.pairs import TlsIdentity, TlsSource
 
 __all__ = ["Connect", "FollowingChannel", "Roots", "present_roots"]
 

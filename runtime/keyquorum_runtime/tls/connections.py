@@ -16,27 +16,23 @@ import grpc
 import grpc.aio
 
 from keyquorum_core.errors import KeyquorumError
-from keyquorum_runtime.tls.certificates import (
-    CertificateAuthority,
+from keyquorum_runtime.tls.channels import Connect, FollowingChannel, Roots, present_roots
+from keyquorum_runtime.tls.dialing import channel_target
+from keyquorum_runtime.tls.pairs import (
     TlsIdentity,
     TlsSource,
     dns_name,
-    self_signed,
     spiffe_id,
 )
-from keyquorum_runtime.tls.channels import Connect, FollowingChannel, Roots, present_roots
-from keyquorum_runtime.tls.dialing import channel_target
 
 __all__ = [
     "MAX_MESSAGE",
-    "CertificateAuthority",
     "TlsIdentity",
     "connector",
     "dns_name",
     "open_anonymous_channel",
     "open_channel",
     "open_server_credentials",
-    "self_signed",
     "server_credentials",
     "server_options",
     "spiffe_id",

@@ -9,7 +9,7 @@ from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_runtime.timestamps import utc
-from keyquorum_runtime.tls.certificates import DAY, dates_of
+from keyquorum_runtime.tls.pairs import DAY, dates_of
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
 __all__ = [

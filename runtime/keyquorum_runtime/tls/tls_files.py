@@ -12,16 +12,9 @@ from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_runtime.disk.files import read_bytes
-from keyquorum_runtime.tls.certificates import (
-    DAY,
-    TlsIdentity,
-    check_pair,
-    dates_of,
-    is_authority,
-    issue_own,
-)
+from keyquorum_runtime.tls.pairs import DAY, TlsIdentity, check_pair, dates_of
 
-__all__ = ["TlsFiles", "TlsInMemory"]
+__all__ = ["CallerFiles", "TlsFiles", "TlsInMemory"]
 
 _MAX: Final = 64 << 10
 _LOOK_SECONDS: Final = 1.0
@@ -107,6 +100,8 @@ class TlsFiles:
         with self._lock:
             now = int(self.clock())
             if self._issued is None or self._issued[0] != pair or not 0 <= now - self._issued[2] < _REPLACED_AFTER:
+                from keyquorum_runtime.tls.certificates import issue_own
+
                 self._issued = pair, issue_own(pair.identity, now=now), now
             return self._issued[1]
 
@@ -183,7 +178,19 @@ class TlsFiles:
                 next_step="Use the certificate that was enrolled, or ask the operators for a roster with this one.",
             )
         check_pair(identity, self.what)
-        return _Pair(identity, ends, is_authority(identity.certificate))
+        return _Pair(identity, ends, self._is_authority(identity.certificate))
+
+    def _is_authority(self, certificate: bytes) -> bool:
+        from keyquorum_runtime.tls.certificates import is_authority
+
+        return is_authority(certificate)
+
+
+class CallerFiles(TlsFiles):
+    """The identity of an owner or operator. A coordinator has issued its certificate, so it is no authority."""
+
+    def _is_authority(self, certificate: bytes) -> bool:
+        return False
 
 
 class TlsInMemory(TlsFiles):

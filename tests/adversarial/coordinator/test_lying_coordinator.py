@@ -30,7 +30,7 @@ from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.tls.connections import self_signed
+from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.client_world import (
     CLUSTER,
     COMMITTEE,

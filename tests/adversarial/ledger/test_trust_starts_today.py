@@ -18,7 +18,7 @@ from keyquorum_core.joining.register import Register
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.joining.sponsor import Sponsor, sponsor_words
 from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
-from keyquorum_runtime.tls.connections import self_signed
+from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.custodian import PASSPHRASE, build_committee
 
 DAY = 86400

@@ -20,6 +20,7 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_runtime.listeners.ports import choose_port
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.tls.certificates import CertificateAuthority
 from tests.support import forked
 from tests.support.cluster import KEY, eventually, lay_out
 from tests.support.outside.network import OUTSIDE, proxy_to
@@ -137,7 +138,7 @@ async def test_a_custodian_cannot_call_in_the_name_of_an_operator(site):
     names = tls_names(tls.spiffe_id(CLUSTER, "operator", "ops"), tls.dns_name(CLUSTER, "custodian", "ch-1"))
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("keyquorum_runtime.tls.certificates._names", lambda *_: names)
-        forged = tls.CertificateAuthority(own).issue(CLUSTER, "operator", "ops", now=now)
+        forged = CertificateAuthority(own).issue(CLUSTER, "operator", "ops", now=now)
     for identity, text in ((forged, "may not certify this name"), (own, "role 'custodian' may not call")):
         async with tls.open_channel(site.cluster.coordinator.ready["address"], identity, roots, name) as channel:
             with pytest.raises(grpc.aio.AioRpcError) as refused:

@@ -16,7 +16,7 @@ from keyquorum_coordinator.cli.init import initialise, issue_certificate
 from keyquorum_coordinator.cli.status import fetch_status
 from keyquorum_coordinator.config import load_trust
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError, UnavailableError
-from keyquorum_runtime.tls.connections import self_signed
+from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Running, claim, make_folder, refusal, submit
 

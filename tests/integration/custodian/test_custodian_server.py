@@ -33,6 +33,7 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_rpc_error, from_status
 from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.tls.certificates import self_signed
 from tests.support import policies
 from tests.support.ceremonies import addressed
 from tests.support.custodian import PASSPHRASE, Committee, CustodianProcess, build_committee, start_custodian_process
@@ -175,7 +176,7 @@ async def test_describe_says_what_is_held(committee: Committee, channel: grpc.ai
 async def test_only_the_roster_s_coordinator_gets_in(committee: Committee, process: CustodianProcess) -> None:
     now = int(committee.clock())
     strangers = {
-        "another coordinator": tls.self_signed("demo", "coordinator", "main", now=now),
+        "another coordinator": self_signed("demo", "coordinator", "main", now=now),
         "the admin of this custodian": admin_identity(committee),
     }
     for stranger in strangers.values():

@@ -20,7 +20,7 @@ from keyquorum_core.ledger.log_keys import open_checkpoint
 from keyquorum_core.ledger.merkle import leaf_hash, verify_inclusion
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import EntryBundle, Tile, decode_bundle
-from keyquorum_runtime.tls.connections import self_signed
+from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.scenes.ledger_log import NOW, add, leaf, make_log
 
 LEAVES = 600

@@ -13,11 +13,12 @@ import grpc.aio
 import pytest
 
 from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.tls.certificates import self_signed
 
 pytestmark = pytest.mark.skipif(not os.environ.get("KEYQUORUM_SOAK"), reason="minutes: make soak")
 NOW = int(time.time())
-SERVER = tls.self_signed("demo", "coordinator", "main", now=NOW)
-CLIENT = tls.self_signed("demo", "owner", "alice", now=NOW)
+SERVER = self_signed("demo", "coordinator", "main", now=NOW)
+CLIENT = self_signed("demo", "owner", "alice", now=NOW)
 IDLE = 50.0  # longer than the pings that gRPC sends by default
 
 

@@ -13,11 +13,12 @@ from keyquorum_runtime.joining.board import BoardClient
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.tls.certificates import self_signed
 from keyquorum_runtime.tls.dialing import proxy_for
 from tests.support.board import Scene
 from tests.support.outside.network import OUTSIDE, ingress, proxy_to, web_server, without_proxies
 
-OWN = tls.self_signed("demo", "coordinator", "main", now=int(time.time()))
+OWN = self_signed("demo", "coordinator", "main", now=int(time.time()))
 NAME = tls.dns_name("demo", "coordinator", "main")
 CREDENTIALS = b"Basic bWU6cEBzcw=="
 

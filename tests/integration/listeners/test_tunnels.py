@@ -25,13 +25,13 @@ from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.guard import Guard
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.tls import connections as tls
-from keyquorum_runtime.tls.certificates import name_of
+from keyquorum_runtime.tls.certificates import CertificateAuthority, name_of, self_signed
 from tests.support.custodian import build_committee
 from tests.support.outside.network import balancer_of, ingress
 
 pytestmark = pytest.mark.timeout(120)
 NAME = "ch-1"
-CALLERS = tls.CertificateAuthority.create("demo", now=int(time.time()))
+CALLERS = CertificateAuthority.create("demo", now=int(time.time()))
 
 
 @pytest.fixture
@@ -156,7 +156,7 @@ async def test_it_connects_again_after_a_cut_and_carries_large_messages(committe
 
 
 async def test_it_finds_the_name_of_each_coordinator_in_the_roster(committee):
-    second = tls.self_signed("demo", "coordinator", "second", now=int(time.time()))
+    second = self_signed("demo", "coordinator", "second", now=int(time.time()))
     roster = replace(committee.roster, coordinator_tls=(*committee.roster.coordinator_tls, second.certificate.decode()))
     async with coordinator(committee) as one, coordinator(committee, listens_as=second) as two:
         dialer = Dialer((one.address, two.address), roster, identity_of(committee))
@@ -167,7 +167,7 @@ async def test_it_finds_the_name_of_each_coordinator_in_the_roster(committee):
 
 async def test_it_opens_no_tunnel_to_a_server_that_the_roster_does_not_name(committee, tmp_path):
     name = name_of(committee.coordinator_tls.certificate)
-    false = tls.self_signed("demo", "coordinator", name, now=int(time.time()))
+    false = self_signed("demo", "coordinator", name, now=int(time.time()))
     async with coordinator(committee, listens_as=false) as end:
         with ingress(tmp_path) as front:
             async with custodian(committee, end.address, front.address) as reach:
@@ -177,7 +177,7 @@ async def test_it_opens_no_tunnel_to_a_server_that_the_roster_does_not_name(comm
 
 async def test_a_tunnel_gives_no_rights_of_its_own(committee):
     """The connection in the tunnel needs a coordinator's certificate, too."""
-    false = tls.self_signed("demo", "coordinator", "main", now=int(time.time()))
+    false = self_signed("demo", "coordinator", "main", now=int(time.time()))
     async with coordinator(committee, calls_as=false) as end, custodian(committee, end.address) as reach:
         await until(lambda: end.fanout.tunnels.absence(NAME) is None)
         for _ in range(5):
@@ -190,8 +190,8 @@ async def test_a_tunnel_gives_no_rights_of_its_own(committee):
 async def test_only_a_custodians_own_certificate_opens_its_tunnel(committee):
     now, own = int(time.time()), identity_of(committee)
     # A corrupt custodian has enrolled an authority without the usual limit on names.
-    loose = tls.CertificateAuthority.create("demo", now=now)
-    corrupt = tls.CertificateAuthority(_named(loose, "custodian no-1"))
+    loose = CertificateAuthority.create("demo", now=now)
+    corrupt = CertificateAuthority(_named(loose, "custodian no-1"))
     roster = without_ports(committee.roster, tls_certificate=corrupt.identity.certificate.decode())
     async with coordinator(committee, roster=roster) as end:
         assert await refusal(committee, end, own) is None

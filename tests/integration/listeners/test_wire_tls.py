@@ -18,11 +18,12 @@ from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.rpc.guard import Guard, peer_of
 from keyquorum_runtime.tls import connections as tls
+from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
 
 NOW = int(time.time())
-SERVER = tls.self_signed("demo", "custodian", "ch-1", now=NOW)
-PINNED = tls.self_signed("demo", "coordinator", "main", now=NOW)
-AUTHORITY = tls.CertificateAuthority.create("demo", now=NOW)
+SERVER = self_signed("demo", "custodian", "ch-1", now=NOW)
+PINNED = self_signed("demo", "coordinator", "main", now=NOW)
+AUTHORITY = CertificateAuthority.create("demo", now=NOW)
 X25519MLKEM768 = 0x11EC  # IANA TLS supported groups
 
 
@@ -93,7 +94,7 @@ async def test_a_pinned_and_an_issued_certificate_get_in(node: Running) -> None:
 
 async def test_a_caller_that_trusts_an_old_and_a_new_certificate_reaches_either() -> None:
     """BoringSSL looks at one trusted certificate with each subject."""
-    both = [tls.self_signed("demo", "custodian", "ch-1", now=NOW) for _ in range(2)]
+    both = [self_signed("demo", "custodian", "ch-1", now=NOW) for _ in range(2)]
     roots = [each.certificate for each in both]
     for serving in both:
         server = grpc.aio.server(options=tls.server_options())
@@ -121,7 +122,7 @@ async def test_a_certificate_of_another_cluster_is_refused(node: Running) -> Non
 
 
 async def test_a_certificate_that_nobody_pinned_does_not_get_in(node: Running) -> None:
-    twin = tls.self_signed("demo", "coordinator", "main", now=NOW)
+    twin = self_signed("demo", "coordinator", "main", now=NOW)
     with pytest.raises(KeyquorumError) as caught:
         await call(node.channel(twin))
     assert caught.value.reason is Reason.UNAVAILABLE

@@ -31,7 +31,8 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import Guard
-from keyquorum_runtime.tls.connections import TlsIdentity, self_signed, server_credentials, server_options
+from keyquorum_runtime.tls.certificates import self_signed
+from keyquorum_runtime.tls.connections import TlsIdentity, server_credentials, server_options
 
 CLUSTER = "demo"
 MEMBERS = (("ch-1", "CH"), ("de-1", "DE"), ("de-2", "DE"), ("is-1", "IS"), ("jp-1", "JP"))

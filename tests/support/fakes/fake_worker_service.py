@@ -69,7 +69,8 @@ from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import custodian_pb2
 from keyquorum_runtime.rpc.errors import from_status, to_status
 from keyquorum_runtime.rpc.guard import Guard
-from keyquorum_runtime.tls.connections import CertificateAuthority, self_signed, server_credentials, server_options
+from keyquorum_runtime.tls.certificates import CertificateAuthority, self_signed
+from keyquorum_runtime.tls.connections import server_credentials, server_options
 from tests.support.ledger import MemoryLog
 from tests.support.vendor import MEASUREMENT, development_chip, inventory, reference_values
 

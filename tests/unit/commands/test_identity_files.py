@@ -18,7 +18,7 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_core.ledger.cosignatures import Cosigner
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import ROSTER_TYPE, ROSTER_TYPE_2, EnrolmentCard, RosterCustodian, make_card
-from keyquorum_runtime.tls.connections import self_signed
+from keyquorum_runtime.tls.certificates import self_signed
 
 
 @pytest.fixture(scope="module")

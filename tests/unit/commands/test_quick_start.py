@@ -51,9 +51,9 @@ def test_version_and_help_load_no_library(word):
 @pytest.mark.parametrize(
     ("modules", "unused"),
     [
-        ("cli.operators.key sync admin.key_methods", ("nacl", "keyquorum_core.release.answers")),
+        ("cli.operators.key sync admin.key_methods", ("nacl", "cryptography.x509", "keyquorum_core.release.answers")),
         ("cli.owners.seal data.sealed.sealing data.classifications data.file", ()),
-        ("cli.owners.data sync data.methods data.formats.sealed", ()),
+        ("cli.owners.data sync data.methods data.formats.sealed", ("cryptography.x509", "sqlite3")),
     ],
     ids=["key list", "seal", "data decrypt"],
 )

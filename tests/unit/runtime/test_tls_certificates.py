@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import ssl
 import time
+import warnings
 
 import grpc
 import pytest
@@ -11,6 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
+from keyquorum_runtime.tls import pairs
 from keyquorum_runtime.tls.certificates import (
     DAY,
     CertificateAuthority,
@@ -183,3 +186,42 @@ def test_a_root_does_not_pass_for_that_of_a_long_name_with_the_same_beginning() 
     assert is_root_of(root, "custodian", own)
     assert not is_root_of(root, "custodian", other)
     assert not is_root_of(root, "custodian", "c" * 54)
+
+
+def usual_and_unusual():
+    authority = CertificateAuthority.create("demo", now=NOW)
+    caller = authority.issue("demo", "owner", "alice", now=NOW)
+    yield "caller", caller, True
+    yield "node", self_signed("demo", "custodian", "ch-1", now=NOW), True
+    yield "ends after 2049", self_signed("demo", "custodian", "ch-1", now=NOW, days=10_000), False
+    yield "chain", TlsIdentity(caller.certificate + authority.identity.certificate, caller.key), False
+    yield "saved on Windows", TlsIdentity(caller.certificate.replace(b"\n", b"\r\n"), caller.key), False
+
+
+@pytest.mark.parametrize(
+    ("identity", "is_usual"), [pytest.param(*each[1:], id=each[0]) for each in usual_and_unusual()]
+)
+def test_dates_and_key_are_those_that_the_full_parser_reads(identity, is_usual) -> None:
+    assert (pairs._usual(identity.certificate) is not None) == is_usual
+    full = x509.load_pem_x509_certificate(identity.certificate)
+    assert dates_of(identity.certificate) == (
+        full.not_valid_before_utc.timestamp(),
+        full.not_valid_after_utc.timestamp(),
+    )
+    check_pair(identity, "it")
+    with pytest.raises(MalformedError, match="do not belong together"):
+        check_pair(TlsIdentity(identity.certificate, new_request("owner", "bob")[0]), "it")
+
+
+def test_a_damaged_certificate_has_dates_or_a_clear_error() -> None:
+    whole = ssl.PEM_cert_to_DER_cert(self_signed("demo", "custodian", "ch-1", now=NOW).certificate.decode())
+    refused = 0
+    for at in range(len(whole)):
+        for value in (0x00, 0x30, 0x39, 0xFF):
+            pem = ssl.DER_cert_to_PEM_cert(whole[:at] + bytes([value]) + whole[at + 1 :]).encode()
+            with warnings.catch_warnings(action="ignore"):  # of a serial number that is not positive
+                try:
+                    dates_of(pem)
+                except MalformedError:
+                    refused += 1
+    assert refused > 100

@@ -6,16 +6,14 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
-from keyquorum.cluster.files.streams import reading
+from keyquorum.cluster.files.streams import DataSink, DataSource, reading
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats.epochs import kept_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
-from keyquorum.data.keys import DataSink, DataSource
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed, replace_header
 from keyquorum.data.sealed.opening import fetch_sealing_key, open_header, rewrap_header
-from keyquorum.data.sealed.sealing import Sealer, describe
 from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable
@@ -45,6 +43,8 @@ async def encrypt(
     name: str,
 ) -> DataFile:
     """Seal the data to this sealing key."""
+    from keyquorum.data.sealed.sealing import Sealer, describe
+
     owner = await session.unlocked("owner")
     about = describe(to, owner, name, classification, export_control)
     # The caller may delete the original, so first prove that custodians open such data for this owner.

@@ -19,7 +19,7 @@ from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.job.data_file import PURPOSE
+from keyquorum_core.job.manifest import DATA_PURPOSE
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
 from keyquorum_protos.v1 import sealing_pb2 as pb
@@ -82,7 +82,7 @@ async def open_header(
         recipient,
         key_id=header.key_id,
         epoch=header.epoch,
-        purpose=PURPOSE,
+        purpose=DATA_PURPOSE,
         name=header.digest,
         classification=about.classification,
         export_control=about.export_control,
