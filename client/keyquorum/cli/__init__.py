@@ -88,9 +88,10 @@ def main() -> None:
             print(PROGRAM.version_line)
         case _:
             gc.set_threshold(_YOUNG_OBJECTS)
-            from keyquorum_runtime.terminal import late_methods
+            from keyquorum_runtime.terminal import late_methods, late_typer
 
             late_methods.install()
+            late_typer.install()
             from keyquorum.cli.ui import output
 
             output.take_process()

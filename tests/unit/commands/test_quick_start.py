@@ -75,6 +75,21 @@ def test_a_plain_command_line_loads_neither_pydantic_nor_rich(tmp_path, monkeypa
     assert among(loaded_by("identity", "create", "ada", "--out", tmp_path), ("pydantic", "rich")) == []
 
 
+def test_a_command_gets_the_rest_of_typer_when_it_needs_it():
+    script = """
+import sys
+from keyquorum_runtime.terminal import late_typer
+late_typer.install()
+import typer
+option = typer.Option(help="early")
+assert "typer.main" not in sys.modules
+typer.echo("late")
+assert "typer.main" in sys.modules and type(typer.Option()) is type(option) and typer.Typer is typer.main.Typer
+assert not hasattr(typer, "no_such_name")
+"""
+    assert subprocess.check_output([sys.executable, "-c", script]) == b"late\n"
+
+
 def commands(table=PROGRAM.commands, words=()):
     for name, entry in table.items():
         if isinstance(entry, Command):
