@@ -2,6 +2,7 @@
 
 - ``session``: connections, key files and verified epochs, in the one object that the other packages take
 - ``asking``: asks the custodians for a key
+- ``recipients``: makes the keys to which custodians seal their answers
 - ``keys``: lists keys, and verifies their certificates
 - ``changes``: enters changes in the ledger, and reads what is in force
 - ``connection``: the connection to the coordinator

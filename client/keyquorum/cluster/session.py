@@ -17,6 +17,7 @@ from keyquorum.cluster.connection import Connection, WaitForApprovals
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
 from keyquorum.cluster.keys import KeyRecord, MadeFor
 from keyquorum.cluster.profile import Principal, Profile
+from keyquorum.cluster.recipients import Recipients
 from keyquorum.cluster.team import KnownDelegates, team_identity
 from keyquorum_core.changes.real_epochs import same_committee
 from keyquorum_core.crypto.hpke import RecipientKey
@@ -58,6 +59,7 @@ class Session:
         self._unlocking = asyncio.Lock()  # simultaneous calls ask for the passphrase once
         self.certificates: dict[str, KeyRecord] = {}  # verified epochs, by the digest of their certificate
         self.delegates = KnownDelegates()
+        self.recipients = Recipients()
         self.inherited: set[PublicIdentity] = set()  # retired identities whose heir the owner is
         self.other_id: dict[str, str] = {}  # the two ids of each verified file, until they are deregistered
 
@@ -72,6 +74,7 @@ class Session:
     async def close(self) -> None:
         """Close the connections and forget the keys. Calling it again is harmless."""
         self._unlocked.clear()
+        self.recipients.forget()
         connections, self._connections = self._connections, {}
         for connection in connections.values():
             await connection.close()

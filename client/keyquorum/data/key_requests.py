@@ -22,6 +22,7 @@ from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import LoadedKeys
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.derivation import Combination
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.release.key_request import KeyRequest, SignedRequest, sign_key_request
@@ -90,24 +91,24 @@ async def derive(
     record = await session.certified(connection, key, epoch)
     which = OwnKey(record.certificate_sha256, owner.name, purpose, name, key, epoch)
     remembered = KnownKeys(session.profile.state_dir)
-
-    def prepare() -> tuple[bytes | None, RecipientKey, KeyRequest, bytes]:
-        recipient = RecipientKey.generate(record.suite)
-        request = make_request(
-            owner,
-            recipient,
-            key_id=key,
-            epoch=epoch,
-            purpose=purpose,
-            name=name,
-            classification=classification,
-            export_control=export_control,
-            now=int(session.clock()),
-            new_data=new_data and bool(session.profile.roster.cluster_id),  # release 0.2 cannot read it
-        )
-        return remembered.confirmed(which), recipient, request, sign_key_request(request, owner.identity)
-
-    known, recipient, request, envelope = await asyncio.to_thread(prepare)
+    known = await remembered.confirmed(which)
+    recipient = await session.recipients.take(record.suite)
+    request = make_request(
+        owner,
+        recipient,
+        key_id=key,
+        epoch=epoch,
+        purpose=purpose,
+        name=name,
+        classification=classification,
+        export_control=export_control,
+        now=int(session.clock()),
+        new_data=new_data and bool(session.profile.roster.cluster_id),  # release 0.2 cannot read it
+    )
+    if type(owner.identity) is Identity:  # a thread would cost half as much again as the signature
+        envelope = sign_key_request(request, owner.identity)
+    else:  # another process signs
+        envelope = await asyncio.to_thread(sign_key_request, request, owner.identity)
     binding = SignedRequest(request, request.payload()).binding()
     check = key_check or known
     answers = session.answers(

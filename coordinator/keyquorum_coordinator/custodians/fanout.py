@@ -151,6 +151,10 @@ class Release:
             self._rouse()
         self._fanout.ended(self)
 
+    def awaits(self, custodian: str) -> bool:
+        """Whether the caller would still get this custodian's answer."""
+        return custodian in self._outstanding
+
     @property
     def quorum_after(self) -> float | None:
         """Seconds from the request until there was a quorum of shares. None without a quorum."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import base64
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason
@@ -165,6 +166,18 @@ def parse_note(data: bytes, what: str = "a note") -> Note:
     - ``TOO_LARGE``: more than 16 signatures, 8 KiB in a line or 128 KiB in total
     - ``MALFORMED``: anything else
     """
+    try:
+        return _parse_last(bytes(data))
+    except MalformedError:
+        return _parse(data, what)
+
+
+@lru_cache(maxsize=1)  # the note of a proof is read for its size, and then for its signatures
+def _parse_last(data: bytes) -> Note:
+    return _parse(data, "a note")
+
+
+def _parse(data: bytes, what: str) -> Note:
     text = _text(data, what)
     body, separator, rest = text.rpartition("\n\n")
     if not separator or not rest:

@@ -10,7 +10,8 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
-from functools import cached_property
+from functools import cached_property, lru_cache
+from operator import attrgetter
 from typing import Final
 
 from keyquorum_core.datasets.header import Description
@@ -71,6 +72,7 @@ _LEFT_OUT: Final[Mapping[str, object]] = {
 """An entity's text leaves out these attributes if they have these values. Earlier decisions so keep their digests."""
 
 
+_MAPPINGS: Final = (dict, Mapping)  # the test for a dict is ten times as fast
 _ENCODER: Final = json.JSONEncoder(sort_keys=True, separators=(",", ":"), ensure_ascii=False, check_circular=False)
 
 
@@ -100,6 +102,7 @@ def _sorted(values: Iterable[str]) -> tuple[str, ...]:
     return tuple(sorted(set(values)))
 
 
+@lru_cache(maxsize=256)
 def owner_entity(name: str) -> Entity:
     return Entity("Owner", name, {"name": name})
 
@@ -256,8 +259,11 @@ class JobFacts:
 
     @cached_property
     def entity(self) -> Entity:
-        attrs = {each.name: getattr(self, each.name) for each in fields(self) if each.name not in ("job_id", "egress")}
-        return Entity("Job", self.job_id, {k: _sorted(v) if isinstance(v, tuple) else v for k, v in attrs.items()})
+        attrs = zip(_JOB_ATTRS, attrgetter(*_JOB_ATTRS)(self), strict=True)
+        return Entity("Job", self.job_id, {k: _sorted(v) if isinstance(v, tuple) and v else v for k, v in attrs})
+
+
+_JOB_ATTRS: Final = tuple(each.name for each in fields(JobFacts) if each.name not in ("job_id", "egress"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -341,7 +347,7 @@ class Request:
                 return tuple(sorted(entity.tags.items())) if len(rest) == 1 else entity.tags.get(rest[1], MISSING)
             found = entity.attrs
         for name in rest:
-            if not isinstance(found, Mapping) or name not in found:
+            if not isinstance(found, _MAPPINGS) or name not in found:
                 return MISSING
             found = found[name]
         return found

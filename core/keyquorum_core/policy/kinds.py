@@ -49,7 +49,7 @@ class _Reading:
         """A value that is equal for all values that the policies cannot distinguish."""
         if value is MISSING or isinstance(value, bool):
             return value
-        if isinstance(value, Mapping):
+        if not isinstance(value, (str, int, tuple)) and isinstance(value, Mapping):  # the second test is slow
             return encode(value)
         if self.whole:
             return value

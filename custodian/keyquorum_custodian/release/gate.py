@@ -94,6 +94,7 @@ class ReleaseRequest:
     - ``presentation``: with evidence, the worker's signature that it sends this evidence itself
     - ``first``: for a retired epoch, the job's first leaf
     - ``data``: the headers and grants of the data sets to open
+    - ``unheard``: the recipient has left, so the release is checked and recorded, but no share is made
     """
 
     manifest: bytes
@@ -104,6 +105,7 @@ class ReleaseRequest:
     presentation: bytes = b""
     first: FirstLeaf = NO_FIRST_LEAF
     data: tuple[DataInput, ...] = ()
+    unheard: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -620,6 +622,8 @@ class Gate:
         verified, epoch = case.verified, case.epoch
         leaf_hash = case.leaf_hash
         window = self._windows.current()
+        if case.request.unheard:
+            return Answer(self.custodian_id, epoch.key_id, epoch.epoch, window.number, b"", b"")
         with epoch.lease():
             share = self._share(case, computed)
         sealed = seal(case.recipient, share, share_info(leaf_hash, self.custodian_id, case.recipient))

@@ -41,6 +41,7 @@ class ReleaseRequest(_message.Message):
     FIRST_LEAF_FIELD_NUMBER: _builtins.int
     FIRST_LEAF_INDEX_FIELD_NUMBER: _builtins.int
     FIRST_INCLUSION_PROOF_FIELD_NUMBER: _builtins.int
+    UNHEARD_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     manifest: _builtins.bytes
@@ -62,6 +63,10 @@ class ReleaseRequest(_message.Message):
     job began in time. Custodians of earlier releases ignore them.
     """
     first_leaf_index: _builtins.int
+    unheard: _builtins.bool
+    """The recipient has left. The custodian checks, counts and records the release as any other, but its share has no
+    ciphertext and no signature. Custodians of earlier releases ignore this.
+    """
     @_builtins.property
     def inclusion_proof(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """Hashes of 32 bytes, beginning with the leaf's sibling."""
@@ -99,11 +104,12 @@ class ReleaseRequest(_message.Message):
         first_leaf: _builtins.bytes = ...,
         first_leaf_index: _builtins.int = ...,
         first_inclusion_proof: _abc.Iterable[_builtins.bytes] | None = ...,
+        unheard: _builtins.bool = ...,
         data: _abc.Iterable[Global___DataInput] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "evidence", b"evidence", "first_inclusion_proof", b"first_inclusion_proof", "first_leaf", b"first_leaf", "first_leaf_index", b"first_leaf_index", "group", b"group", "inclusion_proof", b"inclusion_proof", "leaf", b"leaf", "leaf_index", b"leaf_index", "manifest", b"manifest", "presentation", b"presentation", "request_id", b"request_id", "tree_size", b"tree_size", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "evidence", b"evidence", "first_inclusion_proof", b"first_inclusion_proof", "first_leaf", b"first_leaf", "first_leaf_index", b"first_leaf_index", "group", b"group", "inclusion_proof", b"inclusion_proof", "leaf", b"leaf", "leaf_index", b"leaf_index", "manifest", b"manifest", "presentation", b"presentation", "request_id", b"request_id", "tree_size", b"tree_size", "unheard", b"unheard", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

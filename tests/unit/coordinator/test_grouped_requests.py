@@ -176,6 +176,7 @@ async def test_gathered_requests_share_one_checkpoint_and_come_before_anything_e
         gathered = committee.custodians[name].requests[1 : 1 + count]
         assert [each.leaf for each in gathered] == [b"leaf %d" % number for number in range(1, 1 + count)]
         assert [each.update.checkpoint for each in gathered] == [checkpoint.encode()] + [b""] * (count - 1)
+        assert all(each.unheard for each in gathered)
         assert list(gathered[0].update.leaves) == [each.leaf for each in gathered]
         for each in gathered:
             verify_inclusion(leaf_hash(each.leaf), each.leaf_index, each.tree_size, each.inclusion_proof, tree.root)
@@ -194,6 +195,7 @@ async def test_a_held_request_leaves_by_itself(
     monkeypatch.setattr(fanouts, "HOLD", 0.01)
     shares = [each.custodian async for each in await asking.begin() if each.window_statement]
     assert sorted(shares) == sorted(committee.custodians)
+    assert not any(each.unheard for custodian in committee.custodians.values() for each in custodian.requests)
 
 
 async def test_a_caller_hears_that_a_held_request_could_not_be_sent(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -122,6 +123,18 @@ def test_those_that_pass_are_kept_by_one_commit_and_one_that_fails_takes_none_do
     assert count == 1
     assert recorded(node, *requests) == [True, False, True, True]
     assert release_count(node.keystore) == before + 3
+    assert len(node.leases.all(int(committee.clock()))) == 1
+
+
+def test_a_release_whose_recipient_has_left_is_checked_counted_and_recorded_without_a_share(
+    committee: Committee, node: Node
+) -> None:
+    asking = Asking(committee)
+    asked = [asking.unknown(), asking.worker(), *(asking.owner() for _ in range(QUOTA))]
+    outcomes = node.gate.release_together([replace(each, unheard=True) for each in asked])
+    assert told(outcomes) == ["WRONG_JOB", *["Answer"] * QUOTA, "QUOTA"]
+    assert {(each.sealed, each.signature) for each in outcomes if isinstance(each, Answer)} == {(b"", b"")}
+    assert recorded(node, *asked) == [False, *[True] * QUOTA, False]
     assert len(node.leases.all(int(committee.clock()))) == 1
 
 

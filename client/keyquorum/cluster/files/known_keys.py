@@ -7,6 +7,7 @@ under which this machine has registered files by their content.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import sqlite3
@@ -25,6 +26,7 @@ __all__ = ["KnownKeys", "OwnKey", "Unconfirmed"]
 
 _LOG = logging.getLogger("keyquorum")
 _WAIT_SECONDS: Final = 10.0
+_KEPT_CHECKS: Final = 1024
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS keys (certificate TEXT, owner TEXT, purpose TEXT, name TEXT, key_id TEXT, epoch INTEGER,
     key_check TEXT, PRIMARY KEY (certificate, owner, purpose, name)) STRICT;
@@ -80,13 +82,17 @@ class KnownKeys:
             _LOG.warning("%s can't be read or written: %s", self._path, error)
             return []
 
-    def confirmed(self, key: OwnKey) -> bytes | None:
+    async def confirmed(self, key: OwnKey) -> bytes | None:
         """The key check of a key that was confirmed before, else ``None``."""
         try:
             stamp = settled(stamp_of(self._path))
         except OSError:
             stamp = None
-        return self._read(key) if stamp is None else _read_once(self._path.parent, stamp, key)
+        kept = {} if stamp is None else _checks_in(self._path, stamp)
+        found = kept.get(key) or await asyncio.to_thread(self._read, key)
+        if found is not None and len(kept) < _KEPT_CHECKS:
+            kept[key] = found
+        return found
 
     def _read(self, key: OwnKey) -> bytes | None:
         where = "certificate = ? AND owner = ? AND purpose = ? AND name = ?"
@@ -124,10 +130,10 @@ class KnownKeys:
         return tuple(Unconfirmed(*key, tuple(paths)) for key, paths in sorted(found.items()))
 
 
-@lru_cache(maxsize=1024)
-def _read_once(state_dir: Path, stamp: Stamp, key: OwnKey) -> bytes | None:
-    """The database is opened again only when it has changed."""
-    return KnownKeys(state_dir)._read(key)
+@lru_cache(maxsize=16)
+def _checks_in(path: Path, stamp: Stamp) -> dict[OwnKey, bytes]:
+    """The key checks that were read from this version of a database."""
+    return {}
 
 
 def _header(path: str) -> DataHeader | None:

@@ -63,6 +63,7 @@ _PATIENCE_EACH = 0.001
 _LONGEST_PATIENCE = 0.05
 _VOUCH_AGAIN = 30
 _LONGEST_DELAY = 5.0
+_UNHEARD = pb.ReleaseRequest(unheard=True).SerializeToString()
 _ALARMS = frozenset({Reason.LEDGER_FORK, Reason.LEDGER_ROLLBACK})
 
 _log = logger()
@@ -275,6 +276,7 @@ class Witnesses:
             self._sent(link, update)
             for each in held:
                 data = each.request.SerializeToString() + (update.data if each is held[0] else b"")
+                data += b"" if each.release.awaits(link.id) else _UNHEARD
                 link.ask(each.request.request_id, data, each.release, held=True)
 
     async def _ask_spares(self) -> None:

@@ -195,6 +195,7 @@ def _request(request: pb.ReleaseRequest) -> ReleaseRequest:
         request.presentation,
         _first_leaf(request) if request.first_leaf else NO_FIRST_LEAF,
         tuple(DataInput(each.header, each.grant) for each in request.data),
+        request.unheard,
     )
 
 
