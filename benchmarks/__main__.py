@@ -38,6 +38,7 @@ from benchmarks import (
     small_secrets,
     tunnel,
 )
+from benchmarks.peers import limits
 from benchmarks.peers import table as peers
 from benchmarks.scale import audit, capacity, changes, gate, growth, ledger, status, streaming
 
@@ -45,7 +46,8 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "peers": peers.measure,
     "release": release.measure,
     "key": client.measure_keys,
-    "key-limit": client.measure_key_limit,
+    "key-limit": limits.measure_key,
+    "release-limit": limits.measure_release,
     "tunnel": tunnel.measure,
     "transfer": client.measure_transfers,
     "gate": gate.measure,

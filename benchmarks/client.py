@@ -18,7 +18,6 @@ from pathlib import Path
 
 import keyquorum
 from benchmarks.release import lift_quota
-from benchmarks.support.bare_request import bare_requests
 from benchmarks.support.distance import Distance, move_away
 from keyquorum_core.crypto.hpke import RecipientKey, seal
 from keyquorum_core.crypto.signing import Identity, open_envelope, sign
@@ -53,7 +52,7 @@ def _timed(cluster: Cluster, work: Callable[[], object], count: int) -> dict[str
     return {"ms": 1000 * statistics.median(times), **cpu}
 
 
-def _key_floor(identity: Identity, custodians: int) -> None:
+def key_floor(identity: Identity, custodians: int) -> None:
     """The request's signature, its checks, and the sealed answers, one after the other."""
     recipient = RecipientKey.generate()
     envelope = sign(identity, "text/plain", recipient.public)
@@ -63,7 +62,7 @@ def _key_floor(identity: Identity, custodians: int) -> None:
         recipient.open(seal(recipient.public, bytes(256), b"floor"), b"floor")
 
 
-def _without_quota(scratch: Path) -> Cluster:
+def without_quota(scratch: Path) -> Cluster:
     layout = create(scratch)
     for name, _ in layout.custodians:
         lift_quota(layout.custodian(name) / "custodian.toml")
@@ -72,28 +71,8 @@ def _without_quota(scratch: Path) -> Cluster:
 
 def key_beside_floor(scratch: Path, *, turns: int = 5) -> tuple[float, float]:
     """The median seconds of an owner's key request with its ledger entries, and of its floor, measured in turns."""
-    ours, least = _key_in_turns(scratch, turns)
-    return ours / 1e3, least / 1e3
-
-
-def measure_key_limit(scratch: Path, *, turns: int = 5) -> dict[str, object]:
-    """Compares a key request and its floor with the least that is possible (:mod:`benchmarks.support.bare_request`)."""
-    with bare_requests(scratch / "bare") as bare:
-        ours, floor, limit = _key_in_turns(scratch / "cluster", turns, bare)
-    return {
-        "request_ms": ours,
-        "floor_ms": floor,
-        "limit_ms": limit,
-        "request_over_floor": ours / floor,
-        "limit_over_floor": limit / floor,
-        "request_over_limit": ours / limit,
-    }
-
-
-def _key_in_turns(scratch: Path, turns: int, *others: Callable[[], object]) -> list[float]:
-    """The median milliseconds of a key request, of its floor, and of each of ``others``."""
-    cluster = _without_quota(scratch)
-    layout, floor = cluster.layout, partial(_key_floor, Identity.generate(), len(cluster.custodians))
+    cluster = without_quota(scratch)
+    layout, floor = cluster.layout, partial(key_floor, Identity.generate(), len(cluster.custodians))
     medians: list[list[float]] = []
     with ExitStack() as stack:
         stack.callback(cluster.stop)
@@ -104,15 +83,15 @@ def _key_in_turns(scratch: Path, turns: int, *others: Callable[[], object]) -> l
         for _ in range(turns):
             ours = _timed(cluster, request, 60)["ms"]
             time.sleep(0.7)  # cosigning must not slow the floor down
-            least = _timed(cluster, floor, 30)["ms"]
-            medians.append([ours, least, *(_timed(cluster, each, 30)["ms"] for each in others)])
-    return [statistics.median(each) for each in zip(*medians, strict=True)]
+            medians.append([ours, _timed(cluster, floor, 30)["ms"]])
+    ours, least = (statistics.median(each) / 1e3 for each in zip(*medians, strict=True))
+    return ours, least
 
 
 def measure_keys(scratch: Path) -> dict[str, object]:
-    """The floor is :func:`_key_floor`."""
-    cluster = _without_quota(scratch)
-    layout, floor = cluster.layout, partial(_key_floor, Identity.generate(), len(cluster.custodians))
+    """The floor is :func:`key_floor`."""
+    cluster = without_quota(scratch)
+    layout, floor = cluster.layout, partial(key_floor, Identity.generate(), len(cluster.custodians))
     nodes = [*cluster.custodians.values(), cluster.coordinator]
 
     def requests(count: int, *, create_key: bool = False) -> dict[str, float]:

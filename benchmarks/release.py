@@ -21,12 +21,13 @@ A release is complete when the caller has the job's root. Requests contain a man
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import os
 import secrets
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -56,6 +57,7 @@ KEY = "bench"
 JOBS = 64
 JURISDICTIONS = ("CH", "DE", "IS", "JP", "CA")
 COMMITTEES: Mapping[str, tuple[int, int]] = {"2-of-3": (2, 3), "3-of-5": (3, 5), "5-of-9": (5, 9)}
+PAUSE = 0.004
 TARGET_P50 = 1.35
 TARGET_THROUGHPUT = 0.7
 
@@ -159,6 +161,12 @@ class Bench:
             self._windows[statement] = window
         return window
 
+    async def sizes(self) -> tuple[int, int]:
+        """Runs a release. Returns the size of its request, and that of a share's plaintext."""
+        example = await self.request(await self.job(), int(time.time()))
+        await self.release(example)
+        return example.request.ByteSize(), 36 * len(self.quorum.indices_of(self.roster.custodians[0].id))
+
     async def meet(self) -> None:
         """Makes jobs and shows them to the custodians."""
         while len(self.jobs) < JOBS:
@@ -247,7 +255,7 @@ async def _sample(call: Callable[[], Awaitable[object]], count: int) -> list[flo
         await call()
         out.append(time.perf_counter() - started)
         # The servers that the quorum did not need are still working. Wait, so that they do not slow down the next one.
-        await asyncio.sleep(0.004)
+        await asyncio.sleep(PAUSE)
     return out
 
 
@@ -307,21 +315,22 @@ def open_parties(layout: Layout) -> Parties:
     return Parties(owner, roster, identity)
 
 
+@contextlib.asynccontextmanager
+async def open_bench(cluster: Cluster) -> AsyncIterator[Bench]:
+    parties = open_parties(cluster.layout)
+    async with Fanout(parties.roster, parties.identity) as fanout, open_logged(cluster.layout, fanout) as ledger:
+        await fanout.ready()
+        yield Bench(cluster.layout, fanout, ledger, parties.roster, parties.owner)
+
+
 async def _measure(cluster: Cluster, threshold: int, scratch: Path, rounds: int, seconds: float) -> dict[str, object]:
-    layout, parties = cluster.layout, open_parties(cluster.layout)
-    roster = parties.roster
-    count = len(layout.custodians)
+    count = len(cluster.custodians)
     async with (
-        Fanout(roster, parties.identity) as fanout,
-        open_logged(layout, fanout) as ledger,
+        open_bench(cluster) as bench,
         Floor("empty", count, scratch / "empty") as empty,
         Floor("crypto", count, scratch / "crypto") as crypto,
     ):
-        await fanout.ready()
-        bench = Bench(layout, fanout, ledger, roster, parties.owner)
-        example = await bench.request(await bench.job(), int(time.time()))
-        await bench.release(example)
-        size, plaintext = example.request.ByteSize(), 36 * len(bench.quorum.indices_of(roster.custodians[0].id))
+        size, plaintext = await bench.sizes()
         payload, empty_payload = crypto.request(size, plaintext), empty.request(size, plaintext)
         ways = {
             "empty_unary": Way(lambda: empty.unary(empty_payload, threshold), empty.pids),
@@ -402,20 +411,27 @@ def measure(
     """Returns the figures for each committee. Each takes about 90 seconds."""
     out: dict[str, object] = {}
     for name, (threshold, count) in committees.items():
-        members = tuple((f"c-{i + 1}", JURISDICTIONS[i % len(JURISDICTIONS)]) for i in range(count))
-        layout = create(scratch / name, custodians=members, quorum={"at_least": threshold})
-        for custodian, _ in members:
-            lift_quota(layout.custodian(custodian) / "custodian.toml")
-        cluster = Cluster(layout)
-        try:
-            cluster.start([*cluster.custodians.values(), cluster.coordinator])
-            with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
-                client.key_create(KEY)
-            cluster.coordinator.stop()
+        with committee(scratch / name, threshold, count) as cluster:
             out[name] = asyncio.run(_measure(cluster, threshold, scratch / f"{name}-floor", rounds, seconds))
-        finally:
-            cluster.stop()
     return out
+
+
+@contextlib.contextmanager
+def committee(folder: Path, threshold: int, count: int) -> Iterator[Cluster]:
+    """Running custodians that have the key, without a coordinator."""
+    members = tuple((f"c-{i + 1}", JURISDICTIONS[i % len(JURISDICTIONS)]) for i in range(count))
+    layout = create(folder, custodians=members, quorum={"at_least": threshold})
+    for custodian, _ in members:
+        lift_quota(layout.custodian(custodian) / "custodian.toml")
+    cluster = Cluster(layout)
+    try:
+        cluster.start([*cluster.custodians.values(), cluster.coordinator])
+        with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
+            client.key_create(KEY)
+        cluster.coordinator.stop()
+        yield cluster
+    finally:
+        cluster.stop()
 
 
 def lift_quota(config: Path) -> None:

@@ -10,7 +10,7 @@ import asyncio
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Any
@@ -106,11 +106,13 @@ class Floor:
         for _ in range(quorum):
             self._accept(await answers.get())
 
-    async def send(self, request: bytes) -> asyncio.Queue[bytes]:
-        """Sends a request to all servers over the ordered streams. Their answers arrive in the queue."""
-        answers: asyncio.Queue[bytes] = asyncio.Queue()
-        for stream in self._streams:
-            await stream.send(request, answers)
+    async def send(
+        self, request: bytes, servers: Iterable[int] | None = None, answers: asyncio.Queue[bytes] | None = None
+    ) -> asyncio.Queue[bytes]:
+        """Sends a request over the ordered streams, by default to all servers. Their answers arrive in the queue."""
+        answers = asyncio.Queue() if answers is None else answers
+        for server in range(self.count) if servers is None else servers:
+            await self._streams[server].send(request, answers)
         return answers
 
 
