@@ -85,15 +85,19 @@ def prepare_copy() -> None:
 def has_copy() -> bool:
     """Whether a copy waits, and was neither stopped nor killed."""
     changes = os.WEXITED | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
-    return any(os.waitid(os.P_PID, copy.pid, changes) is None for copy in _copies)
+    try:
+        return any(os.waitid(os.P_PID, copy.pid, changes) is None for copy in _copies)
+    except ChildProcessError:  # it was collected elsewhere
+        return False
 
 
 def _discard_copy() -> None:
     while _copies:
         copy = _copies.pop()
-        with copy.spec, copy.log, copy.report:
-            os.kill(copy.pid, signal.SIGKILL)
-            os.waitpid(copy.pid, 0)
+        with copy.spec, copy.log, copy.report, contextlib.suppress(ChildProcessError):
+            if os.waitpid(copy.pid, os.WNOHANG)[0] == 0:  # so its number is still its own
+                os.kill(copy.pid, signal.SIGKILL)
+                os.waitpid(copy.pid, 0)
 
 
 def take(descriptors: Sequence[int] = ()) -> Launcher:
