@@ -90,10 +90,14 @@ class Changes:
         request = pb.StateRequest(question=question_message(question), contents=contents)
         return await self._reading(question, await self._connection.unary(self._stub.State, request))
 
-    async def about_keys(self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str]) -> Statements:
-        """As :meth:`ask`, and also about the epochs of keys that are older than the ledger's say."""
+    async def about_keys(
+        self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str], *, quorum_only: bool = False
+    ) -> Statements:
+        """As :meth:`ask`, and also about the epochs of keys that are older than the ledger's say.
+
+        With ``quorum_only``, the coordinator asks just enough custodians. Ask again if they do not agree."""
         question = replace(self._question(topics, changes), keys=tuple(sorted(set(keys))))
-        request = pb.StateRequest(question=question_message(question))
+        request = pb.StateRequest(question=question_message(question), quorum_only=quorum_only)
         return (await self._reading(question, await self._connection.unary(self._stub.State, request))).statements
 
     async def about_subject(self, subject: str) -> Statements:

@@ -218,11 +218,13 @@ async def get_key(connection: Connection, profile: Profile, key_id: str, epoch: 
             return found
 
 
-async def _ask(connection: Connection, profile: Profile, records: Sequence[KeyRecord]) -> Statements:
+async def _ask(
+    connection: Connection, profile: Profile, records: Sequence[KeyRecord], *, quorum_only: bool = False
+) -> Statements:
     topics = [topic for each in records for topic in (key_topic(each.key_id), epoch_topic(each.key_id, each.epoch))]
     digests, keys = (each.certificate_sha256 for each in records), [each.key_id for each in records]
     keys += [_claimed(each).name for each in records if may_be_older(each, profile)]
-    return await Changes(connection, profile).about_keys(topics, digests, keys)
+    return await Changes(connection, profile).about_keys(topics, digests, keys, quorum_only=quorum_only)
 
 
 async def _all_as_stated(connection: Connection, profile: Profile, found: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
@@ -301,7 +303,7 @@ def _not_newest(found: KeyRecord, statements: Statements) -> KeyquorumError:
 
 async def if_still_newest(connection: Connection, profile: Profile, known: KeyRecord) -> KeyRecord | None:
     """As :func:`get_key`, if the newest epoch is ``known``, whose certificate was verified. Otherwise None."""
-    statements = await _ask(connection, profile, [known])
+    statements = await _ask(connection, profile, [known], quorum_only=True)
     try:
         found, is_newest = _as_stated(known, statements, profile)
     except KeyquorumError:

@@ -164,7 +164,7 @@ class ChangesService(rpc.ChangesServicer):
         question = _question_of(peer_of(context), request.question)
         if question.outlook and self._outlook is not None:
             return await self._outlook.ask(question, peer_of(context))
-        answer = await self._changes.ask(question)
+        answer = await self._changes.ask(question, quorum_only=request.quorum_only)
         if not request.contents:
             return answer
         statements, size = await asyncio.to_thread(self._changes.verified, question, answer), 0

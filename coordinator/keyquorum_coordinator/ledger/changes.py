@@ -135,9 +135,10 @@ class Changes:
             next_step="Bring the missing custodians or witnesses back. The ceremony then continues by itself",
         )
 
-    async def ask(self, question: Question, handles: bytes = b"") -> pb.StateResponse:
+    async def ask(self, question: Question, handles: bytes = b"", *, quorum_only: bool = False) -> pb.StateResponse:
         """Every custodian's statement, NOT VERIFIED. If one hangs, the others' are returned after 5 s; sooner for a
-        question about keys or the status, if a quorum agrees. ``handles`` are the subjects of an outlook."""
+        question about keys or the status, if a quorum agrees. ``handles`` are the subjects of an outlook.
+        With ``quorum_only``, only the fastest quorum is asked, and a slow one is not waited for."""
         self.require_deciding()
         answer, message = pb.StateResponse(), question_message(question)
         message.handles = handles
@@ -157,12 +158,13 @@ class Changes:
             except grpc.aio.AioRpcError as error:
                 answer.problems[link.id] = from_rpc_error(error, f"custodian {link.id}").message
 
-        waiting = {asyncio.create_task(ask(link)) for link in self._fanout.links.values()}
+        spared = self._fanout.beyond() if quorum_only else ()
+        waiting = {asyncio.create_task(ask(link)) for link in self._fanout.links.values() if link.id not in spared}
         try:
             while waiting:
                 grace = _LOOK_UP_SECONDS if question.keys else _STATUS_SECONDS if question.status else None
                 _, waiting = await asyncio.wait(waiting, timeout=grace)
-                if waiting and await self._is_enough(question, answer):
+                if waiting and (spared or await self._is_enough(question, answer)):
                     break
         finally:
             for task in waiting:

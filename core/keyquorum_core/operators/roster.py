@@ -14,6 +14,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Annotated, Final
 
 from keyquorum_core.crypto.signing import (
@@ -394,6 +395,11 @@ def open_signed_roster(
     return _parse(found.payload, payload_type), names
 
 
+@lru_cache(maxsize=1)  # a worker reads its roster again before each job
+def _signed_by(envelope: bytes, operators: tuple[tuple[str, PublicIdentity], ...], threshold: int) -> Roster:
+    return open_signed_roster(envelope, dict(operators), threshold)[0]
+
+
 def open_roster(
     envelope: bytes,
     operators: Mapping[str, PublicIdentity],
@@ -409,7 +415,7 @@ def open_roster(
     Raises :class:`MalformedError`, and :class:`RefusedError`: ``SIGNATURE…``; ``ROSTER`` (another cluster, or a version
     below ``minimum_version``); ``NOT_YET_VALID``, ``EXPIRED``.
     """
-    roster, _ = open_signed_roster(envelope, operators, threshold)
+    roster = _signed_by(bytes(envelope), tuple(operators.items()), threshold)
     if cluster is not None and roster.cluster != cluster:
         raise RefusedError(Reason.ROSTER, "the roster is for another cluster", expected=cluster, actual=roster.cluster)
     if roster.version < minimum_version:

@@ -185,12 +185,15 @@ class StateRequest(_message.Message):
     CONTENTS_FIELD_NUMBER: _builtins.int
     ROSTERS_AFTER_FIELD_NUMBER: _builtins.int
     APPROVAL_REQUESTS_FIELD_NUMBER: _builtins.int
+    QUORUM_ONLY_FIELD_NUMBER: _builtins.int
     contents: _builtins.bool
     """Also asks for the changes that the statements name for the topics."""
     rosters_after: _builtins.int
     """If not 0, asks only for the rosters after this version, as `contents`."""
     approval_requests: _builtins.bool
     """Asks only for the requests for approvals from and to the calling owner, as `contents`."""
+    quorum_only: _builtins.bool
+    """Asks only the fastest quorum, and waits only a moment. The caller asks all if these statements are not enough."""
     @_builtins.property
     def question(self) -> Global___Question: ...
     def __init__(
@@ -200,10 +203,11 @@ class StateRequest(_message.Message):
         contents: _builtins.bool = ...,
         rosters_after: _builtins.int = ...,
         approval_requests: _builtins.bool = ...,
+        quorum_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["question", b"question"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["approval_requests", b"approval_requests", "contents", b"contents", "question", b"question", "rosters_after", b"rosters_after"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["approval_requests", b"approval_requests", "contents", b"contents", "question", b"question", "quorum_only", b"quorum_only", "rosters_after", b"rosters_after"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

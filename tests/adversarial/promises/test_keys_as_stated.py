@@ -221,6 +221,28 @@ async def test_a_job_that_begins_under_the_last_known_epoch_gets_no_files_if_it_
     assert found == {"honest": [good], "takes the job": [stray, good], "hides the new epoch": [stray]}[coordinator]
 
 
+async def test_a_quorum_confirms_a_known_epoch_and_all_are_asked_if_it_does_not(scene, tmp_path, monkeypatch):
+    changes, folder, heard = scene.running.server.changes, job_folder(tmp_path / "job"), []
+    honest = changes.ask
+
+    async def ask(question, *, quorum_only=False):
+        answer = await honest(question, quorum_only=quorum_only)
+        if question.keys:
+            if quorum_only and heard:
+                del answer.statements[min(answer.statements)]
+            heard.append(len(answer.statements))
+        return answer
+
+    monkeypatch.setattr("keyquorum_coordinator.ledger.changes._LOOK_UP_SECONDS", 60)
+    async with connect(scene) as client:
+        await client.key("key-1")
+        monkeypatch.setattr(changes, "ask", ask)
+        jobs = [await client.submit(folder, key="key-1") for _ in range(2)]
+        assert {each.id for each in await client.jobs()} == {each.id for each in jobs}
+    quorum, short, everyone = heard
+    assert short < quorum < everyone == len(scene.committee.ids)
+
+
 async def test_a_custodian_that_hangs_does_not_delay_a_look_up(scene, monkeypatch):
     async def hang(*_, **__):
         await asyncio.Event().wait()
@@ -327,8 +349,8 @@ async def test_a_coordinator_cannot_change_what_a_custodian_attached(scene, monk
     changes = scene.running.server.changes
     honest = changes.ask
 
-    async def ask(question, *handles):
-        answer = await honest(question, *handles)
+    async def ask(question, *handles, **how):
+        answer = await honest(question, *handles, **how)
         for digest, data in list(answer.contents.items()):
             answer.contents[digest] = data.replace(b"key-1", b"key-9")
         return answer
