@@ -22,6 +22,7 @@ __all__ = ["NewestEpoch"]
 
 T = TypeVar("T")
 _CANCEL_SECONDS = 5.0
+_LAST_CALL_SECONDS = 5.0
 
 
 class NewestEpoch:
@@ -47,8 +48,17 @@ class NewestEpoch:
     async def use(self, submit: Callable[[KeyRecord], Awaitable[T]]) -> T:
         """Call ``submit``, and once more if its epoch was not the newest. It must call :meth:`require_confirmed`."""
         if (assumed := self._assumed) is not None:
+            limit = asyncio.timeout(None)
             try:
-                return await submit(assumed)
+                async with limit:
+                    watching = asyncio.create_task(self._end_if_unconfirmed(limit, assumed))
+                    try:
+                        return await submit(assumed)
+                    finally:
+                        watching.cancel()
+            except TimeoutError:
+                if not limit.expired():
+                    raise
             except KeyquorumError as error:
                 if self._assumed is None:
                     raise
@@ -70,9 +80,15 @@ class NewestEpoch:
             raise StateError(Reason.EPOCH, "the custodians do not confirm the epoch under which the job has begun")
         self._assumed = None
 
+    async def _end_if_unconfirmed(self, limit: asyncio.Timeout, assumed: KeyRecord) -> None:
+        """A job that cannot go on must not wait for a coordinator that is full. It may finish a call, so that it can
+        be cancelled."""
+        if not await self._is_confirmed(assumed):
+            limit.reschedule(asyncio.get_running_loop().time() + _LAST_CALL_SECONDS)
+
     async def _is_confirmed(self, assumed: KeyRecord) -> bool:
         try:
-            newest = await self._answer
+            newest = await asyncio.shield(self._answer)
         except KeyquorumError:
             return False
         # With a newer roster, other custodians' answers count.

@@ -204,6 +204,7 @@ async def test_a_client_that_knows_the_old_epoch_moves_to_the_new_one(scene):
 async def test_a_job_that_begins_under_the_last_known_epoch_gets_no_files_if_it_is_retired(
     scene, tmp_path, monkeypatch, coordinator
 ):
+    monkeypatch.setattr("keyquorum.jobs.newest_epoch._LAST_CALL_SECONDS", 600)
     folder = job_folder(tmp_path / "job")
     async with connect(scene) as client, connect(scene) as operator:
         earlier = {(await client.submit(folder, key="key-1")).id for _ in range(2)}
@@ -219,6 +220,21 @@ async def test_a_job_that_begins_under_the_last_known_epoch_gets_no_files_if_it_
     found = sorted((job.epoch, job.state, bool(job.opening)) for job in stored if job.job_id not in earlier)
     stray, good = (1, "cancelled", False), (2, "ready", True)
     assert found == {"honest": [good], "takes the job": [stray, good], "hides the new epoch": [stray]}[coordinator]
+
+
+async def test_a_job_under_an_epoch_that_is_not_confirmed_does_not_wait_for_the_coordinator(
+    scene, tmp_path, monkeypatch
+):
+    async def hang(*_):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr("keyquorum.jobs.newest_epoch._LAST_CALL_SECONDS", 0)
+    async with connect(scene) as client, connect(scene) as operator:
+        await client.key("key-1")
+        await operator.key_rotate("key-1")
+        call_newest(scene, monkeypatch, 1)
+        monkeypatch.setattr(scene.running.server.job_requests, "require_releasable", hang)
+        await fails(Reason.EPOCH, client.submit(job_folder(tmp_path / "job"), key="key-1"))
 
 
 async def test_a_quorum_confirms_a_known_epoch_and_all_are_asked_if_it_does_not(scene, tmp_path, monkeypatch):
