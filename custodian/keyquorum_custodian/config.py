@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from keyquorum_core.encoding import names
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import DECISION_AGE
 from keyquorum_core.quorum import Custodian
 from keyquorum_runtime.disk.files import parse_toml, read_bytes
@@ -22,6 +22,7 @@ from keyquorum_runtime.listeners.ports import parse_address
 
 if TYPE_CHECKING:
     from keyquorum_core.attestation.services import Service
+    from keyquorum_core.operators.roster import Roster
 
 __all__ = ["AUTOMATIC", "CONFIG_NAME", "CustodianConfig", "load_config", "parse_config", "render_config"]
 
@@ -82,6 +83,17 @@ class CustodianConfig:
     @property
     def keystore(self) -> Path:
         return self.directory / "keystore.db"
+
+    def require_operators(self, roster: Roster) -> None:
+        """Raises :class:`RefusedError` (``ROSTER``) if too few operators could sign a bulletin."""
+        if self.bulletin_threshold > len(roster.operators):
+            raise RefusedError(
+                Reason.ROSTER,
+                "bulletin_threshold is larger than the number of operators in the roster",
+                expected=f"at most {len(roster.operators)}",
+                actual=self.bulletin_threshold,
+                next_step=f"Lower it in {CONFIG_NAME}, or ask the operators for a roster with more of them.",
+            )
 
 
 def check_names(custodian_id: str, jurisdiction: str, cluster: str) -> None:

@@ -269,6 +269,7 @@ def load_roster(config: CustodianConfig, now: int) -> tuple[Roster, bytes]:
 def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], float]) -> Node:
     now = int(clock())
     roster, envelope = load_roster(config, now)
+    config.require_operators(roster)
     entry = roster.custodian(config.id)
     prefix = prefix_for(config, store, entry)
     identity, recipient = store.identity(prefix), store.recipient(prefix)
@@ -533,13 +534,6 @@ def _open_bulletins(config: CustodianConfig, roster: Roster, store: Keystore, se
     signers = load_operators(config.path(config.policy_signers), "the file of policy signers")
     operators = roster.operator_identities()
     threshold = max(roster.operator_threshold, config.bulletin_threshold)
-    if threshold > len(operators):
-        raise RefusedError(
-            Reason.ROSTER,
-            "bulletin_threshold is larger than the number of operators in the roster",
-            expected=f"at most {len(operators)}",
-            actual=threshold,
-        )
 
     def in_ledger(kind: str) -> str:
         if roster.log_key is None:

@@ -46,6 +46,13 @@ class Voters:
         """Whether these custodians are a deciding set, if no witness counts."""
         return is_deciding(self.trust.quorum, custodians)
 
+    def could_go_on(self, remaining: Collection[str], stopped: Collection[str]) -> bool:
+        """Whether the custodians that have left could decide with corrupt ones among the ``remaining``, if no witness
+        counts. The ``stopped`` ones are known not to help."""
+        if not self.could_decide(self.custodians.difference(stopped)):
+            return False
+        return not meets_deciding_sets(self.trust.quorum, {*remaining, *stopped})
+
     def introduce(self, cosigned: Collection[str], newcomer: str, excused: Collection[str]) -> bool:
         """Whether these cosigners know every decision so far, which ``newcomer`` has never heard of or has forgotten.
 

@@ -384,6 +384,7 @@ def _reloaded(node: Node | SealedNode) -> CustodianConfig:
     on_disk, _ = load_roster(found, int(node.clock()))
     if on_disk.digest != node.roster.digest:
         raise StateError(Reason.STATE, "the roster on disk is not the one in use, which needs a restart")
+    found.require_operators(on_disk)
     return found
 
 

@@ -89,7 +89,7 @@ class NewLog:
             raise RefusedError(Reason.LEDGER_UNWITNESSED, "this custodian has not read the new ledger's first leaf yet")
         missing = [digest for _, digest in self._kept.lost()]
         end = self._compare_end(blob(first), self.earlier)
-        self._problems = end + self._compare_changes(self.earlier, missing)
+        self._problems = end + self._compare_changes(self.earlier, missing) + self._unread(self.earlier)
         evidence = hashlib.sha256(self.earlier.log.encode() + blob(first)).digest()
         about = self._changes.log, evidence.hex(), *self._problems, *missing
         if self._problems and not self._requests.approved(about, [*self._problems, _ADVICE]):
@@ -145,6 +145,17 @@ class NewLog:
                 "it lacks changes or has them in another order, which can undo a revocation or cancellation"
             )
         return problems
+
+    def _unread(self, earlier: Changes) -> list[str]:
+        own = self._store.newest(earlier.log)
+        if own is None or earlier.roster is None:  # the ledger decided nothing yet, or this custodian was restored
+            return []
+        ((read,),) = self._keystore.select("SELECT leaves FROM ledger_reading WHERE log = ?", earlier.log)
+        # The coordinator could withhold a change, and then continue a checkpoint that has it.
+        if number(read) < own.size:  # check
+            count = own.size - number(read)
+            return [f"this custodian has not read the last {count} leaves of the old ledger, so changes may be missing"]
+        return []
 
     def _accept(self, earlier: Changes, evidence: bytes) -> None:
         now, known, shown = int(self._clock()), self._store.newest(earlier.log), self._store.newest(self._changes.log)

@@ -101,7 +101,9 @@ class Decisions:
         while (following := self._changes.after(ROSTER.tag, in_force.index)) is not None:
             before = self._voters(in_force.digest)
             if not self._hand_over([before], following, sizes, ask=True):
-                reached = before.reached(sizes, self._remaining(before))
+                # A further roster must not let witnesses decide a log that this one has ended.
+                is_ended = before.roster.log_key != self._roster.log_key
+                reached = 0 if is_ended else before.reached(sizes, self._remaining(before))
                 return max(size, in_force.index + 1, min(following.index, reached))
             in_force = following
         voters, size = self._voters(in_force.digest), max(size, in_force.index + 1)
@@ -140,7 +142,27 @@ class Decisions:
         if not self._present.trust.decides(cosigned):  # check
             self._waits = f"it needs the cosignatures of {self._present.trust.deciders()}"
             return None
-        return own if self._hand_over(self._earlier(own), own, sizes, ask=self._before is not None) else None
+        if not self._hand_over(self._earlier(own), own, sizes, ask=self._before is not None):  # check
+            return None
+        # The operators could have signed further rosters while the coordinator kept an earlier one undecided.
+        if self._before is None and (silent := self._silent(own, cosigned)):  # check
+            self._waits = f"this custodian is new or restored, and needs the cosignatures of {', '.join(silent)}"
+            return None
+        return own
+
+    def _silent(self, own: InForce, cosigned: Collection[str]) -> list[str]:
+        """The remaining voters that could still go on under a roster before the last two."""
+        heard, silent = {*cosigned, *self._restore_state.unheard}, set[str]()
+        found = self._changes.at(ROSTER.tag, own.index)
+        while found is not None and (found := self._changes.at(ROSTER.tag, found.index)) is not None:
+            voters = self._voters(found.digest)
+            remaining = self._remaining(voters)
+            # Witnesses cosign both logs, so their word does not end the old one.
+            if voters.roster.log_key != self._roster.log_key:  # check
+                remaining &= voters.custodians
+            if not voters.introduce(heard & remaining, self._me, ()):
+                silent |= remaining - heard
+        return sorted(silent)
 
     def _earlier(self, own: InForce) -> list[Voters]:
         """The voters that must hand over to the roster at which this custodian starts, the oldest first."""
@@ -180,6 +202,9 @@ class Decisions:
         must_ask = ask and self._me in custodians and (left_behind or not before.could_decide(custodians))
         # The others cosign without their approvals. So a newcomer could serve beside one that the witnesses keep going.
         must_ask = must_ask or (bool(before.roster.independent) and custodians != before.custodians)
+        # Those that have left could also go on with corrupt custodians. A restore's admin knows that one has stopped.
+        stopped = () if self._restore_state.mark is None else (self._me,)
+        must_ask = must_ask or (self._me not in custodians and before.could_go_on(custodians, stopped))
         if must_ask and not self._approved(left):  # check
             self._waits = f"custodians have left, so run: keyquorum-custodian approve {self._requests.open} --dir DIR"
             return False

@@ -12,8 +12,15 @@ from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import Identity, merge
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import KeyquorumError
-from keyquorum_core.operators.roster import MAX_ROSTER, Roster, operators_file, peek_roster
+from keyquorum_core.errors import KeyquorumError, RefusedError
+from keyquorum_core.operators.roster import (
+    MAX_ROSTER,
+    Roster,
+    open_roster,
+    operators_file,
+    parse_operators,
+    peek_roster,
+)
 from keyquorum_core.operators.succession import open_successor, own_signatures
 from keyquorum_custodian.config import CustodianConfig
 from keyquorum_custodian.keystore.database import blob
@@ -74,6 +81,7 @@ class Rosters:
         self._requests = Requests(keystore, approvals, "roster")
         self._memory = JoiningStore(config.directory)
         self._passed_on = 0
+        self._refused = ""
         changes.offers.append(self._offers)
         changes.held_back.append(lambda: [self._newer.digest] if self._newer else [])
 
@@ -85,6 +93,8 @@ class Rosters:
     def warnings(self) -> list[str]:
         if (newer := self._newer) is None:
             return []
+        if self._refused:
+            return [f"the ledger has roster {newer.version}, which cannot be installed: {self._refused}"]
         how = f"approve request {self._requests.open}" if self._requests.open else "install it"
         return [
             f"the ledger has roster {newer.version}. Releases can stop unless you {how}; see"
@@ -93,6 +103,14 @@ class Rosters:
 
     def follow(self) -> bool:
         """Take the next step towards the ledger's newest roster. Returns whether this wrote it to the folder."""
+        self._refused = ""
+        try:
+            return self._follow()
+        except RefusedError as error:
+            self._refused = f"{error.message}. {error.next_step or ''}".strip()
+            return False
+
+    def _follow(self) -> bool:
         newer, me = self._newer, self._roster.custodian(self._config.id)
         if newer is None:
             self._requests.withdraw()
@@ -100,6 +118,7 @@ class Rosters:
         # With such a roster the custodian could not start.
         if not me.is_among(newer.custodians) or not newer.issued_at <= self._clock() < newer.expires_at:  # check
             return False
+        self._config.require_operators(newer)
         if newer.version == self._passed_on:
             return False
         if self._memory.begun:  # its admin has chosen how documents are accepted
@@ -127,12 +146,17 @@ class Rosters:
             before, newest = newest, open_successor(envelope, newest)
         if peek_roster(content_of(config.path(config.roster))).version >= newest.version:
             return
+        same = _pins(newest) == _pins(self._roster)
+        pins = content_of(config.path(config.operators)) if same else _pins(newest)
+        signed = own_signatures(chain[-1], before)
+        # The admin may have pinned a higher threshold. The coordinator could leave out signatures, to stop the start.
+        open_roster(signed, *parse_operators(pins), int(self._clock()))
         make_folder(config.path(config.rosters))
         for version, envelope in enumerate(chain, self._roster.version + 1):
             replace_file(config.path(config.rosters) / f"{version}.json", envelope)
-        if (newest.operators, newest.operator_threshold) != (self._roster.operators, self._roster.operator_threshold):
-            replace_file(config.path(config.operators), _pins(newest))
-        replace_file(config.path(config.roster), own_signatures(chain[-1], before))
+        if not same:
+            replace_file(config.path(config.operators), pins)
+        replace_file(config.path(config.roster), signed)
 
     def _offers(self) -> list[bytes]:
         """The next roster that the ledger lacks, and this custodian's handover.

@@ -16,7 +16,7 @@ from typing import Final
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.joining.documents import CUSTODIANS_POLICY, MEMBERS, ROSTER, Document, listed_owners, read_members
 from keyquorum_core.joining.register import Register
-from keyquorum_custodian.config import CustodianConfig
+from keyquorum_custodian.config import CustodianConfig, load_config
 from keyquorum_custodian.trust.bulletins import replace_file
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import Owners, add_owner
@@ -72,6 +72,8 @@ class Delivery:
                 self._install_bulletin(document)
         self._install_owners(register)
         if any(each.kind == ROSTER and self._review.approved(ROSTER, each.digest) for each in new):
+            # The custodian could not start. Its admin may have lowered the threshold since this thread began.
+            load_config(config.directory).require_operators(register.chain[-1].roster)
             install_roster(register, *map(config.path, (config.roster, config.operators, config.rosters)))
             new_roster()
 

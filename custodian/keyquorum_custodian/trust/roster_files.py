@@ -36,8 +36,8 @@ class NextRoster:
 def read_next(directory: Path, envelope: bytes) -> NextRoster:
     """Verify a roster with new operators, and show what it would change. Writes nothing.
 
-    Raises the errors of :func:`open_successor`, ``ROSTER`` if it changes more than operators and dates, and
-    ``NOT_FOUND``.
+    Raises the errors of :func:`open_successor`, ``ROSTER`` if it changes more than operators and dates or has too few
+    operators for this custodian, and ``NOT_FOUND``.
     """
     config = load_config(directory)
     current = peek_roster(read_bytes(config.path(config.roster), "the roster", 2 * MAX_ROSTER))
@@ -47,6 +47,7 @@ def read_next(directory: Path, envelope: bytes) -> NextRoster:
     except RefusedError as error:
         error.next_step = f"Save this roster as {config.path(config.roster)}, and restart the custodian."
         raise
+    config.require_operators(following)
     pins = operators_file(following.operator_identities(), following.operator_threshold)
     return NextRoster(
         following,
