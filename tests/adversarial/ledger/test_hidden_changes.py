@@ -255,6 +255,15 @@ def require_three_signatures(scene):
     file.write_text(re.sub(r"(?m)^bulletin_threshold.*", "bulletin_threshold = 3", file.read_text()))
 
 
+def test_the_board_installs_no_roster_with_fewer_operators_than_the_custodian_requires(scene):
+    require_three_signatures(scene)
+    installed = (scene.root / "ch-1/roster.json").read_bytes()
+    owners, classifications = scene.words("alice", "mallory"), ["research", "medical"]
+    scene.agree(operators=scene.words("olga", "per"), owners=owners, classifications=classifications)
+    assert "bulletin_threshold" in refused(Reason.ROSTER, scene.deliver, "ch-1").message
+    assert (scene.root / "ch-1/roster.json").read_bytes() == installed
+
+
 @both_rosters
 def test_members_need_the_custodians_own_threshold(scene):
     require_three_signatures(scene)
