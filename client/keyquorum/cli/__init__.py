@@ -15,7 +15,9 @@ This module imports only the table of commands, so that ``--help`` and ``--versi
 
 from __future__ import annotations
 
+import atexit
 import gc
+import os
 import sys
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
@@ -88,6 +90,9 @@ def main() -> None:
             print(PROGRAM.version_line)
         case _:
             gc.set_threshold(_YOUNG_OBJECTS)
+            ended: list[int] = []
+            if not atexit._ncallbacks():  # the first handler runs last
+                atexit.register(_leave, ended)
             from keyquorum_runtime.terminal import late_methods, late_typer
 
             late_methods.install()
@@ -95,6 +100,16 @@ def main() -> None:
             from keyquorum.cli.ui import output
 
             output.take_process()
-            status = run()
-            gc.freeze()  # otherwise Python searches all modules for cycles, only to end
-            sys.exit(status)
+            ended.append(run())
+            sys.exit(ended[0])
+
+
+def _leave(ended: list[int]) -> None:
+    """Ends a successful command after its threads and exit handlers. Python would first free every module."""
+    if ended == [0]:
+        try:
+            sys.stdout.flush()
+            sys.stderr.flush()
+        except (OSError, ValueError, AttributeError):  # Python reports it, as for any program
+            return
+        os._exit(0)

@@ -90,6 +90,22 @@ assert not hasattr(typer, "no_such_name")
     assert subprocess.check_output([sys.executable, "-c", script]) == b"late\n"
 
 
+def test_a_command_ends_only_after_its_threads_handlers_and_output():
+    script = """
+import atexit, threading, time
+from keyquorum import cli
+
+def run():
+    atexit.register(print, "handler")
+    threading.Thread(target=lambda: (time.sleep(0.1), print("thread"))).start()
+    return 0
+
+cli.run = run
+cli.main()
+"""
+    assert subprocess.check_output([sys.executable, "-c", script]) == b"thread\nhandler\n"
+
+
 def commands(table=PROGRAM.commands, words=()):
     for name, entry in table.items():
         if isinstance(entry, Command):
