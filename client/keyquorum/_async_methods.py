@@ -373,6 +373,7 @@ class AsyncMethods:
         note: str = "",
         entry: str | None = None,
         identity: str | os.PathLike[str] | None = None,
+        progress: ProgressCallback | None = None,
     ) -> ReviewItem:
         """Ask the owner of ``data`` (``OWNER/NAME``) for a grant for the job in your ``folder``.
 
@@ -390,6 +391,7 @@ class AsyncMethods:
             note=note,
             entry=entry,
             identity=identity,
+            progress=progress,
         )
 
     async def grant_withdraw(self, request_id: str) -> None:

@@ -309,6 +309,7 @@ class SyncMethods(ABC):
         note: str = "",
         entry: str | None = None,
         identity: str | os.PathLike[str] | None = None,
+        progress: ProgressCallback | None = None,
     ) -> ReviewItem:
         """Ask the owner of ``data`` (``OWNER/NAME``) for a grant for the job in your ``folder``.
 
@@ -327,6 +328,7 @@ class SyncMethods(ABC):
                 note=note,
                 entry=entry,
                 identity=identity,
+                progress=progress,
             )
         )
 

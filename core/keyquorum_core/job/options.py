@@ -99,9 +99,6 @@ class JobOptions:
             raise MalformedError(
                 Reason.TOO_LARGE, f"the names in `egress` are too long for a job on {self.nodes} machines"
             )
-        # The agent can take a mount away only from a program that it runs itself.
-        if self.stream and self.service is not None and self.service.shared:
-            raise MalformedError(Reason.MALFORMED, "a shared service cannot stream its data", expected="an entrypoint")
         if self.service is None:
             if ANYWHERE in self.egress:
                 raise MalformedError(

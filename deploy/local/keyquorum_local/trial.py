@@ -15,23 +15,24 @@ import shutil
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from keyquorum.cluster.files.placing import place
-from keyquorum.cluster.progress import silent
+from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.jobs.folders.attachments.packages import Target, find_packages, locked_requirements, wheels_for
 from keyquorum.jobs.folders.bundling import EncryptedFolder
-from keyquorum.jobs.folders.folder import FolderFile, JobFolder, read_folder
+from keyquorum.jobs.folders.folder import FolderFile, JobFolder, JobSettings, read_folder
 from keyquorum.jobs.folders.foreign import _require_plain, read_foreign_folder
 from keyquorum.jobs.services.folder import SERVICE_FILE, read_service
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError, printable
 from keyquorum_core.job.artifact import binding
 from keyquorum_core.job.attachments import SECRETS, SOFTWARE, read_secrets
-from keyquorum_core.job.manifest import Manifest
+from keyquorum_core.job.manifest import Manifest, Subject
 from keyquorum_gpu_worker.agent.contents import Contents
 from keyquorum_gpu_worker.agent.trial import try_service
 from keyquorum_gpu_worker.attempt.outputs import Outputs
@@ -42,6 +43,8 @@ from keyquorum_runtime.disk.files import parse_toml, read_bytes
 __all__ = ["job_trial", "service_trial"]
 
 Show = Callable[[str], None]
+Bars = Callable[[], AbstractContextManager[ProgressCallback]]
+"""Shows progress until its block ends, which is before the first line of a log."""
 
 _JOB = "a" * 26
 _TRUST = "If you wrote the folder, add --trust."
@@ -51,12 +54,22 @@ _PIN = re.compile(
 
 
 def job_trial(
-    path: Path, data: Sequence[str], out: Path | None, scratch: Path | None, *, trust: bool, show: Show, note: Show
+    path: Path,
+    data: Sequence[str],
+    out: Path | None,
+    scratch: Path | None,
+    *,
+    trust: bool,
+    show: Show,
+    note: Show,
+    bars: Bars,
 ) -> dict[str, Any]:
     """Run a job, and pass its log to ``show``. Returns how it ended. Raises :class:`KeyquorumError`."""
     if out is not None and not trust:
         _require_empty(out)
-    found = read_folder(path) if trust else _foreign_job(path)
+    with bars() as progress:
+        found = read_folder(path, partial(wheels_for, progress=progress)) if trust else _foreign_job(path, progress)
+        subjects = found.subjects(progress=progress)
     if not found.settings.entrypoint:
         raise MalformedError(Reason.MALFORMED, "the job has no entrypoint", expected="entrypoint in job.toml")
     samples = _samples(found.settings.data, data)
@@ -67,10 +80,8 @@ def job_trial(
     if options.nodes > 1:
         note(f"A trial runs on one machine, not on {options.nodes}. It has no network of ranks and no rank.")
         options = replace(options, nodes=1)
-    manifest, key = (
-        _manifest(replace(found, settings=replace(found.settings, options=options))),
-        secrets.token_bytes(32),
-    )
+    manifest, key = _manifest(replace(found.settings, options=options), subjects), secrets.token_bytes(32)
+    _announce_installation(manifest, note)
     with (
         closing(EncryptedFolder(found, manifest.subjects, _JOB, key, silent)) as bundle,
         try_job(manifest, key, _Reader(bundle), binding(_JOB, "bundle"), samples, scratch, _text(show)) as (run, made),
@@ -83,6 +94,15 @@ def job_trial(
         "reason": "; ".join(filter(None, (run.reason, made.summary))),
         "files": {name: size for name, (_, size, _) in made.files.items()},
     }
+
+
+def _announce_installation(manifest: Manifest, note: Show) -> None:
+    """A trial run always installs, and the installer says nothing unless it fails."""
+    count = len({each.name.split("/")[2] for each in manifest.subjects if each.name.startswith(SOFTWARE)})
+    if manifest.options.image:
+        note("installing the image")
+    elif manifest.options.packages:
+        note(f"installing {count} {'package' if count == 1 else 'packages'}")
 
 
 def _require_empty(out: Path) -> None:
@@ -101,12 +121,17 @@ def _save(made: Outputs, out: Path) -> None:
         raise UnavailableError(Reason.STORAGE, f"the output can't be written to {out}", actual=error.strerror) from None
 
 
-def service_trial(path: Path, data: Sequence[str], seconds: float, *, trust: bool, show: Show) -> int | None:
+def service_trial(
+    path: Path, data: Sequence[str], seconds: float, *, trust: bool, show: Show, note: Show, bars: Bars
+) -> int | None:
     """Run a service's command. Returns its exit status, or None if it still ran after ``seconds``."""
-    found = read_service(path) if trust else _foreign_service(path)
+    with bars() as progress:
+        wheels = partial(wheels_for, progress=progress)
+        found = read_service(path, wheels) if trust else _foreign_service(path, progress)
+        subjects = found.subjects(progress=progress)
     samples = _samples(found.settings.data, data)
     options = replace(found.settings.options, sealed_key=b"trial")  # a service must have one; nothing opens it here
-    manifest = _manifest(replace(found, settings=replace(found.settings, options=options)))
+    manifest = _manifest(replace(found.settings, options=options), subjects)
     if manifest.service.shared:
         raise RefusedError(Reason.UNSUPPORTED, "a shared service has no command to try", expected="an entrypoint")
     code = {}
@@ -114,6 +139,7 @@ def service_trial(path: Path, data: Sequence[str], seconds: float, *, trust: boo
         with file.open() as opened:
             code[file.name] = (opened.read(), file.executable)
     contents = Contents(read_secrets(code.pop(SECRETS)[0], manifest.service.secrets), code)
+    _announce_installation(manifest, note)
     return _in_child(lambda: try_service(manifest, contents, samples, seconds, network=trust), _text(show))
 
 
@@ -162,11 +188,11 @@ class _Reader:
         return data
 
 
-def _manifest(found: JobFolder) -> Manifest:
+def _manifest(settings: JobSettings, subjects: tuple[Subject, ...]) -> Manifest:
     """A manifest of an owner who exists only in this process. It is never signed."""
-    settings, owner, now = found.settings, JobKeys.generate(Suite.MLKEM768_X25519), int(time.time())
+    owner, now = JobKeys.generate(Suite.MLKEM768_X25519), int(time.time())
     return Manifest(
-        subjects=found.subjects(),
+        subjects=subjects,
         key_id="trial",
         epoch=1,
         classification="trial",
@@ -216,7 +242,7 @@ def _untrusted() -> Iterator[None]:
         ) from None
 
 
-def _foreign_job(path: Path) -> JobFolder:
+def _foreign_job(path: Path, progress: ProgressCallback) -> JobFolder:
     with _untrusted():
         found = read_foreign_folder(path)
         settings = found.settings
@@ -224,11 +250,11 @@ def _foreign_job(path: Path) -> JobFolder:
         if source is None or source.is_dir():
             return found
         files = [file for file in found.files if not file.name.startswith(SOFTWARE)]
-        files += _pinned_wheels(source, Target(settings.python, settings.architecture))
+        files += _pinned_wheels(source, Target(settings.python, settings.architecture), progress)
     return replace(found, files=tuple(sorted(files, key=lambda file: file.name.encode())))
 
 
-def _foreign_service(path: Path) -> JobFolder:
+def _foreign_service(path: Path, progress: ProgressCallback) -> JobFolder:
     with _untrusted():
         _require_plain(path, SERVICE_FILE)
         given = parse_toml(read_bytes(path / SERVICE_FILE, SERVICE_FILE), SERVICE_FILE).rest()
@@ -239,12 +265,12 @@ def _foreign_service(path: Path) -> JobFolder:
 
         def wheels(source: Path, target: Target) -> list[FolderFile]:
             _require_plain(path, str(source.relative_to(path)))
-            return wheels_for(source, target) if source.is_dir() else _pinned_wheels(source, target)
+            return wheels_for(source, target) if source.is_dir() else _pinned_wheels(source, target, progress)
 
         return read_service(path, wheels)
 
 
-def _pinned_wheels(source: Path, target: Target) -> list[FolderFile]:
+def _pinned_wheels(source: Path, target: Target, progress: ProgressCallback) -> list[FolderFile]:
     """Downloads wheels by name, version and hash. A path, a URL or an option would let pip run the author's code.
 
     pip follows no dependency, because a wheel can name a URL, too.
@@ -265,4 +291,4 @@ def _pinned_wheels(source: Path, target: Target) -> list[FolderFile]:
     with tempfile.TemporaryDirectory() as empty:
         copy = Path(empty, "requirements.txt")
         copy.write_text("\n".join(["--require-hashes", *pins]))
-        return wheels_for(copy, target, resolve=False) if pins else []
+        return wheels_for(copy, target, resolve=False, progress=progress) if pins else []

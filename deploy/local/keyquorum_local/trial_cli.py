@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import Reason, UnavailableError, printable
 from keyquorum_core.times import duration
 
@@ -58,7 +59,7 @@ def job_try(
     def show(text: str) -> None:
         typer.echo(text, nl=False, err=as_json)
 
-    end = job_trial(folder, data or (), out, scratch, trust=trust, show=show, note=_note)
+    end = job_trial(folder, data or (), out, scratch, trust=trust, show=show, note=_note, bars=bars)
     if as_json:
         typer.echo(json.dumps(end))
     else:
@@ -85,7 +86,13 @@ def service_try(
     if not trust:
         _note("The service has no network, and its ports cannot be reached. If you wrote the folder, add --trust.")
     status = service_trial(
-        folder, data or (), seconds, trust=trust, show=lambda text: typer.echo(text, nl=False, err=as_json)
+        folder,
+        data or (),
+        seconds,
+        trust=trust,
+        show=lambda text: typer.echo(text, nl=False, err=as_json),
+        note=_note,
+        bars=bars,
     )
     if as_json:
         typer.echo(json.dumps({"exit_code": status}))

@@ -85,7 +85,6 @@ async def write_files(
             number = 1 + manifest.options.data_sets.index(manifest.options.data[f"/{each.name}"])
             header = parts.headers[number]
             if manifest.options.stream and f"/{each.name}" != PACKAGES_MOUNT:
-                user = None if each.access.owner < 0 else each.access.owner
                 await mount_data_set(
                     leasing.link,
                     leasing.config,
@@ -94,7 +93,9 @@ async def write_files(
                     parts.key(number),
                     target,
                     mount=fuse.mount,
-                    user=user,
+                    user=None if each.access.owner < 0 else each.access.owner,
+                    group=None if each.access.group < 0 else each.access.group,
+                    mode=each.access.mode,
                     until=manifest.not_after,
                     waits=_wait,
                     failed=failed,

@@ -159,6 +159,7 @@ class JobData:
                     target,
                     mount=fuse.mount_for_job,
                     user=user,
+                    group=user,
                     until=manifest.not_after,
                     waits=self._wait,
                     failed=failed,

@@ -45,14 +45,19 @@ async def mount_data_set(
     *,
     mount: Mount,
     user: int | None,
+    group: int | None = None,
+    mode: int = 0o400,
     until: float,
     waits: Waits,
     failed: Callable[[KeyquorumError], None],
 ) -> None:
-    """Create ``target``, which only ``user`` can read, and serve it until it is unmounted. Removing its folder does so.
+    """Create ``target``, and serve it until it is unmounted. Removing its folder does so.
+
+    The files have this ``user``, ``group`` and ``mode``. None is the user or group of this process.
 
     ``failed`` gets the error if a block is changed or lost later, or the store is away until the unix time ``until``.
-    It must end the programs that read ``target``. Raises such errors of the first block, ``BUNDLE`` and ``SANDBOX``.
+    It must end the programs that read ``target``, or else unmount it. Raises such errors of the first block, ``BUNDLE``
+    and ``SANDBOX``.
     """
     loop, kept = asyncio.get_running_loop(), cache_of(config)
     cipher = BodyCipher(key, header.description.body_size)
@@ -106,8 +111,8 @@ async def mount_data_set(
             nodes = await asyncio.to_thread(read_tree, header.description.layout, window.size, read)
         except AbandonedError:
             raise errors[0] from None
-        owner = (os.geteuid(), os.getegid()) if user is None else (user, user)
-        Server(_mount(mount, target, folder=nodes[0].children is not None), nodes, window, owner, end)
+        owner = os.geteuid() if user is None else user, os.getegid() if group is None else group
+        Server(_mount(mount, target, folder=nodes[0].children is not None), nodes, window, owner, end, mode)
     except BaseException:
         end()
         raise
@@ -121,5 +126,6 @@ def _mount(mount: Mount, target: Path, *, folder: bool) -> int:
             Reason.SANDBOX,
             "this machine cannot stream a data set",
             actual=error.strerror,
-            next_step="Give it /dev/fuse, and root or user namespaces. Or remove `stream` from the settings.",
+            next_step="Give it /dev/fuse, and root or user namespaces; `agent run` needs root. Or remove `stream` from"
+            " the settings.",
         ) from None

@@ -58,11 +58,19 @@ class _Op(IntEnum):
 class Server:
     """Answers on ``device`` in its own threads. After the unmount, it closes ``device`` and calls ``ended``.
 
-    The files belong to ``owner``, a user and a group. No one else may read them."""
+    The files belong to ``owner``, a user and a group. Those who may read them by ``mode`` may also enter the folders
+    and execute the programs."""
 
     def __init__(
-        self, device: int, nodes: Sequence[Node], window: Window, owner: tuple[int, int], ended: Callable[[], None]
+        self,
+        device: int,
+        nodes: Sequence[Node],
+        window: Window,
+        owner: tuple[int, int],
+        ended: Callable[[], None],
+        mode: int = 0o400,
     ) -> None:
+        self._read_bits = mode & 0o444
         self._device, self._nodes, self._window, self._owner = device, nodes, window, owner
         self._maps_uncached = False
         self._names = lru_cache(64)(lambda number: list((nodes[number - 1].children or {}).items()))
@@ -137,10 +145,10 @@ class Server:
         return struct.pack("=4I2H2I2HI28x", 7, min(minor, 39), READ_AHEAD, flags, 64, 48, 4096, 1, pages, 0, more)
 
     def _mode(self, number: int) -> int:
-        node = self._nodes[number - 1]
+        node, with_execute = self._nodes[number - 1], self._read_bits | self._read_bits >> 2
         if node.children is not None:
-            return stat.S_IFDIR | 0o500
-        return stat.S_IFREG | (0o500 if node.executable else 0o400)
+            return stat.S_IFDIR | with_execute
+        return stat.S_IFREG | (with_execute if node.executable else self._read_bits)
 
     def _attributes(self, number: int) -> bytes:
         size = self._nodes[number - 1].size

@@ -3,6 +3,8 @@
 import hashlib
 import os
 import subprocess
+import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -38,7 +40,7 @@ def client(running, tmp_path_factory):
     (top / "model" / "same").symlink_to("config")
     (top / "model" / "parts" / "weights").write_bytes(WEIGHTS)
     with running.connect() as connected:
-        for name, source in (("model", top / "model"), ("single", 17 << 20)):
+        for name, source in (("model", top / "model"), ("single", 17 << 20), ("broken", 17 << 20)):
             sealed_file(running.layout, connected, running.key, top / f"{name}.kqs", source)
             connected.data_push(top / f"{name}.kqs")
         yield connected
@@ -85,6 +87,29 @@ def test_a_service_reads_a_folder_from_the_store(running, client, tmp_path, plat
     with Agent(running.layout, "exec", f"alice/{name}", under=platforms.PLATFORMS[platform]) as agent:
         agent.ends(0)
         assert SAID in agent.output
+
+
+def test_programs_of_the_machine_read_a_shared_service_from_the_store_until_it_ends(running, client, tmp_path):
+    if os.geteuid():
+        pytest.skip("only root can mount for other programs")
+    folder = describe(tmp_path, "for-all", 'shared = true\nstream = true\ndata = ["model", "broken"]')
+    client.service_create(folder, key=running.key, until="1h")
+    (block,) = (running.layout.coordinator / "artifacts" / "data" / client.data_set("broken").digest).glob("2/*")
+    block.write_bytes(bytes(block.stat().st_size))
+    with Agent(running.layout, "run", "alice/for-all", settings='group = 4711\nmode = "0640"') as agent:
+        agent.ready()
+        model = agent.files / "data" / "model"
+        assert subprocess.check_output([sys.executable, "-c", READER, model], text=True) == SAID
+        found = [each.stat() for each in (model, model / "config")]
+        assert [(each.st_gid, each.st_mode & 0o777) for each in found] == [(4711, 0o550), (4711, 0o440)]
+        with open(model / "parts" / "weights", "rb", buffering=0) as weights:
+            with pytest.raises(OSError, match=r"Errno (5|103|107)"):
+                (agent.files / "data" / "broken").read_bytes()
+            agent.ends(3, "the store has changed block 2")
+            with pytest.raises(OSError, match="not connected"):
+                os.fstatvfs(weights.fileno())
+            with suppress(OSError):  # closing tells the agent, which is gone
+                weights.close()
 
 
 RIGHTS = """

@@ -3,11 +3,14 @@
 import hashlib
 import json
 import socket
+from contextlib import nullcontext
 
 import pytest
 
+from keyquorum_core.errors import MalformedError
 from keyquorum_gpu_worker.jail import namespaces
 from keyquorum_local.cluster import program
+from keyquorum_local.trial import job_trial
 from tests.support import forked
 from tests.support.software import wheel, write
 
@@ -88,6 +91,22 @@ def test_pinned_wheels_are_downloaded_without_following_their_dependencies(tmp_p
     job = write(tmp_path / "job", {"job.toml": JOB, "run.sh": "python -m solver", "requirements.txt": pin})
     status, log, notes = keyquorum("job", "try", job)
     assert (status, log, (tmp_path / "ran").exists()) == (0, "solved\n", False), notes
+    assert notes.endswith("installing 1 package\ncompleted\n")
+
+
+@pytest.mark.parametrize("trust", [False, True])
+def test_a_trial_reports_each_package_that_it_downloads(tmp_path, monkeypatch, trust):
+    made = wheel(tmp_path / "index", "solver", {"solver.py": ""})
+    for name, value in {"PIP_NO_INDEX": 1, "PIP_FIND_LINKS": made.parent, "XDG_CACHE_HOME": tmp_path}.items():
+        monkeypatch.setenv(name, str(value))
+    pin = f"solver==1.0 --hash=sha256:{hashlib.sha256(made.read_bytes()).hexdigest()}"
+    job, reports = write(tmp_path / "job", {"job.toml": "", "run.sh": "", "requirements.txt": pin}), []
+    with pytest.raises(MalformedError, match="no entrypoint"):
+        job_trial(job, (), None, None, trust=trust, show=print, note=print, bars=lambda: nullcontext(reports.append))
+    assert [(each.part, each.detail) for each in reports] == [
+        ("resolving", "requirements.txt"),
+        ("downloading", made.name),
+    ]
 
 
 @with_namespaces
@@ -100,7 +119,8 @@ def test_a_service_gets_its_sample_and_packages_and_is_stopped(tmp_path):
     service = write(tmp_path / "service", files)
     wheel(service / "wheels", "solver", {"solver.py": "print('solved'); raise SystemExit(3)"})
     status, log, notes = keyquorum("service", "try", service, "--data", f"cohort={tmp_path}/sample.csv")
-    assert (status, log, notes.splitlines()[-1]) == (1, "1,2\nsolved\n", "the command ended with status 3")
+    assert (status, log) == (1, "1,2\nsolved\n")
+    assert notes.splitlines()[-2:] == ["installing 1 package", "the command ended with status 3"]
 
     endless = write(tmp_path / "endless", {"service.toml": SERVICE, "run.sh": "sleep 600"})
     assert keyquorum("service", "try", endless, "--seconds", 1, "--json")[:2] == (0, '{"exit_code": null}\n')

@@ -13,6 +13,7 @@ from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.gzip_index import GzipIndex
 from keyquorum.jobs.folders.attachments.image import read_image
 from keyquorum.jobs.folders.folder import check_bundle
+from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_gpu_worker.environment import unpack_layers
 from keyquorum_gpu_worker.environment.driver import LIBRARIES, parse_driver
@@ -96,3 +97,34 @@ def test_only_a_newer_libcuda_of_the_image_comes_first(tmp_path, arguments, seri
     other = write(tmp_path / "other", {"usr/local/a": ""})
     (other / "usr/local/cuda").symlink_to(root / "usr/local/cuda-13")  # a folder of the worker's machine
     assert driver.library_path(other, "") == LIBRARIES
+
+
+def test_an_unchanged_gzip_archive_is_not_decompressed_again(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    opened, real = [], GzipIndex.open
+    monkeypatch.setattr(GzipIndex, "open", lambda index: opened.append(index) or real(index))
+
+    def save(seed):
+        layers = [tar({"a": bytes([seed]) * (1 << 20)}), tar({"b": b"second"})]
+        write(tmp_path, {"image.tar.gz": gzip.compress(docker_archive(layers, image_config(layers)), 0)})
+        return layers
+
+    def read():
+        opened.clear()
+        image = read_image(tmp_path / "image.tar.gz", "x86_64")
+        decompressed, contents = bool(opened), []
+        for file in image.files:
+            with file.open() as content:
+                contents.append(content.read())
+        assert image.id == digest(contents[0])
+        return decompressed, contents[1:]
+
+    layers = save(1)
+    if not stamp_of(read_image(tmp_path / "image.tar.gz", "aarch64").files[0]):
+        pytest.skip("this file system does not show every change")
+    assert [read(), read()] == [(True, layers), (False, layers)]
+    layers = save(2)
+    assert [read(), read()] == [(True, layers), (False, layers)]
+    for note in (tmp_path / "cache/keyquorum/notes").iterdir():
+        note.write_bytes(note.read_bytes().replace(b"sha256:", b"sha256:0"))
+    assert read() == (True, layers)

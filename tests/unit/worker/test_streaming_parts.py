@@ -13,8 +13,6 @@ import pytest
 from keyquorum_core.datasets.body import plaintext_before
 from keyquorum_core.datasets.listing import Entry, encode_listing
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
-from keyquorum_core.job.options import JobOptions
-from keyquorum_core.job.service import ANYWHERE, Service
 from keyquorum_gpu_worker.jail import fuse
 from keyquorum_gpu_worker.streaming import server
 from keyquorum_gpu_worker.streaming.server import Server
@@ -84,12 +82,6 @@ def test_a_bad_listing_is_refused(entries, content):
     with pytest.raises(KeyquorumError) as caught:
         tree(entries, content)
     assert caught.value.reason is Reason.BUNDLE
-
-
-def test_a_shared_service_cannot_stream():
-    service = Service(name="a", machines=({"sev-snp.measurement": "ab" * 48},), shared=True)
-    with pytest.raises(MalformedError, match="cannot stream"):
-        JobOptions(stream=True, service=service, egress=(ANYWHERE,))
 
 
 @pytest.fixture

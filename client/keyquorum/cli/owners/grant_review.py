@@ -10,6 +10,7 @@ import typer
 
 from keyquorum.cli.owners.grant_limits import output_limit
 from keyquorum.cli.ui import output
+from keyquorum.cli.ui.bars import bars
 from keyquorum_core.errors import KeyquorumError
 
 if TYPE_CHECKING:
@@ -43,7 +44,7 @@ def request(
 ) -> None:
     """Ask a data's owner for a grant. Only that owner can read your code."""
     limits = dict(map(output_limit, outputs or ()))
-    with output.client_of(profile, passphrase_file) as client:
+    with output.client_of(profile, passphrase_file) as client, bars() as progress:
         made = client.grant_request(
             data,
             folder,
@@ -54,6 +55,7 @@ def request(
             note=note,
             entry=entry,
             identity=identity,
+            progress=progress,
         )
     output.emit(made.as_dict()) if as_json else output.line(made.id)
     output.note(f"{made.owner} sees it with `keyquorum grant review`. The same command shows you the answer.")

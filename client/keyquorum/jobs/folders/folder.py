@@ -96,8 +96,8 @@ def _attach(path: Path, settings: JobSettings, wheels_of: Wheels) -> tuple[list[
     if settings.image:
         image = read_image(path / os.path.expanduser(settings.image), settings.architecture)
         files += image.files
-        options = replace(options, image=image.id, architecture=image.config.architecture)
-        settings = replace(settings, entrypoint=settings.entrypoint or image.config.command)
+        options = replace(options, image=image.id, architecture=image.architecture)
+        settings = replace(settings, entrypoint=settings.entrypoint or image.command)
     elif (source := find_packages(path, settings.packages)) and (wheels := wheels_of(source, target)):
         files += wheels
         options = replace(options, packages=f"python-{target.python}", architecture=target.architecture)

@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, BinaryIO, cast
 from keyquorum.cluster.arguments import Time, unix_time, wrong
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.ledger.data_uses import DataUse, find_uses
+from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import Session
 from keyquorum.data.mailbox import publish_mailbox
+from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.code import exactly
 from keyquorum.jobs.folders.folder import read_folder
 from keyquorum.jobs.grants.methods import GrantMethods
@@ -74,6 +76,7 @@ class ReviewMethods:
         note: str = "",
         entry: str | None = None,
         identity: str | os.PathLike[str] | None = None,
+        progress: ProgressCallback | None = None,
     ) -> ReviewItem:
         """Ask the owner of ``data`` (``OWNER/NAME``) for a grant for the job in your ``folder``.
 
@@ -96,7 +99,8 @@ class ReviewMethods:
         for each in terms.outputs:
             check_name(each)
         owner_identity, hpke = await self._mailbox_of(owner, identity)
-        found = await asyncio.to_thread(read_folder, Path(folder))
+        report = progress or silent
+        found = await asyncio.to_thread(read_folder, Path(folder), partial(wheels_for, progress=report))
         if (entry or data) not in found.settings.data:
             raise wrong("data", f"an entry of [data] in job.toml: {', '.join(found.settings.data) or 'none'}", data)
         if found.settings.secrets:
@@ -105,7 +109,7 @@ class ReviewMethods:
             raise wrong("folder", "a job without [egress], because its outputs are limited or reviewed", folder)
         settings = await resolve(self._session, found.settings.overridden(), {entry or data: GRANTED})
         settings = await asyncio.to_thread(exactly, found, settings)
-        subjects = await asyncio.to_thread(found.subjects)
+        subjects = await asyncio.to_thread(found.subjects, progress=report)
         draft = prepare(me, settings, subjects, key_id="none", epoch=1, now=now, not_before=None, not_after=None)
         with tempfile.TemporaryFile() as temporary:
             file, cluster = cast(BinaryIO, temporary), self._session.profile.cluster
@@ -132,6 +136,7 @@ class ReviewMethods:
             for offset in range(0, size, PART_BYTES):
                 part = pb.ReviewPart(id=request.id, offset=offset, data=await asyncio.to_thread(file.read, PART_BYTES))
                 ignored(await connection.unary(self._reviews.WritePart, part))
+                report(Progress(Stage.UPLOAD, min(offset + PART_BYTES, size), size))
         return ReviewItem(request.id, "request", me.name, owner, "waiting")
 
     async def grant_withdraw(self, request_id: str) -> None:

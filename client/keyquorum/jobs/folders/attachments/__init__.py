@@ -3,6 +3,7 @@
 - ``file``: a file for the bundle
 - ``packs``: puts many small files into few large ones
 - ``secrets``: reads the values of secrets
+- ``cache``: what is kept on this machine for the next job
 - ``packages``: finds, downloads and caches wheels
 - ``pins``: reads pinned requirements without resolving them
 - ``image``: reads a container image

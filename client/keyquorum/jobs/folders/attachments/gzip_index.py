@@ -7,6 +7,7 @@ module keeps a bounded number of copies of the decompressor, and continues from 
 from __future__ import annotations
 
 import io
+import threading
 import zlib
 from bisect import bisect_right
 from dataclasses import dataclass
@@ -34,12 +35,15 @@ class _Point:
 
 
 class GzipIndex:
-    """The index of one file. It grows while the file is read."""
+    """The index of one file. It grows while the file is read, by any thread."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._points = [_Point(0, 0, zlib.decompressobj(_GZIP_HEADER))]
         self._spacing = _FIRST_SPACING
+        self._noting = threading.Lock()
+        self.skipping = threading.Lock()
+        """Held by the reader that seeks, so that the next one can use its points."""
 
     def open(self) -> io.BufferedReader:
         """The uncompressed bytes. Reading raises :class:`OSError`, and :class:`EOFError` if the file ends early."""
@@ -50,11 +54,12 @@ class GzipIndex:
         return points[bisect_right(points, position, key=lambda point: point.position) - 1]
 
     def note(self, position: int, stored: int, state: zlib._Decompress) -> None:
-        if position < self._points[-1].position + self._spacing:
-            return
-        if len(self._points) == _MOST_POINTS:
-            self._points, self._spacing = self._points[::2], 2 * self._spacing
-        self._points.append(_Point(position, stored, state.copy()))
+        with self._noting:
+            if position < self._points[-1].position + self._spacing:
+                return
+            if len(self._points) == _MOST_POINTS:
+                self._points, self._spacing = self._points[::2], 2 * self._spacing
+            self._points.append(_Point(position, stored, state.copy()))
 
 
 class _Reader(io.RawIOBase):
@@ -78,11 +83,12 @@ class _Reader(io.RawIOBase):
         if whence == io.SEEK_END:
             raise io.UnsupportedOperation("the size of a gzip file's content is not known")
         wanted = offset if whence == io.SEEK_SET else self._position + offset
-        point = self._index.nearest(wanted)
-        if not point.position <= self._position <= wanted:
-            self._go(point)
-        while self._position < wanted and self._next(wanted - self._position):
-            pass
+        with self._index.skipping:
+            point = self._index.nearest(wanted)
+            if not point.position <= self._position <= wanted:
+                self._go(point)
+            while self._position < wanted and self._next(wanted - self._position):
+                pass
         return self._position
 
     def readinto(self, buffer: WriteableBuffer, /) -> int:

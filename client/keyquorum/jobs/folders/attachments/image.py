@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import hashlib
 import io
+import json
 import posixpath
 import re
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO, cast
+from typing import TYPE_CHECKING, BinaryIO, NamedTuple, cast
 
+from keyquorum.jobs.folders.attachments.cache import noted
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum.jobs.folders.attachments.gzip_index import GzipIndex
 from keyquorum_core.encoding.strict_json import Fields
@@ -37,6 +39,7 @@ if TYPE_CHECKING:
 __all__ = ["Image", "read_image"]
 
 _PART_BYTES = 2 << 30  # a layer can be larger than a file of a bundle
+_NOTED_BYTES = 1 << 20
 _GZIP = b"\x1f\x8b"
 _ZSTD = re.compile(rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18")  # a frame, or a skippable frame (RFC 8878 §3.1)
 _ABOUT_AN_IMAGE = frozenset({"io.containerd.manifest.subject", "vnd.docker.reference.digest"})
@@ -50,8 +53,18 @@ class Image:
     """``id`` is the digest of the configuration, which contains the digests of the layers."""
 
     id: str
-    config: ImageConfig
+    architecture: str
+    command: tuple[str, ...]
     files: tuple[FolderFile, ...]
+
+
+class _Outline(NamedTuple):
+    """An image without its bytes. ``files`` has each name in the bundle, and its path, offset and size."""
+
+    id: str
+    architecture: str
+    command: Sequence[str]
+    files: Sequence[tuple[str, str, int, int]]
 
 
 def read_image(path: Path, architecture: str) -> Image:
@@ -62,16 +75,29 @@ def read_image(path: Path, architecture: str) -> Image:
         )
     try:
         store = _Store(path)
-        found = dict(_in_layout(store) if "index.json" in store.places else _saved_by_docker(store))
-        images = [_image(store, config, layers) for config, layers in found.items()]
+        if store.index is not None and path.stat().st_size >= _NOTED_BYTES:  # to list it is to decompress all of it
+            note = noted(path, f"image 1 {architecture}", lambda: json.dumps(_choose(store, architecture)).encode())
+            found = _Outline(*json.loads(note))
+        else:
+            found = _choose(store, architecture)
     except (OSError, EOFError, ValueError, tarfile.TarError) as error:
         raise _bad("the image cannot be read", "a folder or a tar archive, optionally with gzip", error) from None
-    chosen = [image for image in images if len(images) == 1 or image.config.architecture == architecture]
+    files = (
+        FolderFile(name, size, partial(store.open, inner, offset, size), origin=(str(path / inner), offset))
+        for name, inner, offset, size in found.files
+    )
+    return Image(found.id, found.architecture, tuple(found.command), tuple(files))
+
+
+def _choose(store: _Store, architecture: str) -> _Outline:
+    found = dict(_in_layout(store) if "index.json" in store.places else _saved_by_docker(store))
+    images = [_image(store, config, layers) for config, layers in found.items()]
+    chosen = [image for image in images if len(images) == 1 or image.architecture == architecture]
     if len(chosen) != 1:
-        kinds = ", ".join(image.config.architecture for image in images)
+        kinds = ", ".join(image.architecture for image in images)
         raise _bad("the image is not unique", f"one image for {architecture}", kinds or "none")
-    if chosen[0].config.architecture not in ARCHITECTURES.values():
-        raise _bad("workers cannot run this image", " or ".join(ARCHITECTURES), chosen[0].config.architecture)
+    if chosen[0].architecture not in ARCHITECTURES.values():
+        raise _bad("workers cannot run this image", " or ".join(ARCHITECTURES), chosen[0].architecture)
     return chosen[0]
 
 
@@ -99,38 +125,43 @@ class _Slice(io.RawIOBase):
 
 
 class _Store:
-    """The files of a folder or an archive. ``places`` has each name with its path, offset and size."""
+    """The files of a folder or an archive."""
 
     def __init__(self, path: Path) -> None:
-        self._index: GzipIndex | None = None
-        if path.is_dir():
-            files = (each for each in path.rglob("*") if each.is_file())
-            self.places = {each.relative_to(path).as_posix(): (each, 0, each.stat().st_size) for each in files}
-            return
-        with path.open("rb") as file:
-            if file.read(2) == _GZIP:
-                self._index = GzipIndex(path)
-        with self._whole(path) as whole, tarfile.open(fileobj=whole, mode="r:") as archive:
+        self._path = path
+        self.index: GzipIndex | None = None
+        if not path.is_dir():
+            with path.open("rb") as file:
+                self.index = GzipIndex(path) if file.read(2) == _GZIP else None
+
+    @cached_property
+    def places(self) -> dict[str, tuple[str, int, int]]:
+        """Each name with its path in the folder, its offset and its size. In an archive, the path is empty."""
+        if self._path.is_dir():
+            files = {each.relative_to(self._path).as_posix(): each for each in self._path.rglob("*") if each.is_file()}
+            return {name: (name, 0, each.stat().st_size) for name, each in files.items()}
+        with self._whole("") as whole, tarfile.open(fileobj=whole, mode="r:") as archive:
             members = {posixpath.normpath(member.name): member for member in archive}
-        self.places = {name: (path, each.offset_data, each.size) for name, each in members.items() if each.isreg()}
+        places = {name: ("", each.offset_data, each.size) for name, each in members.items() if each.isreg()}
         for name, member in members.items():  # a layer that occurs twice is a link
             target = posixpath.normpath(posixpath.join(posixpath.dirname(name), member.linkname))
-            if member.issym() and target in self.places:
-                self.places[name] = self.places[target]
+            if member.issym() and target in places:
+                places[name] = places[target]
+        return places
 
-    def _whole(self, path: Path) -> io.BufferedReader:
-        return path.open("rb") if self._index is None else self._index.open()
+    def _whole(self, inner: str) -> io.BufferedReader:
+        return (self._path / inner).open("rb") if self.index is None else self.index.open()
 
-    def open(self, name: str, start: int, most: int) -> BinaryIO:
-        if name not in self.places:
-            raise _bad("a file of the image is missing", ascii(name), "no such file")
-        path, offset, size = self.places[name]
-        file = self._whole(path)
-        file.seek(offset + start)
-        return cast(BinaryIO, _Slice(file, min(most, size - start)))
+    def open(self, inner: str, offset: int, size: int) -> BinaryIO:
+        file = self._whole(inner)
+        file.seek(offset)
+        return cast(BinaryIO, _Slice(file, size))
 
     def read(self, name: str, most: int = MAX_DOCUMENT + 1) -> bytes:
-        with self.open(name, 0, most) as file:
+        if name not in self.places:
+            raise _bad("a file of the image is missing", ascii(name), "no such file")
+        inner, offset, size = self.places[name]
+        with self.open(inner, offset, min(most, size)) as file:
             return file.read()
 
 
@@ -171,20 +202,18 @@ def _blob(descriptor: Fields) -> str:
     return "blobs/" + descriptor.text("digest").replace(":", "/")
 
 
-def _image(store: _Store, config_name: str, layers: tuple[str, ...]) -> Image:
+def _image(store: _Store, config_name: str, layers: tuple[str, ...]) -> _Outline:
     data = store.read(config_name)
     config = ImageConfig.parse(data)
     if len(layers) != len(config.layers):
         raise _bad("the image's layers do not match its configuration", f"{len(config.layers)} layers", len(layers))
-    files = [FolderFile.of(IMAGE_CONFIG, data)]
+    files = [(IMAGE_CONFIG, *store.places[config_name])]
     for number, layer in enumerate(layers):
         suffix = ZSTD_SUFFIX if _ZSTD.match(store.read(layer, 4)) else ""
-        size = store.places[layer][2]
+        inner, offset, size = store.places[layer]
         if size > MAX_SOFTWARE:
             raise _bad("a layer of the image is too large", f"at most {MAX_SOFTWARE >> 30} GiB", f"{size} bytes")
         for part, start in enumerate(range(0, size, _PART_BYTES)):
-            opener = partial(store.open, layer, start, _PART_BYTES)
-            origin = str(store.places[layer][0]), store.places[layer][1] + start
             name = f"{SOFTWARE}layer-{number:03}.{part:03}{suffix}"
-            files.append(FolderFile(name, min(_PART_BYTES, size - start), opener, origin=origin))
-    return Image("sha256:" + hashlib.sha256(data).hexdigest(), config, tuple(files))
+            files.append((name, inner, offset + start, min(_PART_BYTES, size - start)))
+    return _Outline("sha256:" + hashlib.sha256(data).hexdigest(), config.architecture, config.command, files)

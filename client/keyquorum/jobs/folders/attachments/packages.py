@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
+from keyquorum.jobs.folders.attachments.cache import cache_folder
 from keyquorum.jobs.folders.attachments.file import FolderFile
 from keyquorum_core.errors import MalformedError, Reason, RefusedError, UnavailableError
 from keyquorum_core.job.attachments import SOFTWARE
@@ -101,7 +102,7 @@ def _name(file_name: str) -> str:
 
 def _download(source: Path, target: Target, resolve: bool, progress: ProgressCallback) -> Path:
     """The cache's folder with the wheels. The same requirements give the same wheels until it is deleted."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "keyquorum" / "wheels"
+    cache = cache_folder("wheels")
     place = cache / hashlib.sha256(repr((target, _inputs(source, {source}))).encode()).hexdigest()[:32]
     place = place if resolve else place.with_suffix(".listed")
     if place.is_dir():
