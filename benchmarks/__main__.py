@@ -57,6 +57,7 @@ PARTS: dict[str, Callable[[Path], dict[str, object]]] = {
     "data-store": data_store.measure,
     "streaming": streaming.measure,
     "streaming-s3": partial(streaming.measure, s3=True),
+    "streaming-link": streaming.measure_link,
     "memory": memory.measure,
     "job": jobs.measure,
     "empty-job": jobs.measure_empty,
@@ -91,7 +92,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; default: all")
     parser.add_argument("--scale", type=float, default=1, help="multiplies the amounts of the part growth, up to 10")
-    parser.add_argument("--gib", type=float, default=2, help="the size of the data set in the part streaming")
+    parser.add_argument("--gib", type=float, default=2, help="the size of the data set in the parts streaming*")
+    parser.add_argument("--gbit", type=float, default=5, help="the link's Gbit/s in the part streaming-link")
     parser.add_argument("--out", type=Path, default=Path("bench-results"), help="folder for the JSON")
     arguments = parser.parse_args()
     unknown = sorted(set(arguments.parts) - set(PARTS))
@@ -107,7 +109,9 @@ def main() -> None:
         with tempfile.TemporaryDirectory(prefix="keyquorum-bench-") as scratch:
             part = partial(growth.measure, scale=arguments.scale) if name == "growth" else PARTS[name]
             if name.startswith("streaming"):
-                part = partial(streaming.measure, gib=arguments.gib, s3=name == "streaming-s3")
+                part = partial(part, gib=arguments.gib)
+            if name == "streaming-link":
+                part = partial(part, gbit=arguments.gbit)
             found[name] = part(Path(scratch))
         table = Table(title=f"{name} ({time.monotonic() - started:.0f} s)", show_header=False)
         for row in flatten(found[name]):

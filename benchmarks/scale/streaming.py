@@ -1,42 +1,57 @@
 """Measures how fast a job reads a data set with ``stream = true``, and the CPU time and memory that this takes.
 
-The store is the coordinator's disk, or MinIO. The floor fetches the same blocks over HTTP, and neither verifies nor
-decrypts them. One job calls ``read``; another maps the file and copies from it, as safetensors does. Each begins with
-none of the store's files in the kernel's cache. ``--gib`` sets the size; the disk needs room for one copy.
+The store is the coordinator's disk, or MinIO. These run in turns, and each figure is a median:
 
-``unavoidable`` has the CPU time of the steps that each byte must pass, each measured alone. With the store's own time,
-they limit the speed on a machine whose cores the store, the worker and the job share.
+- ``store`` fetches the blocks over HTTP, and neither verifies nor decrypts them.
+- ``bare`` also hashes, decrypts and copies them (:mod:`benchmarks.support.bare_reader`). It is the physical limit on a
+  machine whose cores the store, the worker and the job share.
+- ``read`` is a job that calls ``read``. ``mmap`` maps the file and copies from it, as safetensors does.
+
+Each begins with none of the store's files in the kernel's cache. ``--gib`` sets the size; the disk needs room for one
+copy. ``streaming-link`` does the same behind a link of ``--gbit``, and needs root, ``ip`` and ``tc``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import json
+import multiprocessing
 import os
 import re
 import shutil
+import subprocess
 import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
-from itertools import islice
+from functools import partial
+from itertools import islice, product
+from operator import itemgetter
 from pathlib import Path
+from statistics import median
+from typing import Any
 from unittest.mock import patch
+from urllib.parse import urlsplit
 
 import keyquorum
+from benchmarks.support.bare_reader import read_blocks
 from benchmarks.support.minio import STORE, minio
 from keyquorum import aio
+from keyquorum.cluster.progress import silent
+from keyquorum.data.sealed.opening import open_header
 from keyquorum.data.store import Store
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, BodyCipher, block_digest, encrypt_blocks
+from keyquorum_gpu_worker.jail import kernel
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, Layout, create
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
 
 _CONNECTIONS = 8
+_TURNS = 3
 _GIB = 1 << 30
 _READER = """
 import json, mmap, sys, time
@@ -64,6 +79,11 @@ class _Store:
     pids: tuple[int, ...]
     others: tuple[int, ...] = ()
 
+    def blocks(self) -> list[str]:
+        """The paths of the data set's objects, in order. The last one lists the others."""
+        found = sorted(self.folder.glob("data/*/*/*"), key=lambda path: int(path.parent.name))
+        return [path.relative_to(self.folder).as_posix() for path in found]
+
     def forget(self) -> None:
         for path in self.folder.glob("data/**/*"):
             if path.is_file():
@@ -87,17 +107,36 @@ def measure(scratch: Path, gib: float = 2, *, s3: bool = False) -> dict[str, obj
             store = _Store(open_objects(str(folder)), folder, (cluster.coordinator.pid,))
             stack.callback(BlockListener(store.objects, folder, "127.0.0.1:0").stop)
         client = stack.enter_context(keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()))
-        _push(layout, client, store, size)
-        floor, idle = _floor(store, size), _peak_mib(cluster.worker.pid)
-        found = {how: _job(scratch / how, client, cluster.worker.pid, store, size, floor) for how in ("read", "mmap")}
+        cipher, worker = _push(layout, client, store, size), cluster.worker.pid
+        idle, ways = _peak_mib(worker), {"store": partial(_floor, store, size), "bare": partial(_bare, store, cipher)}
+        ways |= {how: partial(_job, scratch / how, client, worker, store, size) for how in ("read", "mmap")}
+        turns = [{name: way() for name, way in ways.items()} for _ in range(_TURNS)]
+        found = {name: sorted((each[name] for each in turns), key=itemgetter("mib_s"))[_TURNS // 2] for name in ways}
+        for name, other in (("bare", "store"), *product(("read", "mmap"), ("store", "bare"))):
+            found[name][f"speed_of_{other}"] = median(each[name]["mib_s"] / each[other]["mib_s"] for each in turns)
         return {
             "gib": gib,
-            "store": floor,
+            "link": "loopback, not limited",
             **found,
-            "unavoidable": _unavoidable(floor),
-            "worker_peak_mib_before": idle,
+            "steps_cpu_s_per_gib": _steps(),
+            "worker_peak_mib": {"before": idle, "after": _peak_mib(worker)},
             "target": "at least 0.8 of the store's speed, with constant memory",
         }
+
+
+def measure_link(scratch: Path, gib: float = 2, gbit: float = 5) -> dict[str, object]:
+    """:func:`measure` in a network namespace of its own, whose loopback is as slow as a real network."""
+    if os.geteuid() or not (shutil.which("ip") and shutil.which("tc")):
+        return {"link": "not measured: this needs root, ip and tc"}
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as child:
+        return child.submit(_behind_link, scratch, gib, gbit).result()
+
+
+def _behind_link(scratch: Path, gib: float, gbit: float) -> dict[str, object]:
+    kernel.unshare(kernel.CLONE_NEWNET)
+    for command in ("ip link set lo up", f"tc qdisc add dev lo root tbf rate {gbit}gbit burst 1mb latency 50ms"):
+        subprocess.run(command.split(), check=True)
+    return measure(scratch, gib) | {"link": f"LIMITED to {gbit:g} Gbit/s"}
 
 
 class _Zeros:
@@ -132,7 +171,7 @@ class _IntoStore:
             (self._store.folder / path).write_bytes(data)
 
 
-def _push(layout: Layout, client: keyquorum.Client, store: _Store, size: int) -> None:
+def _push(layout: Layout, client: keyquorum.Client, store: _Store, size: int) -> BodyCipher:
     client.key_create("bench")
     to, identity = client.key_export("bench"), client.profile.principal("owner").key_file
     passphrase, blocks = layout.owner_passphrase.read_text(), _IntoStore(store)
@@ -141,18 +180,18 @@ def _push(layout: Layout, client: keyquorum.Client, store: _Store, size: int) ->
     )
     blocks.put(bytes.fromhex(header.description.body_sha256), b"".join(blocks.digests))
 
-    async def register() -> None:
+    async def register() -> bytes:
         async with aio.connect(layout.profile, passphrase=passphrase) as owner:
             await Store(owner._session).announce(header)
             (store.folder / "data/new").rename(store.folder / "data" / header.digest)
             await Store(owner._session).complete(header)
+            return await open_header(owner._session, header, silent)
 
-    asyncio.run(register())
+    return BodyCipher(asyncio.run(register()), header.description.body_size)
 
 
 def _floor(store: _Store, size: int) -> dict[str, float]:
-    found = sorted(store.folder.glob("data/*/*/*"), key=lambda path: int(path.parent.name))
-    blocks = [path.relative_to(store.folder).as_posix() for path in found]
+    blocks = store.blocks()
 
     def fetch(lane: int) -> float:
         connection, began = StoreConnection(), time.thread_time()
@@ -172,9 +211,27 @@ def _floor(store: _Store, size: int) -> dict[str, float]:
     }
 
 
-def _job(
-    folder: Path, client: keyquorum.Client, worker: int, store: _Store, size: int, floor: dict[str, float]
-) -> dict[str, object]:
+def _bare(store: _Store, cipher: BodyCipher) -> dict[str, float]:
+    """The better of two numbers of threads: one for each core, and twice as many."""
+    urls, size = [store.objects.signed_url(path, write=False) for path in store.blocks()[:-1]], cipher.plaintext_size
+
+    def run(threads: int) -> dict[str, float]:
+        read = partial(read_blocks, enumerate(urls), urlsplit(urls[0]).netloc, cipher)
+        store.forget()
+        started, cpu = time.perf_counter(), _cpu(os.getpid(), *store.others)
+        with ThreadPoolExecutor(threads) as pool:
+            for each in [pool.submit(read) for _ in range(threads)]:
+                each.result()
+        return {
+            "mib_s": round(size / (time.perf_counter() - started)) >> 20,
+            "cpu_s_per_gib_with_store": (_cpu(os.getpid(), *store.others) - cpu) * _GIB / size,
+        }
+
+    cores = len(os.sched_getaffinity(0))
+    return max(run(cores), run(2 * cores), key=itemgetter("mib_s"))
+
+
+def _job(folder: Path, client: keyquorum.Client, worker: int, store: _Store, size: int) -> dict[str, Any]:
     folder.mkdir(exist_ok=True)
     (folder / "main.py").write_text(_READER)
     (folder / "job.toml").write_text(
@@ -188,17 +245,15 @@ def _job(
     if read["size"] != size:
         raise RuntimeError(f"the job read {read['size']} of {size} bytes")
     cpu = {"store": _cpu(*store.pids) - storing, "worker": _cpu(worker) - working, "job": read["cpu"]}
-    speed = round(size / read["seconds"]) >> 20
     return {
         "submit_to_first_read_s": read["first"] - submitted,
-        "mib_s": speed,
-        "speed_of_store": speed / floor["mib_s"],
+        "mib_s": round(size / read["seconds"]) >> 20,
         "cpu_s_per_gib": {name: seconds * _GIB / size for name, seconds in cpu.items()},
-        "worker_peak_mib": _peak_mib(worker),
     }
 
 
-def _unavoidable(floor: dict[str, float]) -> dict[str, object]:
+def _steps() -> dict[str, float]:
+    """The CPU time of the passes over each byte after it was received, each measured alone."""
     key, buffers = bytes(32), Buffers()
     with open("/dev/zero", "rb") as zeros:
         (block,) = islice(encrypt_blocks(key, zeros, [buffers.take()]), 1)
@@ -211,14 +266,11 @@ def _unavoidable(floor: dict[str, float]) -> dict[str, object]:
             step()
         return (time.thread_time() - began) * _GIB / (32 * BLOCK_BYTES)
 
-    cpu = {
-        "send": floor["sending_cpu_s_per_gib"],
-        "receive": floor["receiving_cpu_s_per_gib"],
+    return {
         "hash": cost(lambda: block_digest(block, "blake3")),
         "decrypt": cost(lambda: cipher.decrypt(0, block, plain)),
         "copy_to_job": cost(lambda: plain.__setitem__(slice(None), block)),
     }
-    return {"cpu_s_per_gib": cpu, "most_mib_s": round(len(os.sched_getaffinity(0)) * 1024 / sum(cpu.values()))}
 
 
 def _peak_mib(pid: int) -> int:

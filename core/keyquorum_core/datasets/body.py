@@ -14,7 +14,7 @@ import hmac
 import struct
 from collections.abc import Iterable, Iterator
 from io import RawIOBase
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 from cryptography.exceptions import InvalidTag
 
@@ -35,11 +35,13 @@ __all__ = [
     "BodyCipher",
     "CommittedBody",
     "block_digest",
+    "block_hasher",
     "body_digest",
     "encrypt_blocks",
     "footer",
     "plaintext_before",
     "read_footer",
+    "segments_of",
     "trailer",
 ]
 
@@ -54,17 +56,35 @@ _TAG: Final = 16
 
 def block_digest(block: bytes | memoryview, block_hash: str | None) -> bytes:
     """The digest of a block, with the ``block_hash`` of its description."""
+    state = block_hasher(block_hash)
+    state.update(block)
+    return state.digest()
+
+
+class _Hasher(Protocol):
+    def update(self, data: bytes | memoryview, /) -> object: ...
+    def digest(self) -> bytes: ...
+
+
+def block_hasher(block_hash: str | None) -> _Hasher:
+    """Computes :func:`block_digest` from the pieces of a block."""
     if block_hash is None:
-        return hashlib.sha256(block).digest()
+        return hashlib.sha256()
     from blake3 import blake3  # custodians never see a body, and do not have this package
 
-    return blake3(block).digest()
+    return blake3()
 
 
 def body_digest(blocks: Iterable[bytes], block_hash: str | None = None) -> str:
     """The ``body_sha256`` of a description, from the digest of each block. Only the last block may be shorter."""
     label = "keyquorum/v1/data-set-blocks" if block_hash is None else "keyquorum/v1/data-set-blake3-blocks"
     return H(label, b"".join(blocks)).hex()
+
+
+def segments_of(block: bytes | memoryview) -> Iterator[memoryview]:
+    """The block in pieces of one segment. In block 0, the first piece begins with the artifact's header."""
+    view = memoryview(block)
+    return (view[at : at + SEGMENT_BYTES] for at in range(0, len(view), SEGMENT_BYTES))
 
 
 def plaintext_before(block: int) -> int:
@@ -99,15 +119,19 @@ class BodyCipher:
 
     def decrypt(self, index: int, block: bytes | memoryview, out: memoryview) -> memoryview:
         """The block's plaintext, at the start of ``out``."""
-        start, view, done = index * BLOCK_BYTES, memoryview(block), 0
-        if not 0 < len(view) == min(BLOCK_BYTES, self._size - start):
-            raise RefusedError(Reason.ARTIFACT, f"block {index} of the data set is cut off or too long")
-        if index == 0:
-            _require_front(self._key, view[:HEADER_BYTES])
-        for at in range(0, len(view), SEGMENT_BYTES):
-            sealed = view[at if start + at else HEADER_BYTES : at + SEGMENT_BYTES]
-            number, plain = (start + at) // SEGMENT_BYTES, out[done : done + len(sealed) - _TAG]
-            nonce = self._segments.nonce(number, last=start + at + SEGMENT_BYTES >= self._size)
+        return self.decrypt_segments(index, segments_of(block), out)
+
+    def decrypt_segments(self, index: int, segments: Iterable[memoryview], out: memoryview) -> memoryview:
+        """As :meth:`decrypt`, for the pieces of :func:`segments_of`. Each is used before the next one is asked for."""
+        at, end, done = index * BLOCK_BYTES, min((index + 1) * BLOCK_BYTES, self._size), 0
+        for piece in segments:
+            if not 0 < len(piece) == min(SEGMENT_BYTES, end - at):
+                raise _misfit(index)
+            if at == 0:
+                _require_front(self._key, piece[:HEADER_BYTES])
+            number, sealed = at // SEGMENT_BYTES, piece[0 if at else HEADER_BYTES :]
+            at, plain = at + len(piece), out[done : done + len(sealed) - _TAG]
+            nonce = self._segments.nonce(number, last=at == self._size)
             try:
                 self._segments.cipher.decrypt_into(nonce, sealed, None, plain)
             except InvalidTag:
@@ -115,7 +139,13 @@ class BodyCipher:
                 message = f"segment {number} of the artifact does not verify"
                 raise RefusedError(Reason.ARTIFACT, message, next_step="It was changed. Use another copy.") from None
             done += len(plain)
+        if not index * BLOCK_BYTES < at == end:
+            raise _misfit(index)
         return out[:done]
+
+
+def _misfit(index: int) -> RefusedError:
+    return RefusedError(Reason.ARTIFACT, f"block {index} of the data set is cut off or too long")
 
 
 class CommittedBody(RawIOBase):

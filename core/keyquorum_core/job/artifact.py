@@ -161,6 +161,8 @@ class EncryptingWriter:
     The artifact is complete only after :meth:`close`. An exception in a ``with`` block aborts the writer instead, so
     that an incomplete artifact never looks complete. After a failed write the writer cannot be used any more, because
     the same nonce must not be used twice. The inner sink is never closed.
+
+    ``memory(size)`` gives the place for each segment. The sink may then keep what it gets.
     """
 
     def __init__(
@@ -171,13 +173,15 @@ class EncryptingWriter:
         *,
         progress: Progress | None = None,
         rng: Callable[[int], bytes] = secrets.token_bytes,
+        memory: Callable[[int], memoryview] | None = None,
     ) -> None:
         header = memoryview(bytes([HEADER_BYTES]) + rng(_SALT_BYTES) + rng(_PREFIX_BYTES))
         self._segments = Segments(key, header, associated_data)
         self._sink = sink
         self._progress = progress
         self._plain = memoryview(bytearray(_SMALL))
-        self._cipher = memoryview(bytearray(_SMALL + _TAG_BYTES))
+        self._cipher = memoryview(b"")
+        self._memory = memory or self._own_memory
         self._held = 0
         self._usable = True
         self._closed = False
@@ -251,14 +255,18 @@ class EncryptingWriter:
             small, self._plain = self._plain, memoryview(bytearray(_FULL + 1))
             self._plain[: len(small)] = small
             small[:] = bytes(len(small))
-            self._cipher = memoryview(bytearray(SEGMENT_BYTES))
+
+    def _own_memory(self, size: int) -> memoryview:
+        if len(self._cipher) < size:
+            self._cipher = memoryview(bytearray(len(self._plain) + _TAG_BYTES))
+        return self._cipher[:size]
 
     def _room(self) -> int:
         return _FULL if self._segments.count else _FIRST
 
     def _seal(self, plain: memoryview, *, last: bool) -> None:
         self._usable = False  # until the segment is written: after a failure, the nonce must not be used again
-        sealed = self._cipher[: len(plain) + _TAG_BYTES]
+        sealed = self._memory(len(plain) + _TAG_BYTES)
         self._segments.cipher.encrypt_into(self._segments.next_nonce(last=last), plain, None, sealed)
         write_all(self._sink, sealed)
         self.plaintext_bytes += len(plain)

@@ -19,15 +19,15 @@ class _State(Protocol):
 
 
 class FileHash:
-    """Computes the digest of one file."""
+    """Computes the digest of one file. Only BLAKE3 can use several ``threads``, and only for large pieces."""
 
-    def __init__(self, *, blake3: bool) -> None:
+    def __init__(self, *, blake3: bool, threads: int = 1) -> None:
         self._state: _State = hashlib.sha256()
         self._prefix = BLAKE3 if blake3 else ""
         if blake3:
             from blake3 import blake3 as tree_hash  # custodians never see a file, and do not have this package
 
-            self._state = tree_hash()
+            self._state = tree_hash(max_threads=threads)
 
     @staticmethod
     def like(digest: str) -> FileHash:

@@ -70,18 +70,21 @@ async def mount_data_set(
         block = kept.get(digests[index], layout.size(index))
         return cipher.decrypt(index, block, plain.take()) if layout.digest(index, block) == digests[index] else None
 
-    def from_store(index: int, block: bytes | memoryview) -> memoryview:
-        if fetched[index]:  # one pass over the data would gain nothing from the disk
-            kept.put(digests[index], block, ())
-            on_disk.add(digests[index])
-        fetched[index] = True
+    def to_disk(index: int, block: bytes | memoryview) -> memoryview:
+        kept.put(digests[index], block, ())
+        on_disk.add(digests[index])
         return cipher.decrypt(index, block, plain.take())
 
     async def load(index: int) -> memoryview:
         try:
             if digests[index] in on_disk and (found := await transfer.in_thread(from_disk, index)) is not None:
                 return found
-            return await transfer.read_with(index, digests[index], partial(from_store, index))
+            if fetched[index]:  # one pass over the data would gain nothing from the disk
+                return await transfer.in_thread(to_disk, index, await transfer.read(index, digests[index]))
+            fetched[index] = True
+            return await transfer.read_with(
+                index, digests[index], lambda segments: cipher.decrypt_segments(index, segments, plain.take())
+            )
         except KeyquorumError as error:
             errors.append(error)
             failed(error)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, ParamSpec, Self, TypeVar
 
@@ -48,10 +48,18 @@ class Direct:
         """Write ``data`` to the object ``path``, or read at most ``size`` bytes of it, NOT VERIFIED.
 
         Raises :class:`UnavailableError` (``STORAGE``)."""
+        return await self._connected(lambda connection: connection.exchange(url, path, size, data))
+
+    async def read_through(self, url: str, path: str, size: int, use: Callable[[Iterator[memoryview]], T]) -> T:
+        """As :meth:`StoreConnection.read_through`, in a thread."""
+        return await self._connected(lambda connection: connection.read_through(url, path, size, use))
+
+    async def _connected(self, work: Callable[[StoreConnection], T]) -> T:
         connection = self._idle.pop() if self._idle else StoreConnection(self._buffers)
-        running = self._threads.submit(connection.exchange, url, path, size, data)
+        running = self._threads.submit(work, connection)
         try:
-            answer = await asyncio.wait_for(asyncio.wrap_future(running), BLOCK_SECONDS)
+            async with asyncio.timeout(BLOCK_SECONDS):
+                answer = await asyncio.wrap_future(running)
         except BaseException as error:
             connection.interrupt()
             running.add_done_callback(lambda _: connection.close())

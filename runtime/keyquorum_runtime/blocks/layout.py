@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
-from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, body_digest
-from keyquorum_core.errors import MalformedError, Reason
+from keyquorum_core.datasets.body import BLOCK_BYTES, block_digest, block_hasher, body_digest
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
 
 __all__ = ["MAX_BODY", "PIECE_BYTES", "SAME_HOST", "Layout", "split_digests"]
+
+T = TypeVar("T")
 
 MAX_BODY: Final = BLOCK_BYTES // 32 * BLOCK_BYTES
 """2 TiB: the list of the blocks' digests must fit into one block."""
@@ -53,6 +56,34 @@ class Layout:
         if index == self.count:
             return bytes.fromhex(body_digest([bytes(data)], self.block_hash))
         return block_digest(data, self.block_hash)
+
+    def verified(
+        self, digest: bytes, use: Callable[[Iterator[memoryview]], T], segments: Iterable[memoryview]
+    ) -> tuple[T] | None:
+        """What ``use`` makes of the segments of a block of the body. None unless they have this digest.
+
+        ``use`` gets each segment at once, so it must show it to no one. Its refusal counts only for the right block."""
+        state = block_hasher(self.block_hash)
+
+        def hashed() -> Iterator[memoryview]:
+            for segment in segments:
+                state.update(segment)
+                yield segment
+
+        passing = hashed()
+        made: tuple[T] | RefusedError
+        try:
+            made = (use(passing),)
+        except RefusedError as error:
+            made = error
+        for _ in passing:
+            pass
+        # Tags do not replace this check: the data's owner, and each worker that had the key, can make new ones.
+        if state.digest() != digest:
+            return None
+        if isinstance(made, RefusedError):
+            raise made
+        return made
 
     def path(self, index: int, digest: bytes) -> str:
         """The name of a block's object. Raises :class:`MalformedError` if there can be no such block."""

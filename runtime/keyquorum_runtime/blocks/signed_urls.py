@@ -9,16 +9,17 @@ from __future__ import annotations
 import socket
 import ssl
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from http.client import HTTPConnection, HTTPException, HTTPResponse
-from typing import Final
+from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
 from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.job.artifact import SEGMENT_BYTES
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.checks import CHECK_HEADER, check_of
 from keyquorum_runtime.web.blocking import hang_up
@@ -33,6 +34,7 @@ _WAKE_BYTES: Final = 512 << 10
 _PUT_HEADERS: Final = {"x-ms-blob-type": "BlockBlob"}  # Azure requires it; other stores ignore it
 _tls = cache(ssl.create_default_context)
 
+T = TypeVar("T")
 Pieces = bytes | Sequence[bytes | memoryview]
 
 
@@ -44,22 +46,48 @@ class StoreConnection:
         self._route: Route | None = None
         self._interrupted = False
         self._http: HTTPConnection | None = None
+        self._segment = memoryview(b"")
 
     def exchange(self, url: str, path: str, size: int, data: Pieces | None) -> bytes | memoryview:
         """Write ``data`` to the object ``path``, or read at most ``size`` bytes of it.
 
         Raises :class:`UnavailableError` (``STORAGE``)."""
+
+        def read(connected: socket.socket, response: HTTPResponse) -> bytes | memoryview:
+            if data is None and size == BLOCK_BYTES:
+                return _receive(connected, response, self._buffers.take())
+            return response.read(size)
+
+        return self._insist(partial(self._exchange, url, path, size, data, read))
+
+    def read_through(self, url: str, path: str, size: int, use: Callable[[Iterator[memoryview]], T]) -> T:
+        """Like reading with :meth:`exchange`, but ``use`` gets the object in segments while it arrives.
+
+        They all lie in the same memory, which so stays in the processor's cache. ``use`` may be called twice."""
+        self._segment = self._segment or memoryview(bytearray(SEGMENT_BYTES))
+
+        def segments(connected: socket.socket, response: HTTPResponse) -> Iterator[memoryview]:
+            left = size
+            while piece := _receive(connected, response, self._segment[:left]):
+                left -= len(piece)
+                yield piece
+
+        return self._insist(partial(self._exchange, url, path, size, None, lambda *answer: use(segments(*answer))))
+
+    def _insist(self, exchange: Callable[[], T]) -> T:
         try:
             if self._http is not None:
                 with suppress(ConnectionError, ssl.SSLEOFError):  # stores close idle connections
-                    return self._exchange(url, path, size, data)
+                    return exchange()
                 self.close()
-            return self._exchange(url, path, size, data)
+            return exchange()
         except (OSError, HTTPException, ValueError) as error:
             self.close()
             raise _failed(type(error).__name__) from None
 
-    def _exchange(self, url: str, path: str, size: int, data: Pieces | None) -> bytes | memoryview:
+    def _exchange(
+        self, url: str, path: str, size: int, data: Pieces | None, read: Callable[[socket.socket, HTTPResponse], T]
+    ) -> T:
         parts = urlsplit(url)
         # Google Cloud Storage's URLs encode the slashes in an object's name.
         if parts.scheme not in ("http", "https") or not parts.path.replace("%2F", "/").endswith(f"/{path}"):
@@ -78,15 +106,12 @@ class StoreConnection:
                 _send(http.sock, memoryview(piece))
         connected = http.sock
         with http.getresponse() as response:
-            body: bytes | memoryview
-            if data is None and size == BLOCK_BYTES:
-                body = _receive(connected, response, self._buffers.take())
-            else:
-                body = response.read(size)
+            if response.status not in (200, 201):
+                self.close()
+                raise _failed(f"HTTP status {response.status}")
+            body = read(connected, response)
             if response.will_close or not response.isclosed():
                 self.close()
-        if response.status not in (200, 201):
-            raise _failed(f"HTTP status {response.status}")
         return body
 
     def _connect(self, url: str, place: tuple[str, str]) -> tuple[Route, HTTPConnection]:
@@ -123,7 +148,7 @@ def _send(connected: socket.socket, data: memoryview) -> None:
 
 def _receive(connected: socket.socket, response: HTTPResponse, buffer: memoryview) -> memoryview:
     """Fill ``buffer``. While much is still to come, the kernel wakes this thread only for large pieces."""
-    count, bulk = 0, min(response.length or 0, len(buffer)) - 2 * _WAKE_BYTES
+    count, bulk = 0, min((response.length or 0) - 2 * _WAKE_BYTES, len(buffer))
     if bulk > 0 and sys.platform == "linux":
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _WAKE_BYTES)
         count = fill(response, buffer[:bulk])

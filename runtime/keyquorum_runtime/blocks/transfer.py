@@ -10,12 +10,13 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from typing import Final, Protocol, TypeVar
 
 import grpc.aio
 
+from keyquorum_core.datasets.body import segments_of
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import data_store_pb2 as pb
@@ -23,13 +24,14 @@ from keyquorum_protos.v1.data_store_pb2_grpc import DataStoreStub
 from keyquorum_runtime.blocks.direct import BLOCK_SECONDS, DETOUR_SECONDS, Direct
 from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
 from keyquorum_runtime.blocks.read_urls import ReadUrls
-from keyquorum_runtime.blocks.signed_urls import Pieces
 from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.retry import Backoff, insist
 
 __all__ = ["CONNECTIONS", "Transfer"]
 
 T = TypeVar("T")
+_Exchange = Callable[[str, str, int], Awaitable[T]]
+"""Moves a block. It gets the URL, the object's path and its size."""
 
 CONNECTIONS: Final = 8
 """The default number of blocks that are on their way at the same time. One more is in memory."""
@@ -115,7 +117,7 @@ class Transfer(Direct):
 
         async def attempt() -> None:
             async with self._connections:
-                if await self._direct(block, [data]) is None:
+                if await self._direct(block, partial(self.exchange, data=[data]), write=True) is None:
                     await self._stub.Write(pieces(), timeout=BLOCK_SECONDS)
 
         await self._insist(attempt)
@@ -123,21 +125,35 @@ class Transfer(Direct):
     async def read(self, index: int, digest: bytes) -> bytes | memoryview:
         """The block with this digest. Raises ``DIGEST`` if the store has changed it, ``NOT_FOUND`` if it has lost it,
         and the errors of :meth:`write`."""
-        return await self.read_with(index, digest, lambda data: data)
 
-    async def read_with(self, index: int, digest: bytes, use: Callable[[bytes | memoryview], T]) -> T:
-        """Like :meth:`read`, but the thread that has verified the block also calls ``use`` with it."""
+        def verified(data: bytes | memoryview) -> tuple[bytes | memoryview] | None:
+            return (data,) if self.layout.digest(index, data) == digest else None
+
+        async def fetch(url: str, path: str, size: int) -> tuple[bytes | memoryview] | None:
+            return await self._connected(lambda connection: verified(connection.exchange(url, path, size, None)))
+
+        return await self._read(index, digest, fetch, verified)
+
+    async def read_with(self, index: int, digest: bytes, use: Callable[[Iterator[memoryview]], T]) -> T:
+        """Like :meth:`read` for a block of the body, but returns what ``use`` makes of it while it arrives.
+
+        ``use`` is called in a thread, for each attempt, as by :meth:`Layout.verified`."""
+        verified = partial(self.layout.verified, digest, use)
+        fetch = partial(self.read_through, use=verified)
+        return await self._read(index, digest, fetch, lambda data: verified(segments_of(data)))
+
+    async def _read(
+        self, index: int, digest: bytes, fetch: _Exchange[tuple[T] | None], verified: Callable[[bytes], tuple[T] | None]
+    ) -> T:
         block = self._block(index, digest)
 
-        def verified(data: bytes | memoryview) -> tuple[T] | None:
-            return (use(data),) if self.layout.digest(index, data) == digest else None
-
         async def attempt() -> T:
-            for way in (self._direct, self._relayed):
-                async with self._connections:
-                    data = await way(block)
-                if data is not None and (used := await self.in_thread(verified, data)):
-                    return used[0]
+            async with self._connections:
+                if found := await self._direct(block, fetch):
+                    return found[0]
+                data = await self._relayed(block)
+            if data is not None and (found := await self.in_thread(verified, data)):
+                return found[0]
             raise RefusedError(
                 Reason.DIGEST,
                 f"the store has changed block {index} of data set {self._name}",
@@ -179,19 +195,19 @@ class Transfer(Direct):
             call.cancel()
         return b"".join(pieces)
 
-    async def _direct(self, block: pb.BlockName, data: Pieces | None = None) -> bytes | memoryview | None:
+    async def _direct(self, block: pb.BlockName, exchange: _Exchange[T], *, write: bool = False) -> T | None:
         """The store's answer, or None if the block has to go through the coordinator."""
         if time.monotonic() < self._direct_from:
             return None
-        request = pb.LocateBlockRequest(block=block, write=data is not None, sends_check=True)
-        known = await (self._urls.of(block.index) if data is None else self._write_urls.of(block))
+        request = pb.LocateBlockRequest(block=block, write=write, sends_check=True)
+        known = await (self._write_urls.of(block) if write else self._urls.of(block.index))
         url = known or (await self._locate(request)).url
         if not url:
             self._direct_from = math.inf
             return None
         path, size = self.layout.path(block.index, block.digest), self.layout.size(block.index)
         try:
-            return await self.exchange(self._coordinator.store_url(url), path, size, data)
+            return await exchange(self._coordinator.store_url(url), path, size)
         except UnavailableError as error:
             if time.monotonic() >= self._direct_from:
                 self._waits(error)

@@ -105,7 +105,7 @@ def test_programs_of_the_machine_read_a_shared_service_from_the_store_until_it_e
         with open(model / "parts" / "weights", "rb", buffering=0) as weights:
             with pytest.raises(OSError, match=r"Errno (5|103|107)"):
                 (agent.files / "data" / "broken").read_bytes()
-            agent.ends(3, "the store has changed block 2")
+            agent.ends(125, "the store has changed block 2")
             with pytest.raises(OSError, match="not connected"):
                 os.fstatvfs(weights.fileno())
             with suppress(OSError):  # closing tells the agent, which is gone

@@ -1,6 +1,7 @@
 """The window over a data set's blocks, and the tree of its files."""
 
 import errno
+import io
 import os
 import subprocess
 import sys
@@ -10,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from keyquorum_core.datasets.body import plaintext_before
+from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, encrypt_blocks, plaintext_before, segments_of
 from keyquorum_core.datasets.listing import Entry, encode_listing
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_gpu_worker.jail import fuse
@@ -18,7 +19,10 @@ from keyquorum_gpu_worker.streaming import server
 from keyquorum_gpu_worker.streaming.server import Server
 from keyquorum_gpu_worker.streaming.tree import Node, read_tree
 from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, Window
+from keyquorum_runtime.blocks.layout import Layout
 from tests.support.machines import platforms
+
+KEY = bytes(range(32))
 
 
 def tree(entries, content):
@@ -60,6 +64,31 @@ def test_a_reader_learns_of_a_bad_block_only_when_it_is_killed():
     with pytest.raises(AbandonedError):
         Window(lambda index: failed, 1, 5).read(0, 5, lambda: next(looks))
     assert not list(looks)
+
+
+def opened(sealed, listed):
+    """What a reader makes of the block ``sealed``, if the list has the digest of ``listed``."""
+    cipher, out = BodyCipher(KEY, len(listed)), memoryview(bytearray(BLOCK_BYTES))
+    layout = Layout("a" * 64, len(listed), "blake3")
+    return layout.verified(
+        layout.digest(0, listed), lambda segments: cipher.decrypt_segments(0, segments, out), segments_of(sealed)
+    )
+
+
+def body(plain):
+    return bytes(next(encrypt_blocks(KEY, io.BytesIO(plain), [memoryview(bytearray(BLOCK_BYTES))])))
+
+
+def test_a_block_that_was_decrypted_while_it_arrived_counts_only_with_its_digest():
+    plain = os.urandom(5 << 19)
+    right, flipped = body(plain), bytearray(body(plain))
+    flipped[100] ^= 1
+    assert opened(right, right) == (plain,)
+    by_a_holder_of_the_key = body(bytes(len(plain)))
+    for other in (by_a_holder_of_the_key, flipped, right[: 2 << 20], right[:-1], right + b"x", b""):
+        assert opened(other, right) is None
+    with pytest.raises(KeyquorumError, match="segment 0 of the artifact does not verify"):
+        opened(flipped, flipped)
 
 
 def test_a_link_has_the_bytes_of_its_file():

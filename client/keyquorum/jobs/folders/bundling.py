@@ -7,12 +7,13 @@ nonce, because a file could have changed in between: an upload that must go back
 from __future__ import annotations
 
 import hashlib
+import io
 import os
 import threading
 from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import BinaryIO, Final
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.jobs.folders.digests import LARGE_BYTES
@@ -20,16 +21,20 @@ from keyquorum.jobs.folders.folder import FolderFile, JobFolder
 from keyquorum.jobs.folders.stamps import stamp_of
 from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.job.artifact import EncryptingWriter, binding, ciphertext_size
+from keyquorum_core.job.artifact import SEGMENT_BYTES, EncryptingWriter, binding, ciphertext_size
 from keyquorum_core.job.attachments import APART_KINDS, NO_DIGEST
 from keyquorum_core.job.bundle import bundle_size, frames
 from keyquorum_core.job.file_hash import FileHash
 from keyquorum_core.job.manifest import Subject
 from keyquorum_runtime.blocks.buffers import Buffers
 
+if TYPE_CHECKING:
+    from _typeshed import WriteableBuffer
+
 __all__ = ["EncryptedFolder"]
 
 KEPT_BYTES = 64 << 20  # more than the network and the coordinator usually hold uncommitted
+_STEP_BYTES: Final = 2 << 20
 _BEHIND: Final = 16  # pieces that may wait for their digest
 _TICK_SECONDS: Final = 2  # of the coarsest file times
 
@@ -106,8 +111,8 @@ class EncryptedFolder:
             self._hasher.shutdown()
 
     def write(self, data: memoryview, /) -> int:
-        """Takes the next ciphertext from the cipher."""
-        self._kept.append((self._made, self._copy(data)))
+        """Takes the next ciphertext from the cipher. It lies in :meth:`_memory`, and so needs no copy."""
+        self._kept.append((self._made, data))
         if self._kind not in APART_KINDS:
             self._hashing.append(self._hasher.submit(self._digest.update, self._kept[-1][1]))
             self._hashed(_BEHIND)
@@ -116,44 +121,39 @@ class EncryptedFolder:
             self._kept.popleft()
         return len(data)
 
-    def _copy(self, data: memoryview) -> bytes | memoryview:
-        """A large bundle uses its memory again, once no one has a view of it."""
+    def _memory(self, size: int) -> memoryview:
+        """The place for a segment. A large bundle uses its memory again, once no one has a view of it."""
         if self.size <= KEPT_BYTES:
-            return bytes(data)
-        if len(self._room) < len(data):
+            return memoryview(bytearray(size))
+        if len(self._room) < size:
             self._room = self._buffers.take()
-        copy, self._room = self._room[: len(data)], self._room[len(data) :]
-        copy[:] = data
-        return copy
+        place, self._room = self._room[:size], self._room[size:]
+        return place
 
     def _encrypt(self) -> Generator[bool, None, None]:
         """Pauses after each piece of plaintext."""
-        files = {file.name: file for file in self._folder.files}
-        buffer = memoryview(bytearray(min(4 << 20, self._total)))  # the cipher copies only segments that span two reads
+        files, bound = {file.name: file for file in self._folder.files}, binding(self._job, self._kind)
 
         def report(done: int) -> None:
             self._progress(Progress(Stage.ENCRYPT, done, self._total))
 
-        with EncryptingWriter(self._key, self, binding(self._job, self._kind), progress=report) as writer:
+        with EncryptingWriter(self._key, self, bound, progress=report, memory=self._memory) as writer:
             for frame, name in frames((file.name, file.size, file.executable) for file in files.values()):
                 writer.write(frame)
                 yield True
-                for piece in self._content(files[name], buffer) if name else ():
-                    writer.write(piece)
-                    yield True
+                if name:
+                    yield from self._content(files[name], writer)
 
-    def _content(self, file: FolderFile, buffer: memoryview) -> Iterator[memoryview]:
+    def _content(self, file: FolderFile, writer: EncryptingWriter) -> Iterator[bool]:
         """A large file is not hashed a second time if its times show no change. The worker checks every digest."""
         try:
             with file.open() as opened:
                 promised = self._promised[file.name]
                 digest = None if file.size >= LARGE_BYTES and self._untouched(file, opened) else FileHash.like(promised)
                 left = file.size
-                while count := fill(opened, buffer[:left]):
+                while left and (count := _Step(opened, min(left, _STEP_BYTES), digest).into(writer)):
                     left -= count
-                    if digest is not None:
-                        digest.update(buffer[:count])
-                    yield buffer[:count]
+                    yield True
                 same = self._untouched(file, opened) if digest is None else digest.digest() == promised
                 if left or opened.read(1) or not same:
                     raise RefusedError(
@@ -174,3 +174,25 @@ class EncryptedFolder:
         except OSError:  # it is not a file on disk
             return False
         return max(found.st_mtime, found.st_ctime) < self._folder.read_at - _TICK_SECONDS
+
+
+class _Step(io.RawIOBase):
+    """The next ``size`` bytes of a file. They also go to ``digest``."""
+
+    def __init__(self, file: BinaryIO, size: int, digest: FileHash | None) -> None:
+        self._file, self._left, self._digest = file, size, digest
+
+    def into(self, writer: EncryptingWriter) -> int:
+        """Much is read straight into the cipher's buffer. Little is not worth a full buffer."""
+        if self._left >= SEGMENT_BYTES:
+            return writer.copy_from(self)
+        data = memoryview(bytearray(self._left))
+        return writer.write(data[: self.readinto(data)])
+
+    def readinto(self, buffer: WriteableBuffer, /) -> int:
+        view = memoryview(buffer)
+        count = fill(self._file, view[: self._left])
+        self._left -= count
+        if self._digest is not None:
+            self._digest.update(view[:count])
+        return count

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Callable, Container, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -19,11 +20,14 @@ __all__ = ["LARGE_BYTES", "digests_of"]
 LARGE_BYTES: Final = 8 << 20
 _PIECE: Final = 4 << 20
 _FILES: Final = 4
+_MOST_THREADS: Final = 4  # for one file. More would only wait for the thread that reads it
 
 
 def digests_of(files: Sequence[FolderFile], progress: ProgressCallback, blake3: Container[str] = ()) -> dict[str, str]:
     """The digests by name: SHA-256, unless the name is in ``blake3``. Raises :class:`UnavailableError`."""
     total, done, lock = sum(file.size for file in files), 0, threading.Lock()
+    together = min(_FILES, sum(file.size >= LARGE_BYTES for file in files))
+    threads = max(1, min(_MOST_THREADS, (os.cpu_count() or 1) // max(1, together)))
 
     def count(size: int) -> None:
         nonlocal done
@@ -33,7 +37,7 @@ def digests_of(files: Sequence[FolderFile], progress: ProgressCallback, blake3: 
                 progress(Progress(Stage.READ, done, total))
 
     def digest(file: FolderFile) -> str:
-        return _digest(file, FileHash(blake3=file.name in blake3), count)
+        return _digest(file, FileHash(blake3=file.name in blake3, threads=threads), count)
 
     with ThreadPoolExecutor(_FILES) as pool:
         large = {file.name: pool.submit(digest, file) for file in files if file.size >= LARGE_BYTES}
