@@ -15,7 +15,8 @@ import socket
 import struct
 import threading
 import time
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
 from http import HTTPStatus
 from io import BufferedReader
 from pathlib import Path
@@ -35,6 +36,7 @@ __all__ = ["BlockListener", "read_head"]
 
 _CONNECTIONS: Final = 48  # each can hold a block. A caller that is turned away uses the coordinator's calls
 _OPEN_URLS: Final = 8192  # a caller whose URL was forgotten uses the calls too
+_SPARE_BUFFERS: Final = 8  # new pages for a block take longer than receiving several
 _HEAD_BYTES: Final = 4096
 _IDLE_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 30.0
@@ -79,6 +81,7 @@ class BlockListener:
         self._lock = threading.Lock()
         self._writing: dict[str, bool] = {}
         """The places that are being written, and whether their blocks are still wanted."""
+        self._spare: deque[memoryview] = deque(maxlen=_SPARE_BUFFERS)
         self._stopped = threading.Event()
         self._accepting = threading.Thread(target=self._accept, name="block-listener", daemon=True)
         self._accepting.start()
@@ -128,7 +131,6 @@ class BlockListener:
             thread.start()
 
     def _serve(self, connection: socket.socket) -> None:
-        buffer = aligned_memory(BLOCK_BYTES)
         try:
             with (
                 connection,
@@ -136,15 +138,24 @@ class BlockListener:
                 contextlib.suppress(OSError),
             ):
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                while (refusal := self._answer(connection, incoming, buffer)) is None:
+                while (refusal := self._answer(connection, incoming)) is None:
                     pass
                 _reply(connection, refusal, 0)
         finally:
             del self._open[connection]
 
-    def _answer(
-        self, connection: socket.socket, incoming: BufferedReader[socket.SocketIO], buffer: memoryview
-    ) -> HTTPStatus | None:
+    @contextlib.contextmanager
+    def _memory(self, length: int) -> Iterator[memoryview]:
+        """Memory for one block. It may have old content."""
+        try:
+            buffer = self._spare.pop()
+        except IndexError:
+            buffer = aligned_memory(BLOCK_BYTES)
+        with buffer[:length] as block:
+            yield block
+        self._spare.append(buffer)
+
+    def _answer(self, connection: socket.socket, incoming: BufferedReader[socket.SocketIO]) -> HTTPStatus | None:
         """Serve one request, or return the status that ends the connection."""
         try:
             method, path, until, signature, length, check = read_head(_head(connection, incoming))
@@ -161,7 +172,7 @@ class BlockListener:
             return self._get(connection, path)
         if not check or length > BLOCK_BYTES:
             return HTTPStatus.BAD_REQUEST
-        with buffer[:length] as block:
+        with self._memory(length) as block:
             if _receive(connection, incoming, block) != length:
                 return HTTPStatus.BAD_REQUEST
             # Someone on the network could change the block, or use the URL for other bytes.

@@ -19,13 +19,14 @@ from keyquorum_core.errors import KeyquorumError, UnavailableError
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.blocks.direct import Direct
 from keyquorum_runtime.caller.connection import CoordinatorConnection
-from keyquorum_runtime.rpc.claimed import Claimed, hint, ignored
+from keyquorum_runtime.rpc.claimed import Claimed, hint
 
 __all__ = ["DetourError", "read_blocks", "write_blocks"]
 
 _LANES: Final = 4
-_WRITERS: Final = 5  # with the blocks that are not yet recorded, they fit into what a sender keeps for another attempt
+_WRITERS: Final = 6  # with the blocks that are not yet recorded, they fit into what a sender keeps for another attempt
 _RECORD_SECONDS: Final = 0.25  # on a fast link, a call for every few blocks would take longer than they do
+_SPARE_URLS: Final = 8  # with fewer, the next ones are asked for
 _FOLDER: Final = re.compile(r"jobs/[a-z2-7]{26}/[a-z0-9-]{1,8}/[0-9a-f]{32}")
 
 
@@ -47,6 +48,13 @@ async def write_blocks(
     request.generation = places.folder.rpartition("/")[2]
     count, running = -(-request.size // BLOCK_BYTES), deque[asyncio.Task[bytes | memoryview]]()
     stored, record_at = 0, time.monotonic() + _RECORD_SECONDS
+    recording: asyncio.Task[pb.BlockPlaces] | None = None  # blocks go on while the coordinator answers
+
+    async def record() -> pb.BlockPlaces:
+        nonlocal record_at
+        request.stored, record_at = stored, time.monotonic() + _RECORD_SECONDS
+        return await _places(connection.once(connection.artifacts.Place, request))
+
     async with Direct(_WRITERS) as direct:
         try:
             for number in range(count):
@@ -54,26 +62,32 @@ async def write_blocks(
                 if len(running) == _WRITERS:
                     await _first(running)
                     stored += 1
-                is_due = stored >= request.stored + 2 and time.monotonic() >= record_at
-                if is_due or number > places.blocks[-1].number:
-                    request.stored, record_at = stored, time.monotonic() + _RECORD_SECONDS
-                    places = await _places(connection.once(connection.artifacts.Place, request))
+                if recording is not None and (recording.done() or number > places.blocks[-1].number):
+                    places, recording = await recording, None
+                if number > places.blocks[-1].number:
+                    places = await record()
+                runs_out = places.blocks[-1].number < min(number + _SPARE_URLS, count - 1)
+                if recording is None and stored >= request.stored + 2 and (runs_out or time.monotonic() >= record_at):
+                    recording = asyncio.create_task(record())
                 url = connection.store_url(next((each.url for each in places.blocks if each.number == number), ""))
                 path = f"{places.folder}/{number:08d}"
                 running.append(asyncio.create_task(direct.exchange(url, path, sum(map(len, pieces)), pieces)))
             while running:
                 await _first(running)
                 stored += 1
+            if recording is not None:
+                await recording
             request.stored, request.sha256 = count, await asyncio.to_thread(sha256)
             return (await _answer(connection.once(connection.artifacts.Place, request))).state
         except DetourError as error:
+            if recording is not None:
+                await asyncio.wait([recording])
             if request.stored < stored:  # so that the stream need not send these blocks again
-                request.stored = stored
-                with suppress(KeyquorumError):
-                    ignored(await connection.once(connection.artifacts.Place, request))
+                with suppress(DetourError):
+                    await record()
             raise DetourError(error.why, begun=True) from None
         finally:
-            await _stop(running)
+            await _stop([*running, *filter(None, [recording])])
 
 
 async def read_blocks(
@@ -130,7 +144,7 @@ async def _first(running: deque[asyncio.Task[bytes | memoryview]]) -> bytes | me
     return running.popleft().result()
 
 
-async def _stop(running: Iterable[asyncio.Task[bytes | memoryview]]) -> None:
+async def _stop(running: Iterable[asyncio.Task[object]]) -> None:
     for task in running:
         task.cancel()
     await asyncio.gather(*running, return_exceptions=True)
