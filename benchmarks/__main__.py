@@ -109,9 +109,9 @@ def main() -> None:
         with tempfile.TemporaryDirectory(prefix="keyquorum-bench-") as scratch:
             part = partial(growth.measure, scale=arguments.scale) if name == "growth" else PARTS[name]
             if name.startswith("streaming"):
-                part = partial(part, gib=arguments.gib)
+                part = partial(streaming.measure, gib=arguments.gib, s3=name == "streaming-s3")
             if name == "streaming-link":
-                part = partial(part, gbit=arguments.gbit)
+                part = partial(streaming.measure_link, gib=arguments.gib, gbit=arguments.gbit)
             found[name] = part(Path(scratch))
         table = Table(title=f"{name} ({time.monotonic() - started:.0f} s)", show_header=False)
         for row in flatten(found[name]):

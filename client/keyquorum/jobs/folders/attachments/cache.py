@@ -6,7 +6,6 @@ import hashlib
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -27,7 +26,7 @@ def cache_folder(name: str) -> Path:
 
 def noted(path: Path, question: str, read: Callable[[], bytes]) -> bytes:
     """What ``read`` says about the file ``path``. It is not called again while the file is unchanged."""
-    file = FolderFile(path.name, path.stat().st_size, partial(path.open, "rb"), origin=(str(path), 0))
+    file = FolderFile(path.name, path.stat().st_size, lambda: path.open("rb"), origin=(str(path), 0))
     if not (stamp := stamp_of(file)):
         return read()
     name = hashlib.sha256(os.fsencode(f"{question} {path.resolve()}")).hexdigest()[:32]
