@@ -23,13 +23,14 @@ if TYPE_CHECKING:
     from keyquorum.admin.status.workers import WorkerInfo
     from keyquorum.admin.transfers import OwnerRecord, TransferMethods, TransferRecord
     from keyquorum.cluster.arguments import Duration, JobId, Time
+    from keyquorum.cluster.files.streams import DataSink, DataSource
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.cluster.ledger.data_uses import DataUse
     from keyquorum.cluster.progress import ProgressCallback
     from keyquorum.cluster.session import Session
     from keyquorum.data.age.recipient import AgeRecipient
     from keyquorum.data.file import DataFile
-    from keyquorum.data.keys import DataKey, DataSink, DataSource
+    from keyquorum.data.keys import DataKey
     from keyquorum.data.methods import DataMethods
     from keyquorum.data.storage_methods import StorageMethods
     from keyquorum.data.store import DataSet

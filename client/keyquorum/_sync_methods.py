@@ -27,12 +27,13 @@ if TYPE_CHECKING:
     from keyquorum.admin.transfers import OwnerRecord, TransferRecord
     from keyquorum.aio import AsyncClient
     from keyquorum.cluster.arguments import Duration, JobId, Time
+    from keyquorum.cluster.files.streams import DataSink, DataSource
     from keyquorum.cluster.keys import KeyRecord
     from keyquorum.cluster.ledger.data_uses import DataUse
     from keyquorum.cluster.progress import ProgressCallback
     from keyquorum.data.age.recipient import AgeRecipient
     from keyquorum.data.file import DataFile
-    from keyquorum.data.keys import DataKey, DataSink, DataSource
+    from keyquorum.data.keys import DataKey
     from keyquorum.data.store import DataSet
     from keyquorum.jobs.approvals.requests import ApprovalRecord
     from keyquorum.jobs.grants.named_data import GrantRecord
