@@ -112,7 +112,7 @@ class Scene:
     def inbox(self, name):
         return Inbox(self.root / name / "profile.toml", PASSPHRASE)
 
-    def plan(self, days_later=0, **changes):
+    def plan(self, days_later=0, again=False, **changes):
         declared = {
             "cluster": "demo",
             "coordinator": self.request("main").words,
@@ -124,7 +124,9 @@ class Scene:
         }
         (self.root / "cluster.yaml").write_text(json.dumps(declared | changes))
         inbox = self.inbox("olga")
-        return plan(self.root / "cluster.yaml", inbox.view(), inbox.request, int(time.time()) + days_later * 86400)
+        return plan(
+            self.root / "cluster.yaml", inbox.view(), inbox.request, int(time.time()) + days_later * 86400, again=again
+        )
 
     def apply(self, **changes):
         inbox = self.inbox("olga")

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from keyquorum.admin.status.stated import Stated
 from keyquorum.cluster import keys as keyring
+from keyquorum.cluster.held_epochs import all_epochs, held_epochs
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
 
@@ -20,19 +20,16 @@ class KeyMethods:
 
     async def keys(self) -> tuple[KeyRecord, ...]:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
-        listing, changes = keyring.list_keys(self._session.connection(), self._session.profile), self._session.changes()
-        if changes is None:
-            return await listing
-        asking = asyncio.create_task(changes.status((), patient=True, outlook=False))
+        connection, profile = self._session.connection(), self._session.profile
+        if not profile.roster.cluster_id:
+            return await keyring.list_keys(connection, profile)
+        asking = asyncio.create_task(held_epochs(connection, profile))
         try:
-            listed, reading = await listing, await asking
+            listed, held = await keyring.list_keys(connection, profile), await asking
         finally:
             asking.cancel()
             await asyncio.gather(asking, return_exceptions=True)
-        stated = await asyncio.to_thread(
-            Stated, self._session.profile.quorum, reading.statements, reading.attachments, {}
-        )
-        return await asyncio.to_thread(stated.with_hidden, listed)
+        return await asyncio.to_thread(held.with_hidden, listed)
 
     async def key(self, key_id: str, epoch: int | None = None) -> KeyRecord:
         """Return one epoch of a key, by default the newest. Its certificate is verified.
@@ -44,13 +41,4 @@ class KeyMethods:
 
     async def key_epochs(self, key_id: str) -> tuple[KeyRecord, ...]:
         """Return all epochs of a key, the newest first. Their certificates are verified."""
-        listed = await keyring.list_epochs(self._session.connection(), self._session.profile, key_id)
-        numbers, changes = {each.epoch for each in listed}, self._session.changes()
-        if changes is None or len(numbers) == max(numbers):
-            return listed
-        # `rekey` says which epochs to destroy. One that the coordinator leaves out would keep its stolen seeds.
-        reading = await changes.status((), patient=True, outlook=False)
-        stated = await asyncio.to_thread(
-            Stated, self._session.profile.quorum, reading.statements, reading.attachments, {}
-        )
-        return await asyncio.to_thread(stated.with_hidden_epochs, key_id, listed)
+        return await all_epochs(self._session.connection(), self._session.profile, key_id)

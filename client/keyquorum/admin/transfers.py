@@ -12,12 +12,13 @@ from typing import Final
 
 from keyquorum.admin.operators.subjects import known_owners, typed
 from keyquorum.cluster.arguments import wrong
-from keyquorum.cluster.changes import Changes, in_words
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import steps_of
+from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes import waiting
-from keyquorum_core.changes.agreement import Outcome, Statements
+from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.transfers import (
     Acceptance,
@@ -177,14 +178,9 @@ class TransferMethods:
         value, now = Acceptance(me.owner, me.identity, found.digest), int(self._session.clock())
         last = _last_moment((await changes.read([value.topic])).statements, now, PATIENCE)
         signer = (await self._session.unlocked("owner")).identity
-        confirmed = await changes.enter(sign_bulletin(value.change(self._session.profile.roster, now, last), [signer]))
-        if confirmed.outcome not in (Outcome.IN_FORCE, Outcome.DECIDED):
-            raise UnavailableError(
-                Reason.NO_QUORUM,
-                f"your acceptance of the transfer of {owner} {in_words(confirmed)}",
-                next_step=f"See `keyquorum identity show {owner}`.",
-                details=dict(confirmed.missing),
-            )
+        content = sign_bulletin(value.change(self._session.profile.roster, now, last), [signer])
+        with Report(Needs.DECISION, f"See `keyquorum identity show {owner}`.", warns=False) as report:
+            await report.enter(changes, content, f"your acceptance of the transfer of {owner}")
         return replace(found, accepted=True)
 
     async def transfer_cancel(self) -> TransferRecord:
@@ -269,21 +265,17 @@ class TransferMethods:
     async def _enter(self, role: str, content: bytes) -> TransferRecord:
         changes = self._changes(role)
         change, value = await asyncio.to_thread(open_transfer, content, self._session.profile.roster)
-        confirmed = await changes.enter(content)
-        newest = await self._newest(changes, value.identity.fingerprint, change.digest)
-        if newest is not None and confirmed.outcome in (Outcome.IN_FORCE, Outcome.DECIDED):
-            return newest
-        mark = retired(value.identity.fingerprint)
-        if means := (await changes.read([mark])).statements.newest(mark).means:
-            raise retired_error(Step.parse(means))
-        why = in_words(confirmed) if newest is not None or not confirmed.applied else "was replaced by a later change"
-        step = "To stop a transfer without the coordinator, operators revoke the heir with --offline."
-        raise UnavailableError(
-            Reason.NO_QUORUM,
-            f"{value.words()} {why}",
-            next_step=f"See `keyquorum identity show {value.owner}`. {'' if value.heir else step}".strip(),
-            details=dict(confirmed.missing),
-        )
+        step = f"See `keyquorum identity show {value.owner}`."
+        if not value.heir:
+            step += " To stop a transfer without the coordinator, operators revoke the heir with --offline."
+        with Report(Needs.DECISION, step, warns=False) as report:
+            part = await report.enter(changes, content, value.words())
+            if not part.reached(Needs.DECISION):
+                await _require_not_retired(changes, value.identity)
+        if (newest := await self._newest(changes, value.identity.fingerprint, change.digest)) is None:
+            await _require_not_retired(changes, value.identity)
+            raise UnavailableError(Reason.NO_QUORUM, f"{value.words()} was replaced by a later change", next_step=step)
+        return newest
 
     async def _newest(self, changes: Changes, fingerprint: str, wanted: str = "") -> TransferRecord | None:
         """The newest change about this identity. None if there is none, or if it has not the digest ``wanted``."""
@@ -307,6 +299,12 @@ class TransferMethods:
         accepted = bool(statements.newest(acceptance_topic(digest)).digest)
         earliest = earliest if earliest < LAST_SECOND else 0
         return TransferRecord(*facts, state, earliest, accepted, digest if state == "waiting" else "")
+
+
+async def _require_not_retired(changes: Changes, identity: PublicIdentity) -> None:
+    mark = retired(identity.fingerprint)
+    if means := (await changes.read([mark])).statements.newest(mark).means:
+        raise retired_error(Step.parse(means))
 
 
 def _last_moment(statements: Statements, now: int, seconds: int) -> int:

@@ -4,7 +4,9 @@
 - ``asking``: asks the custodians for a key
 - ``recipients``: makes the keys to which custodians seal their answers
 - ``keys``: lists keys, and verifies their certificates
+- ``held_epochs``: completes lists of keys and epochs from the custodians' own
 - ``changes``: enters changes in the ledger, and reads what is in force
+- ``report``: judges what became of a command's changes
 - ``connection``: the connection to the coordinator
 - ``ledger``: reads and verifies the ledger
 - ``profile``: the client's configuration file

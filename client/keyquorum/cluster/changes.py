@@ -17,7 +17,6 @@ from typing import Final
 
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
-from keyquorum_core.causes import grouped
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Stated, Statements
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
@@ -30,9 +29,8 @@ from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.claimed import Claimed, to_verify
-from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
-__all__ = ["Changes", "Reading", "in_words"]
+__all__ = ["Changes", "Reading"]
 
 _PAUSES: Final = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while custodians disagree: a change may be on its way to some of them."""
@@ -134,7 +132,7 @@ class Changes:
                 return reading
 
     async def enter(self, content: bytes, *, restricts: bool = False) -> Confirmation:
-        """Have a signed change entered, and return what became of it. This may be repeated.
+        """Have a signed change entered, and return what became of it. This may be repeated. Commands use a ``Report``.
 
         If this raises an error, the change may be in force all the same. So the envelope stays in the profile's
         ``state_dir`` until its outcome is known.
@@ -220,21 +218,6 @@ class Changes:
         except (OSError, ValueError):
             return ""
         return found if SHA256_HEX.fullmatch(found) else ""
-
-
-def in_words(found: Confirmation) -> str:
-    """What became of a change, as the end of a sentence about it."""
-    missing = "; ".join(f"{', '.join(names)}: {why}" for names, why in grouped(found.missing))
-    if found.outcome is Outcome.IN_FORCE:
-        return "is in force now"
-    if found.outcome is Outcome.DECIDED:
-        date = f"{utc(min(found.everywhere_by, LAST_SECOND))} UTC"
-        return f"is decided, and in force everywhere by {date} if all have the same `max_decision_age` ({missing})"
-    if found.outcome is Outcome.FAILED:
-        return "has failed: it did not enter the ledger in time"
-    if found.applied:
-        return f"is in the ledger, but not decided yet ({missing})"
-    return f"is not known to be in the ledger ({missing})"
 
 
 def _keep(path: Path, data: bytes) -> None:

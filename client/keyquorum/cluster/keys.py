@@ -269,8 +269,9 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
         )
     tag = epoch_topic(found.key_id, found.epoch).tag
     erased = quorum_says(lambda each: each.topic(tag).decided_means == ERASED)
-    # The ledger does not know of erasures from before its say.
-    if erased or (not in_ledger and found.state == "destroyed"):
+    # The ledger does not know of erasures from before its say. The coordinator could invent one, to keep stolen seeds.
+    has_seeds = any(claimed.name in each.holds for each in statements.valid.values())
+    if erased or (not in_ledger and found.state == "destroyed" and not has_seeds):
         return replace(found, state="destroyed"), is_newest
     return replace(found, state="active" if is_newest else "retired"), is_newest
 

@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, TypeVar
 
-from keyquorum.cluster.changes import Changes, Reading, in_words
+from keyquorum.cluster.changes import Changes, Reading
 from keyquorum.cluster.heirs import earlier_identities, is_own
+from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
-from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.changes.delegations import Delegation, Delegations, only_the_teams_key
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.owners import (
@@ -36,10 +35,10 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 
-__all__ = ["Listing", "require_meant"]
+__all__ = ["Listing", "require_meant", "revocation_report"]
 
 _ATTEMPTS: Final = 12
-_WHEN_DECIDED: Final = "The rights end everywhere once the missing custodians are back. Then repeat the command."
+_WHEN_DECIDED: Final = "Repeat the command when the missing custodians are back. Until then, the rights may go on."
 _LOG = logging.getLogger("keyquorum")
 _Value = TypeVar("_Value", DataSetValue, ServiceValue, CipherValue, Delegations)
 _Listed = TypeVar("_Listed", ListedGrant, ListedService, Delegation)
@@ -64,6 +63,11 @@ async def require_meant(session: Session, header: DataSetHeader) -> None:
         raise _another(name, stated.means, header)
 
 
+def revocation_report() -> Report:
+    """The report of an owner's revocation, which every custodian must state."""
+    return Report(Needs.EVERYONE, "Custodians catch up by themselves. Revoke it again to see whether all have.")
+
+
 class Listing:
     """Signs and enters the changes of one owner. Methods raise ``NO_QUORUM`` if the outcome is not known."""
 
@@ -71,31 +75,12 @@ class Listing:
         self._session = session
         self._changes = changes
         self._owner = owner
-        self._not_everywhere: list[tuple[str, Confirmation]] | None = None
 
     @staticmethod
     async def of(session: Session) -> Listing | None:
         """None if the roster names no oldest release."""
         changes = session.changes("owner")
         return None if changes is None else Listing(session, changes, await session.unlocked("owner"))
-
-    @contextmanager
-    def one_revocation(self) -> Iterator[None]:
-        """Enters all withdrawals inside before it raises ``NO_QUORUM`` for a missing custodian.
-
-        That error says that the revocation is in the ledger, which must be true of each part of it."""
-        if self._not_everywhere is not None:
-            yield
-            return
-        self._not_everywhere = parts = list[tuple[str, Confirmation]]()
-        try:
-            yield
-        finally:
-            self._not_everywhere = None
-        if parts:
-            raise _not_revoked(
-                *max(parts, key=lambda each: (each[1].outcome is Outcome.UNKNOWN, each[1].everywhere_by))
-            )
 
     # -- data sets and grants ------------------------------------------------------------------------------------------
 
@@ -105,7 +90,9 @@ class Listing:
         def change(value: DataSetValue, _: Reading) -> DataSetValue | None:
             return None if value.digest == header.digest else replace(value, digest=header.digest, grants=())
 
-        await self._update(self._data_set(header), change, f"the name {header.description.name}", restricts=True)
+        with _report() as report:
+            what = f"the name {header.description.name}"
+            await self._update(report, self._data_set(header), change, what, restricts=True)
 
     async def remove(self, header: DataSetHeader, *, by_name: bool) -> None:
         """Take the name away, and end the grants."""
@@ -116,26 +103,19 @@ class Listing:
             return replace(value, digest="", grants=())
 
         sent, what = self._data_set(header), f"the removal of {header.description.name}"
-        undecided = list[UnavailableError]()
-
-        async def enter(part: DataSetValue) -> None:
-            try:
-                await self._update(part, change, what, restricts=True)
-            except UnavailableError as error:
-                # This error says that the removal is in the ledger, which must be true of each part of it.
-                if error.next_step != _WHEN_DECIDED:
-                    raise
-                undecided.append(error)
-
-        await enter(sent)
-        # After a transfer, the coordinator could send what had this name under another of the owner's identities.
-        identities = (self._owner.owner_identity, *await self._inherited()) if by_name else ()
-        for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
-            value = self._value(other, await self._changes.read([other.topic], contents=True))
-            if value.digest and value.owner == other.owner:
-                await enter(other)
-        if undecided:
-            raise undecided[0]
+        with _report() as report:
+            with report.attempt():
+                await self._update(report, sent, change, what, restricts=True)
+            # After a transfer, the coordinator could send what had this name under another of the owner's identities.
+            identities = (self._owner.owner_identity, *await self._inherited_for(report)) if by_name else ()
+            for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
+                with report.attempt():
+                    reading = await self._changes.read([other.topic], contents=True)
+                    value, newest = self._value(other, reading), reading.statements.newest(other.topic).digest
+                    if value.digest and value.owner == other.owner:
+                        await self._update(report, other, change, what, restricts=True)
+                    else:
+                        await report.unchanged(self._changes, other.topic, newest, what, restricts=True)
 
     async def grant(self, header: DataSetHeader, grant: Grant) -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids
@@ -153,15 +133,13 @@ class Listing:
             kept = [each for each in others if each.id not in replaced]
             return replace(value, digest=header.digest, grants=_with(kept, new, "grants"))
 
-        return await self._update(self._data_set(header), change, f"grant {grant.id}", [mark]), tuple(replaced)
+        with _report() as report:
+            await self._update(report, self._data_set(header), change, f"grant {grant.id}", [mark])
+        return report.decided, tuple(replaced)
 
-    async def end(self, listed_id: str, what: str) -> None:
-        """Withdraw one grant or service. Raises ``NO_QUORUM`` unless every custodian states it."""
-        value = Withdrawal(owner=self._owner.name, identity=self._owner.identity.public, ends=(listed_id,))
-        with self.one_revocation():
-            await self._withdraw(value, int(self._session.clock()), what)
-            for identity in await self._inherited():
-                await self._withdraw(replace(value, identity=identity), int(self._session.clock()), what)
+    async def end(self, report: Report, ids: Iterable[str], what: str) -> None:
+        """Withdraw grants or services by their ids."""
+        await self._withdraw_ids(report, ids, f"the revocation of {what}")
 
     # -- services ------------------------------------------------------------------------------------------------------
 
@@ -177,7 +155,9 @@ class Listing:
             kept = [each for each in self._in_date(value.services) if each.issued_at > until and each.id != service_id]
             return replace(value, services=_with(kept, new, "services"))
 
-        return await self._update(self._services(name), change, f"service {name}", [mark])
+        with _report() as report:
+            await self._update(report, self._services(name), change, f"service {name}", [mark])
+        return report.decided
 
     async def services(self, name: str) -> tuple[ListedService, ...]:
         """The services of this name that are listed and not withdrawn, also those whose date has passed."""
@@ -201,67 +181,62 @@ class Listing:
         """Withdraw ``ids`` and all versions that are listed before the decided ``new_id``, and take them off the list.
 
         Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
-        what, now = f"the end of the earlier versions of service {name}", int(self._session.clock())
-        step, empty = "The new version is in force. Repeat the command to end the others.", self._services(name)
-        listed = [
-            each.id for each in self._value(empty, await self._changes.read([empty.topic], contents=True)).services
-        ]
-        # A stale quorum could have hidden a version from the caller. A list with the new one has all earlier ones.
-        if new_id not in listed:
-            message = f"the custodians that answer do not list the new version of service {name}"
-            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command to end the earlier ones.")
-        ids = {*ids, *listed[: listed.index(new_id)]}
-        value = Withdrawal(owner=self._owner.name, identity=self._owner.identity.public, ends=tuple(sorted(ids)))
-        for identity in (value.identity, *await self._inherited()):
-            content = await self._sign(replace(value, identity=identity), now, "", 0)
-            found = await self._changes.enter(content, restricts=True)
-            if found.outcome not in (Outcome.IN_FORCE, Outcome.DECIDED):
-                raise _unconfirmed(what, found, step)
-            _reported(what, found)
+        what, empty = f"the end of the earlier versions of service {name}", self._services(name)
+        ending = set(ids)
 
         def change(value: ServiceValue, _: Reading) -> ServiceValue | None:
-            kept = tuple(each for each in value.services if each.id not in ids)
+            kept = tuple(each for each in value.services if each.id not in ending)
             return None if kept == value.services else replace(value, services=kept)
 
-        await self._update(empty, change, what)
+        with Report(Needs.DECISION, "The new version is decided. Repeat the command to end the others.") as report:
+            with report.attempt():
+                ending |= await self._listed_before(empty, new_id)
+            await self._withdraw_ids(report, ending, what)
+            with report.attempt():
+                await self._update(report, empty, change, what)
 
-    async def end_services(self, name: str) -> bool:
-        """Withdraw all services of this name, as :meth:`end`. Returns whether the ledger ever listed one."""
+    async def _listed_before(self, empty: ServiceValue, new_id: str) -> set[str]:
+        value = self._value(empty, await self._changes.read([empty.topic], contents=True))
+        listed = [each.id for each in value.services]
+        # A stale quorum could have hidden a version from the caller. A list with the new one has all earlier ones.
+        if new_id not in listed:
+            message = f"the custodians that answer do not list the new version of service {empty.name}"
+            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command to end the earlier ones.")
+        return set(listed[: listed.index(new_id)])
+
+    async def end_services(self, report: Report, name: str) -> bool:
+        """Withdraw all services of this name. Returns whether the ledger ever listed one."""
         own, listed = self._services(name), False
-        with self.one_revocation():
+        with report.attempt():
             # An heir has one list for each service's name, whichever owner's name it acts under.
             if not self._session.profile.principal("owner").actor or await self._has_list(own):
-                listed = await self._end_services(own)
-            for identity in await self._inherited():
-                listed |= await self._end_services(replace(own, identity=identity))
+                listed = await self._end_services(report, own)
+        for identity in await self._inherited_for(report):
+            with report.attempt():
+                listed |= await self._end_services(report, replace(own, identity=identity))
         return listed
 
     async def _has_list(self, empty: ServiceValue) -> bool:
         value = self._value(empty, await self._changes.read([empty.topic], contents=True))
         return value.owner == empty.owner and bool(value.services)
 
-    async def _end_services(self, empty: ServiceValue) -> bool:
-        value, what = (
-            Withdrawal(owner=empty.owner, identity=empty.identity, service=empty.name),
-            f"service {empty.name}",
-        )
-        now = int(self._session.clock())
+    async def _end_services(self, report: Report, empty: ServiceValue) -> bool:
+        value = Withdrawal(owner=empty.owner, identity=empty.identity, service=empty.name)
+        what, now = f"the revocation of service {empty.name}", int(self._session.clock())
         # This comes first, because it needs nothing from the coordinator.
-        await self._withdraw(value, now, what)
+        await self._withdraw(report, value, now, what)
         listed = self._value(empty, await self._changes.read([empty.topic], contents=True)).services
         # A service can be dated ahead of this machine's clock.
         if (latest := max((each.issued_at for each in listed), default=0)) > now:
-            await self._withdraw(value, latest, what)
+            await self._withdraw(report, value, latest, what)
         return bool(listed)
 
     # -- small secrets -------------------------------------------------------------------------------------------------
 
-    async def oldest(self, key_id: str, name: str, epoch: int) -> None:
-        """Set the oldest epoch that may decrypt. Raises ``NO_QUORUM`` unless that is decided."""
+    async def oldest(self, report: Report, key_id: str, name: str, epoch: int) -> None:
+        """Set the oldest epoch that may decrypt."""
         empty = CipherValue(owner=self._owner.name, identity=self._owner.identity.public, key_id=key_id, name=name)
-        what = f"the oldest epoch of {name}"
-        if not await self._update(empty, lambda value, _: replace(value, oldest=epoch), what):
-            raise _unconfirmed(what, Confirmation(Outcome.UNKNOWN, {}, applied=True), "Repeat the command.")
+        await self._update(report, empty, lambda value, _: replace(value, oldest=epoch), f"the oldest epoch of {name}")
 
     # -- delegations ---------------------------------------------------------------------------------------------------
 
@@ -272,7 +247,9 @@ class Listing:
             kept = [each for each in self._in_date(value.delegations) if each.name != new.name]
             return replace(value, delegations=tuple(sorted([*kept, new], key=lambda each: each.name)))
 
-        return await self._update(self._team(), change, f"the delegation to {new.name}")
+        with _report() as report:
+            await self._update(report, self._team(), change, f"the delegation to {new.name}")
+        return report.decided
 
     async def end_delegation(self, name: str) -> bool:
         """Returns whether there was one. Raises ``NO_QUORUM`` unless its end is decided."""
@@ -285,7 +262,8 @@ class Listing:
             was_listed = True
             return replace(value, delegations=tuple(each for each in value.delegations if each.name != name))
 
-        await self._update(self._team(), change, f"the end of the delegation to {name}", restricts=True)
+        with _report() as report:
+            await self._update(report, self._team(), change, f"the end of the delegation to {name}", restricts=True)
         return was_listed
 
     async def delegations(self) -> tuple[Delegations, Delegations]:
@@ -311,6 +289,13 @@ class Listing:
             if await is_own(self._session, each)
         ]
 
+    async def _inherited_for(self, report: Report) -> list[PublicIdentity]:
+        """If they cannot be read, the report has that error, and the command goes on without them."""
+        found = list[PublicIdentity]()
+        with report.attempt():
+            found += await self._inherited()
+        return found
+
     def _services(self, name: str) -> ServiceValue:
         return ServiceValue(owner=self._owner.name, identity=self._owner.identity.public, name=name)
 
@@ -333,59 +318,64 @@ class Listing:
 
     async def _update(
         self,
+        report: Report,
         empty: _Value,
         change: Callable[[_Value, Reading], _Value | None],
         what: str,
         marks: Sequence[Topic] = (),
         *,
         restricts: bool = False,
-    ) -> bool:
-        """Replace the topic's value. If another change came first, begin again from that one. Returns whether the
-        change is decided; if it is not in force everywhere, this is logged.
+    ) -> None:
+        """Replace the topic's value, as one part of ``report``. If another change came first, begin again from that.
 
         ``change`` returns None if the value is right already. With ``restricts``, that value is signed again."""
         async with self._session.connection("owner").changing:
-            found, replaces = None, ""
+            topic, replaces = empty.topic, None
             for attempt in range(_ATTEMPTS):
-                reading = await self._changes.read([empty.topic, *marks], contents=True)
-                newest = reading.statements.newest(empty.topic).digest
-                if found is not None and newest == replaces:
-                    break
+                reading = await self._changes.read([topic, *marks], contents=True)
+                newest = reading.statements.newest(topic).digest
+                if newest == replaces:
+                    return
                 before = self._value(empty, reading)
                 if before.owner != empty.owner:
                     before = _for_other_name(before, empty, reading)
                 if (value := change(before, reading)) is None:
                     # The command may be repeated because the end of some grants was not confirmed.
                     if self._fork_could_keep_grants(empty, before, reading):
-                        waiting = Confirmation(Outcome.UNKNOWN, reading.statements.problems, applied=True)
-                        raise _unconfirmed(what, waiting, _WHEN_DECIDED)
-                    if not restricts:
-                        return True
-                    if self._owner.delegate is not None and before.ids:  # only the team's key can sign grants
-                        asked = await self._changes.ask([empty.topic], [newest])
-                        return _reported(what, asked.statements.confirmation_as_newest(newest, restricts=True))
+                        report.require(Needs.DECISION, _WHEN_DECIDED)
+                    # Only the team's key can sign grants.
+                    if not restricts or (self._owner.delegate is not None and before.ids):
+                        await report.unchanged(self._changes, topic, newest, what, restricts=restricts)
+                        return
                     # The quorum could be stale, and the coordinator could enter a change that it has withheld.
                     value = before
+                # A fork could keep the grants alive at a custodian that has not confirmed their end.
+                if restricts and _ends_grants(before, value):
+                    report.require(Needs.DECISION, _WHEN_DECIDED)
                 replaces, now = newest, int(self._session.clock())
                 # The coordinator chooses the ledger's time. A time in the future must not stop all changes.
                 last_moment = max(now, reading.statements.reached(lambda each: each.ledger_time)) + PATIENCE
                 content = await self._sign(value, now, replaces, last_moment)
-                found = await self._changes.enter(content, restricts=restricts)
-                # A fork could keep the grants alive at a custodian that has not confirmed their end.
-                if found.applied and found.outcome is Outcome.UNKNOWN and restricts and _ends_grants(before, value):
-                    raise _unconfirmed(what, found, _WHEN_DECIDED)
-                if found.applied:
-                    return _reported(what, found)
+                part = await report.enter(self._changes, content, what, restricts=restricts, topic=topic)
+                if part.error is not None or part.reached(Needs.LEDGER):
+                    return
                 await asyncio.sleep(secrets.randbelow(20 << min(attempt, 5)) / 1000)
-        raise _unconfirmed(what, found or Confirmation(Outcome.UNKNOWN, {}), "Repeat the command.")
 
-    async def _withdraw(self, value: Withdrawal, issued_at: int, what: str) -> None:
-        found = await self._changes.enter(await self._sign(value, issued_at, "", 0), restricts=True)
-        if found.outcome is Outcome.IN_FORCE:
-            return
-        if not found.applied or self._not_everywhere is None:
-            raise _not_revoked(what, found)
-        self._not_everywhere.append((what, found))
+    async def _withdraw_ids(self, report: Report, ids: Iterable[str], what: str) -> None:
+        ends = tuple(sorted(set(ids)))
+
+        async def under(identity: PublicIdentity) -> None:
+            for first in range(0, len(ends), MAX_LISTED):
+                value = Withdrawal(owner=self._owner.name, identity=identity, ends=ends[first : first + MAX_LISTED])
+                await self._withdraw(report, value, int(self._session.clock()), what)
+
+        # This comes first, because it needs nothing from the coordinator.
+        await under(self._owner.identity.public)
+        for each in await self._inherited_for(report):
+            await under(each)
+
+    async def _withdraw(self, report: Report, value: Withdrawal, issued_at: int, what: str) -> None:
+        await report.enter(self._changes, await self._sign(value, issued_at, "", 0), what, restricts=True)
 
     async def _sign(self, value: OwnerValue, now: int, replaces: str, last_moment: int) -> bytes:
         roster = self._session.profile.roster
@@ -411,11 +401,8 @@ def _for_other_name(before: _Value, empty: _Value, reading: Reading) -> _Value:
     return empty
 
 
-def _reported(what: str, found: Confirmation) -> bool:
-    """Warns unless the change is in force everywhere. Returns whether it is decided."""
-    if found.outcome is not Outcome.IN_FORCE:
-        _LOG.warning("warning: %s %s", what, in_words(found))
-    return found.outcome is not Outcome.UNKNOWN
+def _report() -> Report:
+    return Report(Needs.LEDGER, "Repeat the command.")
 
 
 def _ends_grants(before: OwnerValue, after: OwnerValue) -> bool:
@@ -430,16 +417,6 @@ def _with(kept: list[_Listed], new: _Listed, what: str) -> tuple[_Listed, ...]:
         raise RefusedError(Reason.QUOTA, f"this name has too many {what}", expected=f"at most {MAX_LISTED} in date")
     kept.append(new)
     return tuple(kept)
-
-
-def _unconfirmed(what: str, found: Confirmation, step: str) -> UnavailableError:
-    details = {**found.missing, "outcome": str(found.outcome)}
-    return UnavailableError(Reason.NO_QUORUM, f"{what} {in_words(found)}", next_step=step, details=details)
-
-
-def _not_revoked(what: str, found: Confirmation) -> UnavailableError:
-    step = "Custodians catch up by themselves. Revoke it again to see whether all have."
-    return _unconfirmed(f"the revocation of {what}", found, step)
 
 
 def _no_data_set(name: str) -> StateError:

@@ -5,24 +5,25 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
-from keyquorum.cluster.changes import Changes, in_words
+from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.file_ids import BodyCheck, may_end_header_id, remember, scan
 from keyquorum.legacy.receipts import record_notice
-from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.epochs import ERASED, too_late
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError
 from keyquorum_core.job.data_notice import DEREGISTER, MAX_FILES, REGISTER, DataNotice
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 
-__all__ = ["notify", "track", "tracked", "tracked_move"]
+__all__ = ["notice_report", "notify", "track", "tracked", "tracked_move"]
 
 _LOG = logging.getLogger("keyquorum")
 
@@ -36,16 +37,17 @@ async def notify(
     until: int = 0,
     *,
     releases_slots: bool = False,
+    report: Report | None = None,
 ) -> None:
     """Sign and send notices about any number of files. Only with ``releases_slots`` may they give up small secrets.
 
     Raises the custodians' refusal, or :class:`UnavailableError` (``NO_QUORUM``) unless a quorum has confirmed them:
-    only a quorum is sure to have an honest member."""
+    only a quorum is sure to have an honest member. With a ``report``, they become parts of that instead."""
     profile, changes = session.profile, session.changes("owner")
     owner = await session.unlocked("owner")
     if changes is not None:
         await session.certified(session.connection("owner"), key_id, epoch)  # the ledger takes notices about any key
-    ids = sorted(set(files))
+    ids, notices = sorted(set(files)), list[DataNotice]()
     for first in range(0, len(ids) or 1, MAX_FILES):
         some = tuple(ids[first : first + MAX_FILES])
         notice = DataNotice(
@@ -59,33 +61,38 @@ async def notify(
                 actual=notice.slot_files[0],
                 next_step="To give up their epochs, use `keyquorum secret release`.",
             )
-        if changes is None:
+        notices.append(notice)
+    if changes is None:
+        for notice in notices:
             await record_notice(session, notice, owner)
-        else:
-            await _enter(changes, notice, owner, profile.roster.cluster_id)
+        return
+    with notice_report() if report is None else nullcontext(report) as into:
+        for notice in notices:
+            await _enter(into, changes, notice, owner, profile.roster.cluster_id)
 
 
-async def _enter(changes: Changes, notice: DataNotice, owner: LoadedKeys, cluster_id: str) -> None:
+def notice_report() -> Report:
+    """An undecided notice can be in a fork, at one honest custodian that is later restored from a backup."""
+    return Report(Needs.DECISION, "Try again when more custodians answer.", warns=False)
+
+
+async def _enter(report: Report, changes: Changes, notice: DataNotice, owner: LoadedKeys, cluster_id: str) -> None:
     """A valid notice comes before every erasure of its epoch."""
     value, now = Notice(owner=owner.name, identity=owner.owner_identity, notice=notice), notice.number // 1000
     if owner.delegate is not None:
         value = replace(value, delegate=owner.delegate.without_tokens())
     change = Bulletin(notice.cluster, Notice.KIND, 1, now, MAX_INTEGER, value.body(), cluster_id=cluster_id)
-    found = await changes.enter(await asyncio.to_thread(sign_bulletin, change, [owner.identity]))
-    # An undecided notice can be in a fork, at one honest custodian that is later restored from a backup.
-    if found.outcome in (Outcome.IN_FORCE, Outcome.DECIDED):
+    content = await asyncio.to_thread(sign_bulletin, change, [owner.identity])
+    what = f"the notice about key {notice.key_id} epoch {notice.epoch}"
+    part = await report.enter(changes, content, what)
+    if part.error is not None or part.reached(Needs.DECISION):
         return
-    statements = (await changes.read([value.topic])).statements
-    if statements.newest(value.topic).means == ERASED:
-        raise too_late(notice)
-    if notice.slot_files and (custodians_time := statements.reached(lambda each: each.time)):
-        notice.check_time(custodians_time)  # then it is void, and trying again does not help
-    raise UnavailableError(
-        Reason.NO_QUORUM,
-        f"the notice about key {notice.key_id} epoch {notice.epoch} {in_words(found)}",
-        next_step="Try again when more custodians answer.",
-        details=dict(found.missing),
-    )
+    with report.explaining(part):
+        statements = (await changes.read([value.topic])).statements
+        if statements.newest(value.topic).means == ERASED:
+            raise too_late(notice)
+        if notice.slot_files and (custodians_time := statements.reached(lambda each: each.time)):
+            notice.check_time(custodians_time)  # then it is void, and trying again does not help
 
 
 async def track(
@@ -101,8 +108,10 @@ async def _move(session: Session, key_id: str, now: set[tuple[int, str]], before
     """Both sets have epochs with ids. Nothing is deregistered unless everything was registered."""
     try:
         for change, pairs in ((REGISTER, now - before), (DEREGISTER, before - now)):
-            for epoch in sorted({epoch for epoch, _ in pairs}):
-                await notify(session, key_id, epoch, change, [file_id for of, file_id in pairs if of == epoch])
+            with notice_report() if pairs and session.profile.roster.cluster_id else nullcontext() as report:
+                for epoch in sorted({epoch for epoch, _ in pairs}):
+                    files = [file_id for of, file_id in pairs if of == epoch]
+                    await notify(session, key_id, epoch, change, files, report=report)
     except KeyquorumError as error:
         _LOG.warning(
             "The custodians may not know which epoch of key %s file %s needs (%s). See `keyquorum data register`.",

@@ -42,6 +42,8 @@ class Confirmation:
     """Whether a quorum has it as a valid change that is decided, or that none of them holds back."""
     everywhere_by: int = 0
     """If it is decided: from this unix time on, no honest custodian releases without having read it."""
+    as_of: int = 0
+    """If it is decided, but not in force everywhere: the statements have every change that was decided by this time."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,20 +140,12 @@ class Statements:
 
     def confirmation(self, digest: str, *, restricts: bool = False, last_moment: int = 0) -> Confirmation:
         """What became of a change in the question. One that only ``restricts`` applies before it is decided."""
-        missing = {name: why for name, why in self.problems.items() if name not in self.valid}
-        for name, each in self.valid.items():
-            if why := _why_not(each, digest, restricts=restricts):
-                missing[name] = why
-            # The custodians of another roster were not asked.
-            elif each.ledger_roster != self._roster:
-                missing[name] = "the newest roster in its ledger is not yours"
+        missing = self._missing(lambda each: _why_not(each, digest, restricts=restricts))
         applied = self._stated(lambda each: _has(each, digest))
         if not missing:
             return Confirmation(Outcome.IN_FORCE, {}, applied=True)
         if self._stated(lambda each: digest in each.decided):
-            # A custodian that has not read it gets no new vouchers. A liar can only make this date later.
-            by = max(each.time + each.max_decision_age for each in self.current.values())
-            return Confirmation(Outcome.DECIDED, missing, applied=True, everywhere_by=by)
+            return self._decided(missing)
         if last_moment and self._stated(lambda each: each.decided_time > last_moment and digest not in each.applied):
             return Confirmation(Outcome.FAILED, missing)
         return Confirmation(Outcome.UNKNOWN, missing, applied)
@@ -166,6 +160,32 @@ class Statements:
         return Confirmation(
             Outcome.UNKNOWN, {**found.missing, **dict.fromkeys(later, "a later change has replaced it")}
         )
+
+    def absence(self, topic: Topic) -> Confirmation:
+        """As :meth:`confirmation_as_newest`, for the fact that a topic in the question has no change."""
+        missing = self._missing(lambda each: "it knows a change" if each.topic(topic.tag).newest else "")
+        if not missing:
+            return Confirmation(Outcome.IN_FORCE, {}, applied=True)
+        if any(each.topic(topic.tag).newest for each in self.valid.values()) or not self._stated(lambda _: True):
+            return Confirmation(Outcome.UNKNOWN, missing)
+        return self._decided(missing)
+
+    def _missing(self, why_not: Callable[[Statement], str]) -> dict[str, str]:
+        missing = {name: why for name, why in self.problems.items() if name not in self.valid}
+        for name, each in self.valid.items():
+            if why := why_not(each):
+                missing[name] = why
+            # The custodians of another roster were not asked.
+            elif each.ledger_roster != self._roster:
+                missing[name] = "the newest roster in its ledger is not yours"
+        return missing
+
+    def _decided(self, missing: Mapping[str, str]) -> Confirmation:
+        # A custodian that has not read it gets no new vouchers. A liar can only make this date later.
+        by = max(each.time + each.max_decision_age for each in self.current.values())
+        # It can only make this one earlier.
+        as_of = min(each.decided_at for each in self.current.values())
+        return Confirmation(Outcome.DECIDED, missing, applied=True, everywhere_by=by, as_of=as_of)
 
     def _stated(self, holds: Callable[[Statement], bool]) -> bool:
         return self._quorum.is_qualified([name for name, each in self.current.items() if holds(each)])

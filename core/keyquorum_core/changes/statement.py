@@ -121,6 +121,8 @@ class Statement(JsonRecord, SignedRecord):
     """For each key in the question that has no certificate in the ledger: the custodian's newest epoch of it, as
     ``NUMBER/DIGEST`` of its certificate. Empty if it never had the key. For ``KEY/EPOCH``, the same about this epoch,
     unless the custodian knows that it is not from before the ledger's say."""
+    holds: Annotated[tuple[str, ...], optional(texts(_KEY_OR_EPOCH, MAX_ASKED, 1), ())] = ()
+    """Each ``KEY/EPOCH`` in ``keys`` whose seeds the custodian has."""
     waiting: Annotated[Mapping[str, int], optional(table(text(SHA256_HEX), integer(), MAX_ASKED), {})] = field(
         default_factory=dict
     )

@@ -10,21 +10,28 @@ import asyncio
 import inspect
 import os
 from contextlib import suppress
-from itertools import count
+from itertools import count, product
 
 import pytest
 
 import keyquorum
+from keyquorum.cluster.report import Report
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import KeyquorumError
+from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
 from keyquorum_protos.v1.coordinator_pb2 import GetKeyRequest
 from tests.support.cluster import eventually
-from tests.support.lies.liar import Lie
-from tests.support.lies.scenes import NO_SCENE, SCENES, Changing, Resolving
+from tests.support.lies.liar import ENTER, Lie
+from tests.support.lies.scenes import BY_ID, NO_SCENE, SCENES, Changing, Resolving
 from tests.support.lies.stage import CommandFailedError, Person, commands, open_stage
 
 SOAK = "KEYQUORUM_SOAK" in os.environ
 ALWAYS = {"key_rotate", "key_export", "data_set", "data_rewrap", "grant revoke"}
 _REFUSALS = (KeyquorumError, CommandFailedError)
+_CLAIMS = ("is in force", "is decided,", "is in the ledger")
+CHANGING = {name: each for name, each in SCENES.items() if isinstance(each, Changing)} | dict.fromkeys(
+    BY_ID.ways, BY_ID
+)
 _numbers = count()
 
 
@@ -63,6 +70,26 @@ class Trial:
                     self._prepare()
                 if fault := self._attempt(rpc, lie, rehearsal):
                     yield f"{rpc} {lie}: {fault}"
+
+    def faults_of_parts(self):
+        """Loses each of the command's changes in turn, also while a custodian is absent. Yields each false claim."""
+        self._prepare()
+        with self._stage.liar.recording() as rehearsal, self._me.connected():
+            self._way(self._me)
+        parts = {EnterChangeRequest.FromString(each.request).content for each in rehearsal if each.rpc == ENTER}
+        for part, (lie, absent) in product(
+            range(len(parts)), ((Lie.DROP, ""), (Lie.DROP, "is-1"), (Lie.ERROR, "is-1"))
+        ):
+            self._prepare()
+            claim = "a success"
+            try:
+                with self._stage.liar.losing(part, lie, absent), self._me.connected():
+                    self._way(self._me)
+            except _REFUSALS as error:  # an error can make a claim too
+                claim = next((each for each in _CLAIMS if each in getattr(error, "message", str(error))), "")
+            self.told += len(self._stage.liar.changes) > part
+            if claim and not self._agrees(None):
+                yield f"part {part} is lost ({lie.name}, without {absent or 'no one'}), but it reports {claim!r}"
 
     def _prepare(self):
         scene = self._scene
@@ -129,6 +156,41 @@ def test_a_reported_success_is_true_whatever_the_coordinator_says(name, stage, t
     trial = Trial(SCENES[name], SCENES[name].ways[name], stage, twin, tmp_path)
     assert list(trial.faults()) == []
     assert trial.told
+
+
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("name", CHANGING if SOAK else ["service_revoke ID", "service_update"])
+def test_a_report_is_true_of_each_part_also_while_a_custodian_is_absent(name, stage, tmp_path):
+    trial = Trial(CHANGING[name], CHANGING[name].ways[name], stage, None, tmp_path)
+    assert list(trial.faults_of_parts()) == []
+    assert trial.told or not name.startswith("service")
+
+
+def test_a_client_that_reports_only_its_first_part_is_found_out(stage, tmp_path, monkeypatch):
+    monkeypatch.setattr(Report, "_weakest", lambda self: next(iter(self._parts.values())))
+    faults = list(Trial(BY_ID, BY_ID.ways["service_revoke ID"], stage, None, tmp_path).faults_of_parts())
+    assert "part 1 is lost (DROP, without no one), but it reports 'a success'" in faults
+    assert "part 1 is lost (DROP, without is-1), but it reports 'is decided,'" in faults
+
+
+def test_revoking_a_revoked_subject_voids_a_withheld_lift(stage, tmp_path):
+    scene, me = SCENES["revoke worker"], Person(stage, "alice", "lifted", tmp_path)
+    scene.prepare(me)
+    with me.connected():
+        scene.ways["revoke worker"](me)
+        me.facts.lift, me.facts.first = me.path(), me.path()
+        me.facts.first.write_bytes(stage.newest(Topic("revocations")))
+        me.run("revoke worker {worker} --reason found --lift --offline --from {first} --out {lift}")
+        with pytest.raises(CommandFailedError, match="EXISTS"):
+            scene.ways["revoke worker"](me)
+        assert stage.newest(Topic("revocations")) != me.facts.first.read_bytes()
+
+        async def enter_late():
+            async with keyquorum.aio.connect(me.profile, passphrase=me.passphrase) as client:
+                return await client._session.changes("operator").enter(me.facts.lift.read_bytes())
+
+        assert not asyncio.run(enter_late()).applied
+        assert scene.done(me)
 
 
 def test_a_client_that_believes_the_coordinator_is_found_out(stage, tmp_path):

@@ -9,7 +9,7 @@ import pytest
 from keyquorum.admin.operators import revocations
 from keyquorum.cli.operators import cluster_plan
 from keyquorum.cluster.changes import Reading
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import Listing, revocation_report
 from keyquorum.jobs.services import methods as services
 from keyquorum_core.changes.delegations import Delegation, Delegations
 from keyquorum_core.changes.owners import (
@@ -24,12 +24,12 @@ from keyquorum_core.changes.owners import (
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.joining.documents import Document
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_core.revocations import Revocation
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
+from keyquorum_runtime.timestamps import utc
 from tests.support.ceremonies import refused
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.gate import START, gates
@@ -90,6 +90,11 @@ class Coordinator:
         self.withholds = True
         refused(Reason.NO_QUORUM, call, *arguments)
         self.withholds = False
+
+
+def revoke(call, *arguments):
+    with revocation_report() as report:
+        asyncio.run(call(report, *arguments))
 
 
 @pytest.fixture
@@ -156,7 +161,7 @@ def test_a_revocation_by_id_is_entered_while_a_custodian_is_away(coordinator):
     """An id has the form of a name too, and the withdrawal of that name ends nothing."""
     stored = SimpleNamespace(id="a" * 26, name="model", state="active", manifest_sha256=FIRST)
     methods = services.ServiceMethods(Mock())
-    methods._named = AsyncMock(return_value=[stored])
+    methods._stored_as = AsyncMock(return_value=[stored])
     coordinator.names.pop()
     with pytest.raises(UnavailableError, match="is in the ledger"):
         asyncio.run(methods._withdraw(coordinator.listing(), stored.id))
@@ -168,7 +173,7 @@ def test_a_service_that_is_dated_ahead_is_revoked_while_a_custodian_is_away(coor
     coordinator.list_services(ListedService("1" * 32, ahead, ahead + 3600))
     coordinator.names.pop()
     with pytest.raises(UnavailableError, match="is in the ledger"):
-        asyncio.run(coordinator.listing().end_services("model"))
+        revoke(coordinator.listing().end_services, "model")
     assert coordinator.stated(withdrawn(coordinator.who["identity"], "model")).means == str(ahead)
 
 
@@ -178,7 +183,7 @@ def test_an_inherited_grant_is_part_of_what_a_revocation_reports(coordinator):
     listing._inherited.return_value = [earlier]
     coordinator.names.pop()
     with pytest.raises(UnavailableError, match="is not known to be in the ledger"):
-        asyncio.run(listing.end("1" * 32, "the grant"))
+        revoke(listing.end, ["1" * 32], "the grant")
     assert Withdrawal.of([*coordinator.committee.ledger.contents.values()][-1]).identity == earlier
 
 
@@ -211,18 +216,24 @@ def test_a_stale_quorum_cannot_say_that_a_subject_is_revoked_already(coordinator
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=revoke_and_lift(coordinator))))
     monkeypatch.setattr(revocations, "Changes", lambda *_: coordinator)
     held = asyncio.run(revocations.fetch(connection, coordinator.committee))
-    refused(Reason.NO_QUORUM, held.require_confirmed, Revocation("owner", FIRST, "stolen", 1))
+    assert not held.is_confirmed
 
 
-def test_a_plan_says_if_only_a_stale_quorum_shows_that_nothing_differs(coordinator, capsys):
+@pytest.mark.parametrize("planned", [[], [Mock(slot="members")]], ids=["nothing", "another document"])
+def test_a_plan_says_if_only_a_stale_quorum_shows_what_does_not_differ(coordinator, capsys, planned):
     stale, ahead = {"revocations": Document.peek(revoke_and_lift(coordinator))}, coordinator.committee.ids[0]
 
     def outcomes(digests):
         statements = ask(coordinator.committee, [Topic("revocations")], digests, coordinator.names)
         return {each: statements.confirmation_as_newest(each) for each in digests}
 
-    cluster_plan._note_unconfirmed(Mock(outcomes=outcomes), Mock(in_ledger=stale, base=stale.get))
-    assert f"may not be the version in force. Not stated by: {ahead}." in capsys.readouterr().err
+    found = cluster_plan._unchanged(Mock(outcomes=outcomes), Mock(in_ledger=stale, base=stale.get), planned)
+    assert (found.outcome, list(found.missing)) == ("decided", [ahead])
+    assert 0 < found.as_of <= coordinator.committee.clock()
+    said = (
+        f"may not be the version in force. Not stated by: {ahead}. No later one was decided before {utc(found.as_of)}"
+    )
+    assert said in capsys.readouterr().err
 
 
 def test_an_inherited_data_set_is_part_of_what_a_removal_reports(coordinator):
@@ -256,3 +267,50 @@ def test_an_update_warns_if_a_custodian_lacks_the_end_of_an_unlisted_version(coo
     asyncio.run(coordinator.listing().end_versions("model", {"1" * 32}, new.id))
     assert "warning: the end of the earlier versions of service model is decided" in caplog.text
     assert behind in caplog.text
+
+
+@pytest.mark.parametrize("third", ["answers", "is away", "is ahead"])
+def test_a_removal_proves_that_another_identity_has_nothing_to_remove(coordinator, caplog, third):
+    committee, listing, earlier = coordinator.committee, coordinator.listing(), Identity.generate()
+    listing._inherited.return_value = [earlier.public]
+    (other, *stale), hidden = coordinator.names, DataSetValue(**coordinator.who, name="hidden", digest=SECOND)
+    if third == "is ahead":
+        enter(committee, owners_change(committee, committee.owner.identity, hidden), names=[other])
+    statements = ask(committee, [hidden.topic], names=stale if third == "is away" else None)
+    assert statements.newest(hidden.topic).digest == ""
+    found = statements.absence(hidden.topic)
+    assert found.outcome == {"answers": "in force", "is away": "decided", "is ahead": "not known yet"}[third]
+    assert list(found.missing) == [other] * (third != "answers")
+    honest = coordinator.ask
+
+    async def without_one(topics, changes):
+        coordinator.names = coordinator.names if third == "answers" else stale
+        return await honest(topics, changes)
+
+    coordinator.ask = without_one  # only for the proof: the removal itself is in force
+    asyncio.run(listing.remove(coordinator.header(FIRST), by_name=True))
+    assert ("warning: the removal of cohort is decided" in caplog.text) == (third != "answers")
+
+
+@pytest.mark.parametrize("third", ["answers", "is behind"])
+@pytest.mark.parametrize("fault", ["withheld", "refused"])
+@pytest.mark.parametrize("lost", [0, 1, 2])
+def test_a_lost_part_of_a_revocation_stops_no_other_and_is_reported(coordinator, lost, fault, third):
+    """The parts are the name, the name with a later date, and the id."""
+    ahead, honest, sent = int(coordinator.committee.clock()) + 60, coordinator.enter, []
+    coordinator.list_services(ListedService("1" * 32, ahead, ahead + 3600))
+    coordinator.names = coordinator.names[: 3 if third == "answers" else 2]
+
+    async def lose_one(content, *, restricts):
+        coordinator.withholds = len(sent) == lost
+        sent.append(content)
+        if coordinator.withholds and fault == "refused":
+            raise UnavailableError(Reason.UNAVAILABLE, "the disk is full")
+        return await honest(content, restricts=restricts)
+
+    coordinator.enter, methods = lose_one, services.ServiceMethods(Mock())
+    methods._stored_as = AsyncMock(return_value=[SimpleNamespace(state="revoked", manifest_sha256=FIRST)])
+    with pytest.raises(KeyquorumError, match="the disk is full" if fault == "refused" else "not known to be in the"):
+        asyncio.run(methods._withdraw(coordinator.listing(), "model"))
+    entered = coordinator.committee.ledger.contents.values()
+    assert [each in entered for each in sent] == [index != lost for index in range(3)]

@@ -121,7 +121,7 @@ def test_notices_that_the_coordinator_has_kept_do_not_end_a_later_postponement(c
 
 
 async def test_a_cipher_whose_clock_is_ahead_is_told_so(committee):
-    async def entered(content):
+    async def entered(content, restricts):
         enter(committee, content)
         digest = name_of(content).digest
         return ask(committee, changes=[digest]).confirmation(digest)
@@ -130,5 +130,5 @@ async def test_a_cipher_whose_clock_is_ahead_is_told_so(committee):
         return Reading(ask(committee, topics), {})
 
     said = DataNotice("demo", "key-1", 1, "alice", (committee.clock.now + 600) * 1000, REGISTER, SLOTS)
-    with pytest.raises(RefusedError, match="date in the future"):
-        await notices._enter(Mock(enter=entered, read=read), said, committee.owner, committee.roster.cluster_id)
+    with pytest.raises(RefusedError, match="date in the future"), notices.notice_report() as report:
+        await notices._enter(report, Mock(enter=entered, read=read), said, committee.owner, committee.roster.cluster_id)

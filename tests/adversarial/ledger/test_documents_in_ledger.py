@@ -341,7 +341,7 @@ def test_a_new_custodian_releases_once_a_quorum_has_accepted_the_revocations_as_
 
 
 async def test_a_replaced_or_withheld_list_is_not_called_in_force(cluster, monkeypatch, caplog):
-    committee, entry, answering = cluster.committee, Revocation("owner", "b" * 64, "stolen", 1), [None]
+    committee, answering = cluster.committee, [None]
     first = cluster.change("revocations", cluster.body_revoking("a" * 64, "b" * 64))
     lift = cluster.change("revocations", cluster.body_revoking("a" * 64, lifted=["b" * 64]), after=first)
     changes.enter(committee, first, lift)
@@ -357,7 +357,7 @@ async def test_a_replaced_or_withheld_list_is_not_called_in_force(cluster, monke
     answering[0] = []
     held = await revocations.fetch(connection, profile)
     assert "no quorum of custodians says" in caplog.text
-    ceremonies.refused(Reason.NO_QUORUM, held.require_confirmed, entry)
+    assert not held.is_confirmed
 
 
 async def test_a_list_without_an_id_is_not_confirmed(cluster, monkeypatch):
@@ -369,6 +369,6 @@ async def test_a_list_without_an_id_is_not_confirmed(cluster, monkeypatch):
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=pilots)))
     profile = Mock(roster=cluster.committee.roster, cluster="demo")
     held = await revocations.fetch(connection, profile)
-    ceremonies.refused(Reason.NO_QUORUM, held.require_confirmed, Revocation("owner", "b" * 64, "stolen", 1))
+    assert not held.is_confirmed
     with pytest.raises(gate.KeyquorumError, match="has no cluster id"):
         await revocations.hand_over(connection, profile, pilots)

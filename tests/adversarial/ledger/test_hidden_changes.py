@@ -12,8 +12,10 @@ import pytest
 
 import keyquorum.cli
 from keyquorum.admin.operators.lineage import Lineage
-from keyquorum.admin.operators.revocations import HeldRevocations
+from keyquorum.admin.operators.revocations import HeldRevocations, successor
+from keyquorum.cli.operators import cluster_plan
 from keyquorum.cluster.files.keyfiles import unlock
+from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, Signers, open_bundle, sign_bundle
 from keyquorum_core.crypto.keywrap import save_keys
@@ -21,6 +23,7 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS, Document
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.revocations import Revocation
 from keyquorum_custodian.enrolment import initialise
 from keyquorum_runtime.joining.dialogue import introduce
 from keyquorum_runtime.joining.differences import differences
@@ -152,6 +155,50 @@ def test_a_plan_does_not_match_while_the_ledger_lacks_a_complete_change(scene, m
     monkeypatch.setattr("keyquorum.admin.operators.lineage._ENTERS_WITHIN", 0)
     (again,) = scene.plan(**declared)
     assert (again.version, again.replaces) == (first.version + 1, first.replaces)
+
+
+@pytest.mark.parametrize("seen", [True, False], ids=["that the inbox has seen", "with --again"])
+def test_a_matching_file_voids_a_withheld_change(scene, monkeypatch, seen):
+    declared, last = {"classifications": ["research", "medical"]}, scene.board.register.accepted[MEMBERS]
+    stated_by(scene, monkeypatch)
+    assert agree(scene, **declared) == []
+    body = {**last.body, "owner bob": scene.request("bob").digest}
+    made = replace(last.content, version=2, body=body, replaces=last.digest)
+    withheld = sign_bulletin(made, [key_of(scene, "per"), key_of(scene, "quinn")])
+    monkeypatch.setattr("keyquorum.admin.operators.lineage._ENTERS_WITHIN", 0)
+    if seen:
+        scene.inbox("olga").add(withheld)
+    items = agree(scene, again=not seen, **declared)
+    assert [each.kind for each in items] == ["policy", "policy"] * (not seen) + [MEMBERS]
+    scene.enter(scene.board.register.accepted[MEMBERS].envelope, withheld)
+    scene.deliver("ch-1")
+    assert owners_at(scene) == ["alice", "mallory"]
+    stated_by(scene, monkeypatch)
+    assert agree(scene, **declared) == []
+
+
+def test_a_plan_names_a_proposal_that_the_file_no_longer_has(scene, capsys):
+    declared = {"operators": scene.words(*OPERATORS), "classifications": ["research", "medical"]}
+    scene.apply(owners=scene.words("alice", "bob"), **declared)
+    cluster_plan._note_signed(
+        scene.inbox("olga").view(), scene.plan(owners=scene.words("alice", "mallory"), **declared)
+    )
+    assert "You have signed members, version 2, and it can still come into force" in capsys.readouterr().err
+
+
+def test_revoking_a_revoked_subject_proposes_the_list_again_once(scene, monkeypatch):
+    now, lineage = int(time.time()), Lineage(scene.board.register.roster.cluster_id)
+    how = {"now": now, "expires_at": now + DAY, "signers": [key_of(scene, "olga"), key_of(scene, "per")]}
+    first, envelope = successor(
+        None, "demo", Revocation("owner", "b" * 64, "lost", now), lift=False, lineage=lineage, **how
+    )
+    scene.inbox("olga").add(envelope)
+    held = HeldRevocations(first, (), (), Confirmation(Outcome.IN_FORCE, {}), replace(lineage, given=first))
+    monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(Mock(revocations=lambda: held)))
+    for _ in range(2):
+        assert "revoked already" in scene.client("olga", "revoke", "owner", "b" * 64, "--reason", "again", "--unknown")
+        again = scene.inbox("per").view().pending("revocations")
+        assert (again.version, again.replaces, again.body) == (2, first.digest, first.body)
 
 
 @both_rosters

@@ -47,8 +47,6 @@ class Owner:
     def __init__(self, folder):
         self.scene, self.folder = Scene(folder / "cluster"), folder
         session = self.session = session_of(self.scene, self.scene.hospital, self.scene.header)
-        changes = session.changes("owner")
-        session.changes = lambda role: SimpleNamespace(read=changes.read, enter=lambda it: changes.enter(it, False))
         session.profile.cluster, session.certified = "demo", AsyncMock()
         session.profile.state_dir = folder / "state"
         session.profile.principal = lambda role: self.scene.hospital

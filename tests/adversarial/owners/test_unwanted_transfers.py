@@ -39,6 +39,9 @@ def session_of(scene, keys, stored):
     async def read(topics, contents=False):
         return SimpleNamespace(statements=ask(scene.committee, topics), content=content)
 
+    async def asked(topics, changes):
+        return SimpleNamespace(statements=ask(scene.committee, topics, changes))
+
     async def entered(change, restricts):
         enter(scene.committee, change)
         return Confirmation(Outcome.IN_FORCE, {}, applied=True)
@@ -51,7 +54,7 @@ def session_of(scene, keys, stored):
         clock=scene.committee.clock,
         unlocked=AsyncMock(return_value=keys),
         inherited=set(),
-        changes=lambda role: SimpleNamespace(read=read, enter=entered),
+        changes=lambda role: SimpleNamespace(read=read, ask=asked, enter=entered),
     )
 
 

@@ -301,7 +301,7 @@ async def test_the_client_relies_only_on_a_decided_notice(five, decided):
     """An undecided one can be in a fork, and a restore from a backup loses it."""
     quorum = five.ids if decided else five.ids[:3]
 
-    async def entered(content):
+    async def entered(content, restricts):
         enter(five, content, names=quorum, cosigners=quorum)
         digest = name_of(content).digest
         return ask(five, changes=[digest], names=quorum).confirmation(digest)
@@ -310,8 +310,11 @@ async def test_the_client_relies_only_on_a_decided_notice(five, decided):
         return Reading(ask(five, topics, names=quorum), {})
 
     said = DataNotice("demo", "key-1", 1, "alice", five.clock.now * 1000, REGISTER, ("ab" * 32,))
-    with nullcontext() if decided else pytest.raises(UnavailableError, match="not decided yet"):
-        await notices._enter(Mock(enter=entered, read=read), said, five.owner, five.roster.cluster_id)
+    with (
+        nullcontext() if decided else pytest.raises(UnavailableError, match="not decided yet"),
+        notices.notice_report() as report,
+    ):
+        await notices._enter(report, Mock(enter=entered, read=read), said, five.owner, five.roster.cluster_id)
     assert five.nodes["ch-1"].changes.newest(epoch_topic("key-1", 1)) is not None
 
 

@@ -541,3 +541,29 @@ async def test_an_epoch_that_may_decrypt_again_is_kept_although_it_is_hidden(sce
             await cipher.set_oldest(1)
         first = (await cipher.state()).epochs[-1]
         assert (first.epoch, first.kept, first.release_at) == (1, True, None)
+
+
+async def test_a_hidden_epoch_of_a_small_secret_is_shown_and_released(scene, monkeypatch):
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", name="secrets", **ABOUT)
+        await cipher.encrypt(b"secret")
+        await client.key_rotate("key-1")
+        hide_epoch(monkeypatch, 1)
+        assert [(each.epoch, each.kept) for each in (await cipher.state()).epochs] == [(2, False), (1, True)]
+        await cipher.set_oldest(2)
+        assert await cipher.release_epochs() == (1,)
+
+
+async def test_an_epoch_from_before_the_upgrade_is_destroyed_only_if_no_custodian_holds_it(older, monkeypatch):
+    """``rekey`` skips a destroyed epoch, although a stolen folder has its seeds."""
+    await older.generate("short", policy=KeyPolicy(retain_seconds=0))
+    await older.run(await older.plan(Kind.ROTATE, "short"))
+    await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
+    await next_roster(older, oldest_release=RELEASE)
+    monkeypatch.setattr(
+        "keyquorum.cluster.keys.record", lambda *given: dataclasses.replace(record(*given), state="destroyed")
+    )
+    async with connect(older) as client:
+        assert [each.state for each in await client.key_epochs("short")] == ["active", "destroyed"]
+        assert [each.state for each in await client.keys()] == ["active", "active"]
+        assert (await client.key("key-1")).state == "active"

@@ -23,11 +23,13 @@ import keyquorum
 import keyquorum_protos.v1
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_local.layout import Layout
+from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest, StateRequest, StateResponse
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import peer_of
 from keyquorum_runtime.tls.connections import dns_name, server_credentials, server_options
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
+ENTER, _STATE = (f"/keyquorum.v1.Changes/{each}" for each in ("Enter", "State"))
 _MOST_LIES = 4
 """After this many, the liar refuses every call. This ends a client that would try again for a long time."""
 
@@ -67,6 +69,10 @@ class Liar(grpc.GenericRpcHandler):
         self._channels: dict[str, grpc.Channel] = {}
         self._tape: list[Exchange] = []
         self._plan: tuple[str, Lie, Sequence[Exchange]] | None = None
+        self._lost: tuple[int, Lie] | None = None
+        self._absent = ""
+        self.changes: list[bytes] = []
+        """The different changes that callers have sent in the last :meth:`losing` block."""
         self.told = 0
         """The number of lies in the last :meth:`lying` block."""
         files = TlsFiles([(layout.coordinator / "tls-cert.pem", layout.coordinator / "tls-key.pem")], "the liar")
@@ -99,6 +105,17 @@ class Liar(grpc.GenericRpcHandler):
         finally:
             self._plan = None
 
+    @contextmanager
+    def losing(self, part: int, lie: Lie, absent: str = "") -> Iterator[None]:
+        """Keep only the change with this index out of the ledger, and hide the statements of the custodian ``absent``.
+
+        ``lie`` is ``DROP`` for an answer without an error."""
+        self._lost, self._absent, self.changes = (part, lie), absent, []
+        try:
+            yield
+        finally:
+            self._lost, self._absent = None, ""
+
     def service(self, handler_call_details):
         rpc = handler_call_details.method
         # On the wire, a single message is a stream of one.
@@ -107,6 +124,9 @@ class Liar(grpc.GenericRpcHandler):
     def _answer(self, rpc: str, requests: Iterator[bytes], context: grpc.ServicerContext) -> Iterator[bytes]:
         sent = list(requests)
         first = sent[0] if sent else b""
+        if self._lost is not None:
+            yield from self._lose(rpc, sent, context)
+            return
         if self._plan is None:
             yield from self._pass_on(rpc, sent, context)
             return
@@ -130,6 +150,25 @@ class Liar(grpc.GenericRpcHandler):
             _fail(context, StateError(Reason.NOT_FOUND, "there is no such thing"))
         else:
             yield from (same[0] if same else recorded[-1]).answers
+
+    def _lose(self, rpc: str, sent: list[bytes], context: grpc.ServicerContext) -> Iterator[bytes]:
+        part, lie = self._lost
+        if rpc == ENTER:
+            request = EnterChangeRequest.FromString(sent[0])
+            if request.content not in self.changes:
+                self.changes.append(request.content)
+            if self.changes.index(request.content) == part:
+                if lie is not Lie.DROP:
+                    _fail(context, StateError(Reason.NOT_FOUND, "there is no such thing"))
+                # The custodians' true statements, which lack the change.
+                rpc, sent = _STATE, [StateRequest(question=request.question).SerializeToString()]
+        for answer in self._pass_on(rpc, sent, context):
+            if rpc in (ENTER, _STATE):
+                stated = StateResponse.FromString(answer)
+                stated.statements.pop(self._absent, None)
+                yield stated.SerializeToString()
+            else:
+                yield answer
 
     def _pass_on(self, rpc: str, sent: list[bytes], context: grpc.ServicerContext) -> Iterator[bytes]:
         call = self._channel(peer_of(context).name).stream_stream(rpc)(iter(sent))

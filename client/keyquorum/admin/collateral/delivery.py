@@ -6,9 +6,11 @@ import time
 from typing import Final
 
 from keyquorum.admin.collateral.folder import Folder
-from keyquorum.cluster.changes import Changes, in_words
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
+from keyquorum.cluster.report import Needs, Report
+from keyquorum_core.changes.rules import operators_topic
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
 from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError
 from keyquorum_core.operators.bulletin import peek_bulletin
@@ -59,15 +61,13 @@ async def _enter(connection: Connection, profile: Profile, appointment: bytes) -
     change, changes = peek_bulletin(appointment), Changes(connection, profile)
     if not change.cluster_id:  # it is from before the upgrade
         return ""
+    what, topic = "the appointment", operators_topic(change)
+    step = "It must name the one before it: see --replaces of `keyquorum bulletin create`."
     try:
-        found = (await changes.ask(changes=[change.digest])).statements.confirmation(change.digest, restricts=True)
-        if not found.applied:
-            found = await changes.enter(appointment, restricts=True)
+        with Report(Needs.LEDGER, step, warns=False) as report:
+            statements = (await changes.ask([topic], [change.digest])).statements
+            if not report.take(statements, change.digest, what, restricts=True, topic=topic).reached(Needs.LEDGER):
+                await report.enter(changes, appointment, what, restricts=True, topic=topic)
     except KeyquorumError as error:
         return f"custodians may still accept an earlier signer: {error}"
-    if found.applied:
-        return ""
-    return (
-        f"custodians may still accept an earlier signer, because the appointment {in_words(found)}."
-        " It must name the one before it: see --replaces of `keyquorum bulletin create`"
-    )
+    return ""

@@ -19,8 +19,9 @@ from keyquorum.admin.status.health import KeyHealth
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress
+from keyquorum.cluster.report import Needs
 from keyquorum_core.ceremony.plan import CeremonyPlan
-from keyquorum_core.changes.agreement import HELD_BACK, Outcome
+from keyquorum_core.changes.agreement import HELD_BACK
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.joining.documents import ROSTER, Document
 from keyquorum_core.operators.roster import Roster
@@ -143,9 +144,9 @@ class Completion:
         newest = view.register.chain[-1]
         documents = {each.digest: each for each in (newest, *self._documents)}
         outcomes = self._inbox.outcomes(documents)
-        undecided = [documents[digest] for digest, each in outcomes.items() if each.outcome is Outcome.UNKNOWN]
+        undecided = [documents[digest] for digest, each in outcomes.items() if not Needs.DECISION.is_met_by(each)]
         for each in undecided:
-            if each.kind != ROSTER and not outcomes[each.digest].applied and view.is_stale(each):
+            if each.kind != ROSTER and not Needs.LEDGER.is_met_by(outcomes[each.digest]) and view.is_stale(each):
                 raise RefusedError(
                     Reason.ROLLBACK,
                     f"{each.title} has failed: another version came into force first",

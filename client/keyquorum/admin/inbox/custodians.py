@@ -16,7 +16,8 @@ from keyquorum.admin.operators.bulletins import KINDS
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile, load_profile
-from keyquorum_core.changes.agreement import Confirmation, Outcome
+from keyquorum.cluster.report import Needs, newest_outcome, not_known
+from keyquorum_core.changes.agreement import Confirmation
 from keyquorum_core.changes.topics import ROSTER, Topic
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.joining.documents import MEMBERS, Document
@@ -55,8 +56,8 @@ def outcomes(
     async def read(changes: Changes) -> dict[str, Confirmation]:
         while True:
             statements = (await changes.ask((*_TOPICS, ROSTER), digests)).statements
-            found = {each: statements.confirmation_as_newest(each) for each in digests}
-            if all(each.outcome is not Outcome.UNKNOWN for each in found.values()):
+            found = {each: newest_outcome(statements, each) for each in digests}
+            if all(map(Needs.DECISION.is_met_by, found.values())):
                 return found
             if not (statements.valid or restarts) or time.monotonic() >= end:
                 return found
@@ -67,7 +68,7 @@ def outcomes(
             return _ask(profile, read)
         except KeyquorumError as error:
             if not restarts or time.monotonic() >= end:
-                return {each: Confirmation(Outcome.UNKNOWN, {"no answer": error.message}) for each in digests}
+                return {each: not_known("no answer", error.message) for each in digests}
         time.sleep(_PAUSE_SECONDS)
 
 

@@ -38,10 +38,10 @@ _EARLY: Final = 300
 """Documents are valid from this many seconds before they are made, because clocks differ."""
 
 
-def plan(file: Path, view: OperatorView, own: JoinRequest, now: int) -> list[Document]:
+def plan(file: Path, view: OperatorView, own: JoinRequest, now: int, *, again: bool = False) -> list[Document]:
     """The documents that must come into force: new ones without signatures, and equal ones that are proposed already.
 
-    Documents that expire within 60 days are renewed. Raises :class:`KeyquorumError`.
+    Documents that expire within 60 days are renewed; with ``again``, all changes are. Raises :class:`KeyquorumError`.
     """
     declared, register = read_declaration(read_bytes(file, "the cluster's description")), view.register
     if declared.cluster != own.cluster:
@@ -69,7 +69,7 @@ def plan(file: Path, view: OperatorView, own: JoinRequest, now: int) -> list[Doc
             kind_named(kind).read(made)
         version = view.next_version(Document.peek(sign_bulletin(made, ())).slot)
         drafts.append(Document.peek(sign_bulletin(view.as_change(replace(made, version=version), cluster_id), ())))
-    return needed + _needed(drafts, view, now)
+    return needed + _needed(drafts, view, now, again=again)
 
 
 def _earlier_bodies(view: OperatorView, declared: set[str]) -> Iterator[tuple[str, Mapping[str, object]]]:
@@ -80,17 +80,24 @@ def _earlier_bodies(view: OperatorView, declared: set[str]) -> Iterator[tuple[st
             yield base.kind, base.body
 
 
-def _needed(drafts: list[Document], view: OperatorView, now: int) -> list[Document]:
+def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool = False) -> list[Document]:
     needed = []
     for draft in drafts:
         last, pending = view.base(draft.slot), view.pending(draft.slot)
         if pending and pending.replaces != draft.replaces:
             pending = None
-        if last and _serves_as(last, draft, now):
-            needed += [last] if view.item(last).missing or view.awaits_ledger(last) else []
-        else:
+        matching = last if last and _serves_as(last, draft, now) else None
+        if matching and (view.item(matching).missing or view.awaits_ledger(matching)):
+            needed.append(matching)
+        # The coordinator could enter a version that it has withheld. Only another change of this slot excludes that.
+        elif not matching or (draft.cluster_id and (again or _is_withheld(view.register.last(draft.slot), matching))):
             needed.append(pending if pending and _serves_as(pending, draft, now) else draft)
     return needed
+
+
+def _is_withheld(complete: Document | None, in_force: Document) -> bool:
+    """Whether the ledger would still take the newest document that enough operators have signed."""
+    return complete is not None and bool(complete.cluster_id) and complete.replaces == in_force.digest
 
 
 def _serves_as(there: Document, draft: Document, now: int) -> bool:

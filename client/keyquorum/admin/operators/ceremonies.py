@@ -8,7 +8,6 @@ epoch. A new epoch counts only when a quorum states that the ledger has decided 
 
 from __future__ import annotations
 
-import logging
 import re
 import time
 from collections.abc import AsyncGenerator, Mapping, Sequence
@@ -17,11 +16,12 @@ from dataclasses import dataclass, replace
 
 import grpc.aio
 
-from keyquorum.cluster.changes import Changes, in_words
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, open_certificate, record_of
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage
+from keyquorum.cluster.report import Needs, Report, in_words, newest_outcome
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
 from keyquorum_core.ceremony.harmless import needs_threshold
 from keyquorum_core.ceremony.key_policy import KeyPolicy
@@ -37,7 +37,6 @@ from keyquorum_core.ceremony.plan import (
 )
 from keyquorum_core.ceremony.rebuild import REBUILD_RECEIPT_TYPE, RebuildReceipt, check_rebuilt
 from keyquorum_core.ceremony.states import MAKING, Kind
-from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.cancellations import COMPLETED, Cancellation
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
 from keyquorum_core.crypto.hpke import Suite, suite_available
@@ -53,7 +52,6 @@ __all__ = ["Ceremonies", "CeremonyRecord", "Ended", "approval_step", "ceremony_r
 
 _CEREMONY_SECONDS = 8 * 86400.0  # the custodians' admins may need days to approve
 _EARLY_SECONDS = 10.0
-_LOG = logging.getLogger("keyquorum")
 _ID = re.compile("[0-9a-f]{32}")
 _PAGE = 50
 _MAX_PAGES = 20_000
@@ -329,7 +327,7 @@ class Ceremonies:
         with suppress(KeyquorumError):
             stated = (await changes.ask([topic])).statements.decided(topic)
             if stated.means == ERASED:
-                found = (await changes.ask(changes=[stated.digest])).statements.confirmation(stated.digest)
+                found = newest_outcome((await changes.ask([topic], [stated.digest])).statements, stated.digest)
                 return UnavailableError(
                     Reason.NO_QUORUM,
                     f"receipts are missing, but the erasure of {plan.key_id} epoch {plan.epoch} {in_words(found)}",
@@ -401,18 +399,14 @@ class Ceremonies:
         """Raises ``STATE`` if the outcome came first, and ``LEDGER_UNWITNESSED`` while that is not known."""
         changes, cancellation = Changes(self._connection, self._profile), Cancellation(ceremony_id)
         signed = cancellation.sign(self._operators[0].identity, self._profile.roster, now)
-        found = await changes.enter(signed, restricts=True)
-        if found.outcome in (Outcome.IN_FORCE, Outcome.DECIDED):
-            return
-        stated = (await changes.read([cancellation.topic])).statements.newest(cancellation.topic)
-        if stated.means == COMPLETED:
-            raise StateError(Reason.STATE, f"ceremony {ceremony_id} can no longer be cancelled", actual=COMPLETED)
-        raise UnavailableError(
-            Reason.LEDGER_UNWITNESSED,
-            f"the coordinator has stopped ceremony {ceremony_id}, and its cancellation {in_words(found)}",
-            next_step="Cancel it again when the custodians are back. Until then, the coordinator could complete it.",
-            details=dict(found.missing),
-        )
+        what = f"the coordinator has stopped ceremony {ceremony_id}, and its cancellation"
+        step = "Cancel it again when the custodians are back. Until then, the coordinator could complete it."
+        with Report(Needs.DECISION, step, warns=False, reason=Reason.LEDGER_UNWITNESSED) as report:
+            if (await report.enter(changes, signed, what, restricts=True)).reached(Needs.DECISION):
+                return
+            stated = (await changes.read([cancellation.topic])).statements.newest(cancellation.topic)
+            if stated.means == COMPLETED:
+                raise StateError(Reason.STATE, f"ceremony {ceremony_id} can no longer be cancelled", actual=COMPLETED)
 
     # -- shared steps -------------------------------------------------------------------------------------------------
 
@@ -501,26 +495,18 @@ class Ceremonies:
         """Raise ``CEREMONY`` if the certificate is void, and ``LEDGER_UNWITNESSED`` while that is not known."""
         plan, topic = made.plan, key_topic(made.plan.key_id)
         statements = (await Changes(self._connection, self._profile).ask([topic], [made.digest])).statements
-        found, what = statements.confirmation(made.digest), f"epoch {plan.epoch} of key {plan.key_id}"
-        if found.outcome is Outcome.DECIDED:
-            _LOG.warning("%s %s", what, in_words(found))
-        if found.outcome in (Outcome.IN_FORCE, Outcome.DECIDED):
-            return
-        rival = ""
+        what, rival = f"epoch {plan.epoch} of key {plan.key_id}", ""
         with suppress(KeyquorumError):
             rival = statements.decided(topic).digest
-        if not found.applied and rival not in ("", plan.certificate):
-            raise RefusedError(
-                Reason.CEREMONY,
-                f"{what} has failed: another epoch took its place",
-                next_step=f"`keyquorum key show {plan.key_id}` shows it. If needed, order the ceremony again.",
-            )
-        raise UnavailableError(
-            Reason.LEDGER_UNWITNESSED,
-            f"{what} {in_words(found)}",
-            next_step=f"Do not rely on it until `keyquorum key show {plan.key_id}` shows it as active.",
-            details=dict(found.missing),
-        )
+        step = f"Do not rely on it until `keyquorum key show {plan.key_id}` shows it as active."
+        with Report(Needs.DECISION, step, reason=Reason.LEDGER_UNWITNESSED) as report:
+            part = report.take(statements, made.digest, what)
+            if not part.reached(Needs.LEDGER) and rival not in ("", plan.certificate):
+                raise RefusedError(
+                    Reason.CEREMONY,
+                    f"{what} has failed: another epoch took its place",
+                    next_step=f"`keyquorum key show {plan.key_id}` shows it. If needed, order the ceremony again.",
+                )
 
     async def _run(
         self,

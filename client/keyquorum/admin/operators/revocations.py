@@ -13,10 +13,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from keyquorum.admin.operators.lineage import NO_LINEAGE, Lineage, on_its_way
-from keyquorum.cluster.changes import Changes, in_words
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
-from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
+from keyquorum.cluster.report import Needs, Report, newest_outcome
+from keyquorum_core.changes.agreement import Confirmation, Statements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -70,29 +71,10 @@ class HeldRevocations:
     lineage: Lineage = NO_LINEAGE
     """The cluster's id, and the change that the next one must replace."""
 
-    def require_confirmed(self, entry: Revocation) -> None:
-        """Raises ``NO_QUORUM`` if the document has this entry, but the custodians do not confirm the document."""
-        found = self.confirmation
-        if self.lineage.cluster_id and self.document is not None and not self.document.cluster_id:
-            found = Confirmation(Outcome.UNKNOWN, {"the list": "it is of release 0.2, so operators must renew it"})
-        # Otherwise the operator would be told that the subject is revoked already.
-        if found is not None and found.outcome is Outcome.UNKNOWN and entry.name in self.revocations.revoked:
-            raise UnavailableError(
-                Reason.NO_QUORUM,
-                f"the coordinator's list revokes this {entry.target}, but that list {in_words(found)}",
-                next_step="Do not rely on it. Try again, or sign a list with `--offline --out FILE` and give it to each"
-                " custodian's admin.",
-                details=dict(found.missing),
-            )
-        # A stale quorum could state a list whose entry was lifted since.
-        unsure = self.document is not None and any(each.digest != self.document.digest for each in self.custodians)
-        if found is not None and unsure and entry.name in self.revocations.revoked:
-            raise UnavailableError(
-                Reason.NO_QUORUM,
-                f"a decided list revokes this {entry.target}, but not every custodian confirms that it is the newest",
-                next_step="Try again when all custodians answer. `keyquorum revoke list` names the missing ones.",
-                details=dict(found.missing),
-            )
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether every custodian states that this list is in force. A stale quorum could hide a later lift."""
+        return self.confirmation is not None and Needs.EVERYONE.is_met_by(self.confirmation)
 
     @property
     def revocations(self) -> Revocations:
@@ -129,9 +111,11 @@ def successor(
     signers: Sequence[Identity],
     lineage: Lineage = NO_LINEAGE,
     also: Sequence[str] = (),
+    again: bool = False,
 ) -> tuple[Bulletin, bytes]:
     """Make and sign the next version of the document. It revokes ``entry``, or lifts its revocation.
-    ``also`` has more subjects of the same target, such as the other hardware of a machine.
+    ``also`` has more subjects of the same target, such as the other hardware of a machine. With ``again``, a
+    subject that is revoked already keeps its entry.
 
     Raises :class:`StateError`: ``EXISTS`` if ``entry`` is revoked already, ``NOT_FOUND`` if there is no revocation to
     lift. Raises :class:`MalformedError` for an entry that custodians would refuse.
@@ -154,7 +138,7 @@ def successor(
     entries = [each for each in entries if (each.name in standing) == lift]
     if lift and not entries:
         raise StateError(Reason.NOT_FOUND, f"this {entry.target} is not revoked", actual=entry.subject[:200])
-    if not entries:
+    if not (entries or again):
         raise StateError(
             Reason.EXISTS,
             f"this {entry.target} is revoked already",
@@ -208,7 +192,7 @@ def _stated(held: HeldRevocations, statements: Statements) -> HeldRevocations:
     if not document.cluster_id:
         _LOG.warning("warning: this list is of release 0.2, and only the coordinator says that it is the newest")
         return held
-    found = statements.confirmation_as_newest(document.digest, restricts=not held.revocations.lifted)
+    found = newest_outcome(statements, document.digest, restricts=not held.revocations.lifted)
     custodians = []
     for name in sorted({*statements.valid, *statements.problems}):
         state = statements.valid[name].topic(_TOPIC.tag) if name in statements.valid else None
@@ -240,20 +224,19 @@ async def hand_over(connection: Connection, profile: Profile, envelope: bytes) -
     if not sent.cluster_id:
         return held
     changes, held = Changes(connection, profile), replace(held, lineage=Lineage(sent.cluster_id, sent))
-    held = _stated(held, (await changes.ask([_TOPIC], [sent.digest])).statements)
-    if held.confirmation is not None and held.confirmation.outcome is not Outcome.UNKNOWN:
-        return held
-    await changes.enter(envelope, restricts=not held.revocations.lifted)
-    held = _stated(held, (await changes.ask([_TOPIC], [sent.digest])).statements)
-    found_again = held.confirmation or Confirmation(Outcome.UNKNOWN, {})
-    if not found_again.applied:
-        raise UnavailableError(
-            Reason.NO_QUORUM,
-            f"{sent.name} {in_words(found_again)}",
-            next_step="Look at `keyquorum revoke list` later. If it is urgent, give the list in your profile's"
-            " state/unconfirmed to each custodian's admin: `keyquorum-custodian install FILE --dir DIR`.",
-        )
-    return held
+    step = (
+        "Look at `keyquorum revoke list` later. If it is urgent, give the list in your profile's state/unconfirmed to"
+        " each custodian's admin: `keyquorum-custodian install FILE --dir DIR`."
+    )
+    restricts = not held.revocations.lifted
+    with Report(Needs.LEDGER, step, warns=False) as report:  # the caller gets the outcome with the list
+        statements = (await changes.ask([_TOPIC], [sent.digest])).statements
+        part = report.take(statements, sent.digest, sent.name, restricts=restricts, topic=_TOPIC)
+        if not part.reached(Needs.DECISION):
+            await report.enter(changes, envelope, sent.name, restricts=restricts, topic=_TOPIC)
+            statements = (await changes.ask([_TOPIC], [sent.digest])).statements
+            report.take(statements, sent.digest, sent.name, restricts=restricts, topic=_TOPIC)
+    return _stated(held, statements)
 
 
 async def _document(found: Claimed[pb.RevocationsState], profile: Profile) -> Bulletin | None:

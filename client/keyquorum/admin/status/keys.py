@@ -10,9 +10,10 @@ from functools import lru_cache
 
 from keyquorum.admin.status.findings import Finding, idle_findings, key_findings
 from keyquorum.admin.status.health import CustodianHealth, KeyHealth, custodian_health
-from keyquorum.admin.status.stated import Listed, Stated, StatedEpoch
+from keyquorum.admin.status.stated import Stated
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.held_epochs import Listed, StatedEpoch
 from keyquorum.cluster.keys import KeyRecord, fetch_epochs, may_be_older
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.changes.epochs import key_topic

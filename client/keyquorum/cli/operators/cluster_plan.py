@@ -24,18 +24,33 @@ if TYPE_CHECKING:
     from keyquorum.admin.inbox.completion import Completion, KeyStep
     from keyquorum.admin.inbox.effects import Consequence
     from keyquorum.admin.inbox.items import OperatorView
+    from keyquorum_core.changes.agreement import Confirmation
     from keyquorum_core.joining.documents import Document
     from keyquorum_core.operators.roster import Roster
 
 __all__ = ["apply", "plan"]
 
 _SCRIPT_SECONDS = 60
+_IN_FILE = ("policy", "reference-values", "inventory", "issuers", "members")
 _File = Annotated[Path, typer.Argument(help="The cluster's description.")]
+_Again = Annotated[
+    bool,
+    typer.Option(
+        "--again",
+        help="Also renew the documents that match the file, except the roster. No version that the coordinator has"
+        " withheld can then follow them.",
+    ),
+]
 
 
-def plan(file: _File = Path("cluster.yaml"), profile: ProfileOption = "", as_json: output.JsonOption = False) -> None:
+def plan(
+    file: _File = Path("cluster.yaml"),
+    profile: ProfileOption = "",
+    as_json: output.JsonOption = False,
+    again: _Again = False,
+) -> None:
     """Show what `apply` would change, and what that does to keys, data, grants, services and jobs. Signs nothing."""
-    planned = _plan(inbox_of(profile, None), file, as_json)
+    planned = _plan(inbox_of(profile, None), file, as_json, again=again)
     if as_json:
         documents = [{"kind": d.kind, "title": d.title, "changes": changes} for d, changes in planned.documents]
         output.emit({"documents": documents, **planned.facts()})
@@ -62,6 +77,7 @@ def apply(
     profile: ProfileOption = "",
     passphrase_file: output.PassphraseFileOption = None,
     as_json: output.JsonOption = False,
+    again: _Again = False,
 ) -> None:
     """Sign the documents that make the cluster match the file, and renew the keys for new custodians.
 
@@ -74,7 +90,7 @@ def apply(
     # A script for release 0.2 approves only after this command has ended.
     patience = duration(wait_for_keys) if wait_for_keys else math.inf if sys.stdin.isatty() else _SCRIPT_SECONDS
     with inbox_of(profile, passphrase_file) as inbox:
-        planned = _plan(inbox, file, as_json)
+        planned = _plan(inbox, file, as_json, again=again)
         documents = [document for document, _ in planned.documents]
         if planned.unsigned and not force:
             _require_harmless(planned.consequences)
@@ -115,18 +131,24 @@ class _Plan:
     """Whether this operator has yet to sign one of them."""
     consequences: tuple[Consequence, ...]
     steps: list[KeyStep]
+    unchanged: Confirmation | None
+    """The weakest outcome of the documents that stay as they are."""
 
     def facts(self) -> dict[str, object]:
-        return {"consequences": [each.as_dict() for each in self.consequences], "then": list(map(str, self.steps))}
+        facts = {"consequences": [each.as_dict() for each in self.consequences], "then": list(map(str, self.steps))}
+        if (found := self.unchanged) is None:
+            return dict(facts)
+        unchanged = {"outcome": str(found.outcome), "not_in_force_at": dict(found.missing), "as_of": found.as_of}
+        return {**facts, "unchanged": unchanged}
 
 
-def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
+def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
     from keyquorum.admin.inbox import planning
     from keyquorum.admin.inbox.completion import planned_steps
     from keyquorum.admin.inbox.effects import in_lines
 
     view = inbox.view()
-    documents = planning.plan(file, view, inbox.request, int(time.time()))
+    documents = planning.plan(file, view, inbox.request, int(time.time()), again=again)
     planned, chain = [(each, view.changes(each)) for each in documents], view.register.chain
     for document, changes in () if as_json else planned:
         show_changes(document.title, "(proposed already)" if document.signers else "", changes)
@@ -146,24 +168,45 @@ def _plan(inbox: Inbox, file: Path, as_json: bool) -> _Plan:
         output.note(f"WARNING: several requests have the name {name}. Only one whose words you wrote down is used.")
     if not planned and not as_json:
         output.line(f"The signed documents match {file}.")
-    if view.register.roster and view.register.roster.cluster_id and view.in_ledger is None:
-        output.note("NOT CONFIRMED: no quorum of custodians answers, so this compares with what the board shows.")
-    elif not planned:
-        _note_unconfirmed(inbox, view)
+    unchanged = _unchanged(inbox, view, documents)
+    _note_signed(view, documents)
     unsigned = any(inbox.request.person[1] not in each.signers for each in documents)
-    return _Plan(planned, unsigned, found, steps)
+    return _Plan(planned, unsigned, found, steps, unchanged)
 
 
-def _note_unconfirmed(inbox: Inbox, view: OperatorView) -> None:
-    """A stale quorum could hide a newer document, and the board a newer roster."""
-    from keyquorum_core.changes.agreement import Outcome
+def _unchanged(inbox: Inbox, view: OperatorView, planned: Iterable[Document]) -> Confirmation | None:
+    """Proves the documents that the plan leaves alone. A stale quorum could hide a newer one, and the board a newer
+    roster. None if there are none, or if the ledger decides nothing."""
+    from keyquorum.cluster.report import Needs, not_known, weakest
+    from keyquorum_runtime.timestamps import utc
 
-    compared = {each.digest: each for slot in ("roster", *(view.in_ledger or ())) if (each := view.base(slot))}
-    for digest, found in inbox.outcomes(compared).items():
-        if found.outcome is not Outcome.IN_FORCE:
+    if not (view.register.roster and view.register.roster.cluster_id):
+        return None
+    if view.in_ledger is None:
+        output.note("NOT CONFIRMED: no quorum of custodians answers, so this compares with what the board shows.")
+        return not_known("custodians", "no quorum answers")
+    slots = {"roster", *view.in_ledger} - {each.slot for each in planned}
+    compared = {each.digest: each for slot in sorted(slots) if (each := view.base(slot))}
+    outcomes = inbox.outcomes(compared)
+    for digest, found in outcomes.items():
+        if not Needs.EVERYONE.is_met_by(found):
             who = ", ".join(sorted(found.missing))
+            age = f" No later one was decided before {utc(found.as_of)} UTC." if found.as_of else ""
             output.note(
-                f"NOT CONFIRMED: {compared[digest].title} may not be the version in force. Not stated by: {who}."
+                f"NOT CONFIRMED: {compared[digest].title} may not be the version in force. Not stated by: {who}.{age}"
+            )
+    return weakest(*outcomes.values()) if outcomes else None
+
+
+def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:
+    """A signature cannot be taken back, so a file that is changed back does not end a proposal."""
+    slots = {each.slot for each in planned}
+    for each in view.register.proposals:
+        is_open = each.cluster_id and each.slot not in slots and not view.is_stale(each)
+        if is_open and each.kind in _IN_FILE and each in view.signed(each.slot):
+            output.note(
+                f"You have signed {each.title}, and it can still come into force. If the file describes that document,"
+                " `keyquorum cluster apply --again` replaces it."
             )
 
 

@@ -266,10 +266,10 @@ def show_state(item: Item, outcomes: dict[str, Confirmation]) -> None:
         f"{item.title}: {item.state}. {signed}." + (f" Signatures missing: {item.missing}." * bool(item.missing))
     )
     if item.digest in outcomes:
-        from keyquorum.cluster.changes import in_words
-        from keyquorum_core.changes.agreement import HELD_BACK, Outcome
+        from keyquorum.cluster.report import Needs, in_words
+        from keyquorum_core.changes.agreement import HELD_BACK
 
-        again = " Ask again with `keyquorum sign --all`." * (outcomes[item.digest].outcome is Outcome.UNKNOWN)
+        again = " Ask again with `keyquorum sign --all`." * (not Needs.DECISION.is_met_by(outcomes[item.digest]))
         output.line(f"  It {in_words(outcomes[item.digest])}.{again}")
         if names := sorted(name for name, why in outcomes[item.digest].missing.items() if why == HELD_BACK):
             output.line(f"  The admins of {', '.join(names)} run: keyquorum-custodian review --dir DIR")

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -56,6 +57,9 @@ _SUBJECTS: Final = {
     ),
 }
 """For each command: the name of its argument, what it revokes, and the argument's help."""
+
+_WITHHELD: Final = "If a lift was signed that the coordinator may withhold"
+_ONCE_SIGNED: Final = f"{_WITHHELD}, call the other operators: `keyquorum sign` has the same list again for them."
 
 _Reason = Annotated[
     str, typer.Option(help="Reason for the change. It is public: other operators and those refused can read it.")
@@ -233,20 +237,18 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     if wish.base is not None:
         previous = open_revocations(read_bytes(wish.base, "present document", MAX_BULLETIN_ENVELOPE), found)
         lineage = replace(lineage, given=previous)
-    present = None
+    present, waits = None, False
     if wish.base is None and not wish.offline:
         with output.client_of(profile, passphrase_file) as client:
             present = client.revocations()
     subject, *also = _subjects(wish, found, present.document if present else previous, profile, passphrase_file)
     wish = replace(wish, subject=subject)
     if present is not None:
-        if not wish.lift:
-            present.require_confirmed(Revocation(wish.target, wish.subject, wish.reason, int(time.time())))
         previous, lineage = present.document, present.lineage
         # A proposal that still waits is part of the next one, which would otherwise drop its entries.
         latest = inbox.latest("revocations") if inbox else None
         if latest and (previous is None or latest.version > previous.version):
-            previous = peek_bulletin(latest.envelope)
+            previous, waits = peek_bulletin(latest.envelope), bool(inbox and inbox.item(latest.digest).missing)
             named = Revocation(wish.target, wish.subject, wish.reason, int(time.time())).name
             if (
                 not wish.lift
@@ -262,7 +264,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     signers = [unlock(me.key_file, "operator", me.name, ask)]
     signers += [unlock(path, "operator", None, ask) for path in wish.keys]
     now = int(time.time())
-    made, envelope = successor(
+    following = partial(
+        successor,
         previous,
         found.cluster,
         Revocation(wish.target, wish.subject, wish.reason, now),
@@ -273,9 +276,21 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         lineage=lineage,
         also=also,
     )
+    already: StateError | None = None
+    try:
+        made, envelope = following()
+    except StateError as error:
+        if error.reason is not Reason.EXISTS or present is None or not lineage.cluster_id:
+            raise
+        # The coordinator could withhold a lift, or have a stale quorum hide one. Only another change excludes that.
+        made, envelope = following(again=True)
+        already = error if present.is_confirmed else None
     if inbox is not None:
+        if already is not None and waits:  # a new proposal would supersede the one that the others are signing
+            _end_if(already, _ONCE_SIGNED)
         made = replace(made, version=max(made.version, inbox.view().next_version(made.kind)))
         item = inbox.add(sign_bulletin(made, [each.identity for each in signers]))
+        _end_if(already, _ONCE_SIGNED)
         if as_json:
             output.emit({**item.as_dict(), "version": made.version, "sha256": made.digest, "sent": False})
         else:
@@ -284,6 +299,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         return
     missing = found.roster.operator_threshold - len({each.identity.public for each in signers})
     if missing > 0 and wish.out is None:
+        _end_if(already, f"{_WITHHELD}, have enough operators sign the list again: use --operator-key or --out.")
         raise RefusedError(
             Reason.SIGNATURE_MISSING,
             "the roster needs the signatures of more operators",
@@ -296,11 +312,21 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         write_new(wish.out, envelope, private=False)
     before = Revocations.read(previous) if previous is not None else NOTHING
     if wish.offline or missing > 0:
+        _end_if(already, f"{_WITHHELD}, have the others sign {wish.out}, and run `keyquorum revoke send` with it.")
         _show_unsent(before, made, max(0, missing), as_json)
         return
     with output.client_of(profile, passphrase_file) as client:
         held = client.revoke(envelope)
+    if held.is_confirmed:
+        _end_if(already, "Nothing. The list was signed again and is in force now, so no withheld lift can follow.")
     _show_sent(before, held, as_json)
+
+
+def _end_if(already: StateError | None, step: str) -> None:
+    """Scripts tell by ``EXISTS`` that the subject was revoked before."""
+    if already is not None:
+        already.next_step = step
+        raise already
 
 
 def _subjects(
@@ -376,7 +402,7 @@ def _show_document(document: Bulletin | None) -> None:
 
 def _show_custodians(held: HeldRevocations) -> None:
     if held.confirmation is not None:
-        from keyquorum.cluster.changes import in_words
+        from keyquorum.cluster.report import in_words
 
         output.line(f"This list {in_words(held.confirmation)}.")
         return

@@ -7,12 +7,12 @@ from dataclasses import asdict, dataclass
 
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.heirs import earlier_identities
-from keyquorum.cluster.keys import list_epochs
+from keyquorum.cluster.held_epochs import all_epochs
+from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.data.listing import Listing
-from keyquorum.data.notices import notify
+from keyquorum.data.notices import notice_report, notify
 from keyquorum_core.changes.agreement import Stated
-from keyquorum_core.changes.epochs import ERASED, epoch_topic
 from keyquorum_core.changes.owners import cipher_topic, kept, releasing
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
@@ -129,7 +129,7 @@ class Epochs:
 
     async def state(self) -> CipherState:
         session, scope, holders = self._session, self._scope, await self._holders()
-        records = await list_epochs(session.connection("owner"), session.profile, scope.key_id)
+        records = await all_epochs(session.connection("owner"), session.profile, scope.key_id)
         alive = [each.epoch for each in records if each.state != "destroyed"]
         notices, releases = await self._notices(holders, alive), await self._releases(alive)
         epochs = tuple(
@@ -141,16 +141,6 @@ class Epochs:
         newest = max(each.epoch for each in epochs)
         return CipherState(scope.key_id, scope.name, newest, max(await self._oldest(holders)), epochs)
 
-    async def _not_kept(self, epochs: Sequence[int]) -> list[int]:
-        """Those of these epochs that were kept and are not erased, but whose release has begun or ended."""
-        if not epochs:
-            return []
-        used = await self._notices(await self._holders(), epochs)
-        ends = await self._stated([epoch_topic(self._scope.key_id, each) for each in used])
-        alive = [each for each, end in zip(used, ends, strict=True) if end.means != ERASED]
-        releases = await self._releases(alive)
-        return [each for each in alive if each in releases or not _is_kept(used[each])]
-
     async def set_oldest(self, epoch: int) -> None:
         scope, state = self._scope, await self.state()
         if not 1 <= epoch <= state.epoch:
@@ -158,24 +148,27 @@ class Epochs:
             raise StateError(Reason.EPOCH, message, expected=f"1…{state.epoch}", actual=epoch)
         allowed = [each for each in state.epochs if each.epoch >= epoch and each.state != "destroyed"]
         used = await self._notices(await self._holders(), [each.epoch for each in allowed])
-        for each in allowed:
-            if each.release_at is not None or (each.epoch in used and not each.kept):
-                await notify(self._session, scope.key_id, each.epoch, REGISTER, [self._file])
-        # The coordinator could leave an epoch out of its list, so that its release goes on.
-        listed = {each.epoch for each in state.epochs}
-        for number in await self._not_kept([each for each in range(epoch, state.epoch) if each not in listed]):
-            await notify(self._session, scope.key_id, number, REGISTER, [self._file])
         listing = Listing(self._session, self._changes, await self._session.unlocked("owner"))
-        await listing.oldest(scope.key_id, scope.name, epoch)
+        with Report(Needs.DECISION, "Repeat the command.") as report:
+            for each in allowed:
+                if each.release_at is not None or (each.epoch in used and not each.kept):
+                    await self._notify(report, each.epoch, REGISTER)
+            with report.attempt():
+                await listing.oldest(report, scope.key_id, scope.name, epoch)
+
+    async def _notify(self, report: Report, epoch: int, change: str) -> None:
+        session, key_id, releases = self._session, self._scope.key_id, change == DEREGISTER
+        with report.attempt():
+            await notify(session, key_id, epoch, change, [self._file], releases_slots=releases, report=report)
 
     async def release(self) -> tuple[int, ...]:
         """Begin to release the kept epochs that may no longer decrypt. Returns all whose release waits."""
         oldest, state = min(await self._oldest(await self._holders())), await self.state()
-        key_id = self._scope.key_id
         ended = [each for each in reversed(state.epochs) if each.epoch < oldest and each.kept]
-        for each in ended:
-            if each.release_at is None:
-                await notify(self._session, key_id, each.epoch, DEREGISTER, [self._file], releases_slots=True)
+        if new := [each.epoch for each in ended if each.release_at is None]:
+            with notice_report() as report:
+                for epoch in new:
+                    await self._notify(report, epoch, DEREGISTER)
         return tuple(each.epoch for each in ended)
 
 

@@ -11,12 +11,12 @@ from itertools import count
 from typing import Final
 
 from keyquorum.cluster.arguments import JobId, Time, job_id_of, unix_time, words, wrong
-from keyquorum.cluster.changes import Changes, in_words
+from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.report import Needs, Report
 from keyquorum.cluster.session import Session
 from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, open_request
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.methods import JobMethods
-from keyquorum_core.changes.agreement import Outcome
 from keyquorum_core.changes.approvals import APPROVED, MAX_APPROVERS, MAX_DOCUMENT, Approval, ApprovalRequest, decision
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.statement import MAX_ASKED
@@ -104,12 +104,8 @@ class ApprovalMethods:
             raise StateError(Reason.STATE, "you have refused this request", next_step="Its asker must ask again.")
         last = 0 if refuse else max(now, statements.reached(lambda each: each.ledger_time)) + PATIENCE
         content = await asyncio.to_thread(value.signed, me.identity, self._session.profile.roster, now, "", last)
-        found, what = await changes.enter(content, restricts=bool(refuse)), "refusal" if refuse else "approval"
-        if found.outcome in (Outcome.FAILED, Outcome.UNKNOWN):
-            message = f"your {what} {in_words(found)}"
-            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command.", details=found.missing)
-        if found.outcome is not Outcome.IN_FORCE:
-            _LOG.warning("warning: your %s %s", what, in_words(found))
+        with Report(Needs.DECISION, "Repeat the command.") as report:
+            await report.enter(changes, content, "your refusal" if refuse else "your approval", restricts=bool(refuse))
         if opened is None:  # a refusal needs only the digest, because the coordinator could hide the request
             return ApprovalRecord(
                 digest, "a request that is not shown", (), "refused", "", 0, (), (), {name: value.refusal}
@@ -172,10 +168,9 @@ class ApprovalMethods:
             classification=classification,
         )
         content = await asyncio.to_thread(value.signed, me.identity, roster, int(self._session.clock()))
-        found = await changes.enter(content, restricts=True)  # it gives no rights, so it need not be decided
-        if not found.applied:
-            message = f"your request {in_words(found)}"
-            raise UnavailableError(Reason.NO_QUORUM, message, next_step="Repeat the command.", details=found.missing)
+        # It gives no rights, so it need not be decided.
+        with Report(Needs.LEDGER, "Repeat the command.", warns=False) as report:
+            await report.enter(changes, content, "your request", restricts=True)
         return await asyncio.to_thread(open_request, content, roster.cluster_id)
 
     def _changes(self) -> Changes:

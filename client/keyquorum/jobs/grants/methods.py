@@ -14,7 +14,7 @@ from keyquorum.cluster.arguments import Time, unix_time, words, wrong
 from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.heirs import require_own
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import Listing, revocation_report
 from keyquorum.jobs.folders.code import code_of, exactly
 from keyquorum.jobs.folders.folder import JobFolder
 from keyquorum.jobs.folders.foreign import read_foreign_folder
@@ -258,7 +258,8 @@ class GrantMethods:
         """
         if (listing := await Listing.of(self._session)) is not None:
             # This comes first, because it needs no list from the coordinator.
-            await listing.end(grant_id, f"grant {grant_id}")
+            with revocation_report() as report:
+                await listing.end(report, [grant_id], f"grant {grant_id}")
             me = self._session.profile.principal("owner").name
             if not any((each.id, each.owner) == (grant_id, me) for each in await self._grants_after(grant_id[:-1])):
                 step = "See `keyquorum grant list`. If you did make it, it is revoked all the same."

@@ -18,7 +18,7 @@ from keyquorum.cluster.heirs import is_own
 from keyquorum.cluster.keys import fetch_key
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
-from keyquorum.data.listing import Listing
+from keyquorum.data.listing import Listing, revocation_report
 from keyquorum.data.methods import DataMethods
 from keyquorum.data.notices import track
 from keyquorum.data.sealed.sealing import Sealer, describe
@@ -204,32 +204,33 @@ class ServiceMethods:
 
     async def _withdraw(self, listing: Listing, service: str) -> tuple[ServiceRecord, ...]:
         name = service.removeprefix(f"{self._session.profile.principal('owner').name}/")
-        with listing.one_revocation():
+        found = list[ServiceRecord]()
+        with revocation_report() as report:
             # A name needs no list from the coordinator, which could hide a service. An id has the form of a name too.
-            listed = bool(PRINCIPAL.fullmatch(name)) and await listing.end_services(name)
-            try:
-                found = await self._named(service)
-            except StateError:
-                if not listed:
-                    raise
-                found = []
-            for each in found:
-                # A service of release 0.2 is in no list, and can be dated after the withdrawal.
-                if each.name != name or each.state != "revoked":
-                    await listing.end(_ledger_id(each), f"service {each.id}")
+            listed = bool(PRINCIPAL.fullmatch(name)) and await listing.end_services(report, name)
+            with report.attempt():
+                found = await self._stored_as(service)
+            # A service of release 0.2 is in no list, and can be dated after the withdrawal. The coordinator could
+            # call it revoked, so its word spares none.
+            if found:
+                await listing.end(report, map(_ledger_id, found), f"service {service}")
+            if report.is_empty:
+                raise _no_service(service)
+        if not (found or listed):
+            raise _no_service(service)
         for each in found:
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return tuple(replace(each, state="revoked") for each in found)
 
     async def _named(self, service: str) -> list[ServiceRecord]:
+        if not (found := await self._stored_as(service)):
+            raise _no_service(service)
+        return found
+
+    async def _stored_as(self, service: str) -> list[ServiceRecord]:
         owner = await self._session.unlocked("owner")
         found = [each for each in await self._stored() if service in (each.id, each.name, f"{owner.name}/{each.name}")]
-        found = [each for each in found if each.state != EARLIER]
-        if not found:
-            raise StateError(
-                Reason.NOT_FOUND, f"you have no service {service}", next_step="See `keyquorum service list`."
-            )
-        return found
+        return [each for each in found if each.state != EARLIER]
 
     async def _with_warning(self, service: ServiceRecord, newest: dict[str, int]) -> ServiceRecord:
         """A service stays sealed to its epoch and its custodians. ``newest`` remembers each key's newest epoch."""
@@ -280,6 +281,10 @@ class ServiceMethods:
             stopped=stored.stopped,
             stopped_at=min(stored.stopped_at, LAST_SECOND),
         )
+
+
+def _no_service(service: str) -> StateError:
+    return StateError(Reason.NOT_FOUND, f"you have no service {service}", next_step="See `keyquorum service list`.")
 
 
 def _ledger_id(service: ServiceRecord) -> str:

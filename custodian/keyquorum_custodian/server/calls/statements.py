@@ -7,6 +7,7 @@ from keyquorum_core.changes.epochs import Span, key_topic
 from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.server.calls.subjects import subjects
 
@@ -30,6 +31,7 @@ def state(node: Node, question: Question) -> Statement:
     held_back = {digest for each in changes.held_back for digest in each()}
     # A caller must learn about the changes that it asked for, however many others wait.
     shown = sorted(held_back, key=lambda digest: digest not in indexes)[:MAX_ASKED]
+    keys = {each: held for each in question.keys if (held := _held(node, each)) is not None}
     return Statement(
         cluster_id=changes.cluster_id,
         nonce=question.nonce,
@@ -53,8 +55,15 @@ def state(node: Node, question: Question) -> Statement:
         subject=question.subject,
         subjects=subjects(node, question.subject),
         waiting=node.waiting.ends(indexes),
-        keys={each: held for each in question.keys if (held := _held(node, each)) is not None},
+        keys=keys,
+        holds=tuple(each for each in keys if _has_seeds(node, each)),
     )
+
+
+def _has_seeds(node: Node, name: str) -> bool:
+    key_id, _, number = name.partition("/")
+    row = node.keystore.epoch(key_id, int(number)) if number else None
+    return row is not None and row.state != DESTROYED
 
 
 def _held(node: Node, name: str) -> str | None:

@@ -1,0 +1,221 @@
+"""The epochs that custodians hold, by their signed lists. These complete the coordinator's (docs/spec/changes.md).
+
+A statement names two attachments by their digests: the custodian's description, and its list of epochs. What a quorum
+lists is true, so no certificate needs to be fetched or verified for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cache
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.connection import Connection
+from keyquorum.cluster.keys import KeyRecord, list_epochs
+from keyquorum.cluster.profile import Profile
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS
+from keyquorum_core.encoding.strict_json import Fields, loads
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+from keyquorum_core.quorum import Quorum, load_quorum_document
+from keyquorum_protos.v1 import changes_pb2, custodian_pb2
+
+__all__ = ["HeldEpochs", "Listed", "StatedEpoch", "all_epochs", "held_epochs"]
+
+_MAX_TERMS: Final = 4096
+_MAX_DOCUMENT: Final = 1 << 17
+_Where = tuple[str, int]
+_Facts = tuple[str, str, int, bytes]
+"""An epoch's certificate digest, ceremony id, date and encoded terms."""
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """One custodian's list: for each epoch that it holds, the facts and the time of its retirement, or 0."""
+
+    epochs: Mapping[_Where, tuple[_Facts, int]]
+    holds: Mapping[_Where, str]
+
+    @staticmethod
+    def parse(data: bytes) -> Listed:
+        """Raises :class:`DecodeError` and :class:`KeyquorumError`."""
+        message = changes_pb2.EpochList.FromString(data)
+        terms = list(message.terms)
+        if len(message.epochs) > MAX_EPOCHS or len(terms) > _MAX_TERMS:
+            raise MalformedError(Reason.TOO_LARGE, "the list of epochs is too long")
+        epochs = {}
+        for each in message.epochs:
+            if each.terms >= len(terms) or not KEY_ID.fullmatch(each.key_id):
+                raise MalformedError(Reason.MALFORMED, "the list of epochs has a bad entry")
+            facts = each.certificate_digest[:64], each.ceremony_id[:32], each.created_at, terms[each.terms]
+            epochs[each.key_id, each.epoch] = facts, each.retired_at
+        return Listed(epochs, {where: facts[0] for where, (facts, _) in epochs.items()})
+
+
+@dataclass(frozen=True, slots=True)
+class StatedEpoch:
+    """An epoch as most custodians list it. ``verified``: those are a quorum, and agree whether it is retired."""
+
+    record: KeyRecord
+    verified: bool
+
+
+class HeldEpochs:
+    """The custodians' answers to one question. ``known`` has lists that earlier answers brought, by digest."""
+
+    def __init__(
+        self, quorum: Quorum, statements: Statements, attachments: Mapping[str, bytes], known: Mapping[str, Listed]
+    ) -> None:
+        self._quorum = quorum
+        self._current = statements.current
+        self._problems = dict(statements.problems)
+        self._described: dict[str, custodian_pb2.DescribeResponse] = {}
+        self.lists: dict[str, Listed] = {}
+        self.list_of: dict[str, str] = {}
+        """The digest of each custodian's list."""
+        for name, statement in statements.valid.items():
+            digest = statement.epochs
+            try:
+                described = custodian_pb2.DescribeResponse.FromString(_attached(attachments, statement.description))
+                if digest not in self.lists:
+                    self.lists[digest] = known.get(digest) or Listed.parse(_attached(attachments, digest))
+            except (DecodeError, KeyquorumError):
+                self._problems[name] = "what it signed is missing or cannot be read"
+            else:
+                self._described[name], self.list_of[name] = described, digest
+
+    def epochs(self) -> dict[_Where, StatedEpoch]:
+        """Every epoch that any custodian lists."""
+        versions: dict[_Where, dict[_Facts, dict[str, int]]] = {}
+        for name, digest in self.list_of.items():
+            for where, (facts, retired_at) in self.lists[digest].epochs.items():
+                versions.setdefault(where, {}).setdefault(facts, {})[name] = retired_at
+        terms, is_quorum, found = cache(_terms), cache(self._is_quorum), {}
+        for where, listed in versions.items():
+            facts, retired = max(listed.items(), key=lambda each: (is_quorum(tuple(each[1])), len(each[1])))
+            template = terms(facts[3])
+            if template is None:
+                continue
+            active = tuple(name for name, at in retired.items() if not at)
+            ended = tuple(name for name, at in retired.items() if at)
+            # An epoch counts as active unless that is disproved: a key in trouble must not look unimportant.
+            is_retired = not active or is_quorum(ended)
+            record = replace(
+                template,
+                key_id=where[0],
+                epoch=where[1],
+                certificate_sha256=facts[0],
+                ceremony_id=facts[1],
+                created_at=facts[2],
+                state="retired" if is_retired else "active",
+                # The earliest, so that liars cannot hide an erasure that is due.
+                retired_at=min(retired[name] for name in ended) if is_retired else 0,
+            )
+            found[where] = StatedEpoch(record, is_quorum(ended if is_retired else active))
+        return found
+
+    def with_hidden(self, listed: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
+        """The coordinator's list of each key's newest epoch, with the keys and later epochs that it left out.
+
+        Raises ``NO_QUORUM`` for a key that it left out, if no quorum either lists that key or lacks it.
+        """
+        newest = {each.key_id: each for each in listed}
+        for (key_id, epoch), each in sorted(self.epochs().items()):
+            if each.verified and (key_id not in newest or newest[key_id].epoch < epoch):
+                newest[key_id] = each.record
+        held = {name: {key_id for key_id, _ in self.lists[digest].holds} for name, digest in self.list_of.items()}
+        # `renew` rotates the keys in this list. One that is left out would keep its stolen seeds.
+        for key_id in ["", *sorted(set().union(*held.values()) - newest.keys())]:
+            if not self._is_quorum(tuple(name for name in held if key_id not in held[name])):
+                raise UnavailableError(
+                    Reason.NO_QUORUM,
+                    "no quorum of custodians confirms that the list of keys is complete",
+                    actual=f"some of them also hold key {key_id}" if key_id else None,
+                    next_step="Try again. `keyquorum cluster status` shows which custodians are missing.",
+                    details=self._problems,
+                )
+        return tuple(newest[key_id] for key_id in sorted(newest))
+
+    def with_hidden_epochs(self, key_id: str, listed: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
+        """The coordinator's list of one key's epochs, with the earlier ones that it left out. The newest is first.
+
+        Raises ``NO_QUORUM`` for an epoch that it left out, if no quorum either lists that epoch or lacks it.
+        """
+        found = {each.epoch: each for each in listed}
+        newest = max(found)
+        for (name, epoch), each in self.epochs().items():
+            if name == key_id and each.verified and epoch < newest:
+                found.setdefault(epoch, each.record)
+        held = {
+            name: {epoch for key, epoch in self.lists[digest].holds if key == key_id and 0 < epoch < newest}
+            for name, digest in self.list_of.items()
+        }
+        for epoch in [0, *sorted(set[int]().union(*held.values()) - found.keys())]:
+            if not self._is_quorum(tuple(name for name in held if epoch not in held[name])):
+                raise UnavailableError(
+                    Reason.NO_QUORUM,
+                    f"no quorum of custodians confirms that the list of the epochs of key {key_id} is complete",
+                    actual=f"some of them also hold epoch {epoch}" if epoch else None,
+                    next_step="Try again. `keyquorum cluster status` shows which custodians are missing.",
+                    details=self._problems,
+                )
+        return tuple(found[epoch] for epoch in sorted(found, reverse=True))
+
+    def _is_quorum(self, names: tuple[str, ...]) -> bool:
+        return self._quorum.is_qualified([name for name in names if name in self._current])
+
+
+async def held_epochs(connection: Connection, profile: Profile) -> HeldEpochs:
+    """Ask every custodian for its list. The roster must have a cluster id."""
+    reading = await Changes(connection, profile).status((), patient=True, outlook=False)
+    return await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})
+
+
+async def all_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
+    """All epochs of a key, the newest first, also those that the coordinator leaves out. Raises ``NO_QUORUM``."""
+    listed = await list_epochs(connection, profile, key_id)
+    numbers = {each.epoch for each in listed}
+    if not profile.roster.cluster_id or len(numbers) == max(numbers):
+        return listed
+    # An epoch that is left out would keep its stolen seeds after `rekey`, and escape its owner's decisions.
+    return await asyncio.to_thread((await held_epochs(connection, profile)).with_hidden_epochs, key_id, listed)
+
+
+def _attached(attachments: Mapping[str, bytes], digest: str) -> bytes:
+    data = attachments.get(digest, b"")
+    # The coordinator carries the attachments, and the signature covers only their digests.
+    if hashlib.sha256(data).hexdigest() != digest:
+        raise MalformedError(Reason.DIGEST, "an attachment is not the one that the custodian signed")
+    return data
+
+
+def _terms(data: bytes) -> KeyRecord | None:
+    """A record with the members that many epochs share. None if they cannot be read."""
+    try:
+        fields = Fields(loads(data, "terms", max_bytes=_MAX_DOCUMENT), "terms")
+        quorum = load_quorum_document({"custodians": fields.raw("custodians"), "quorum": fields.raw("quorum")})
+        absent = fields.texts("absent", max_items=len(quorum.ids))
+        return KeyRecord(
+            key_id="",
+            epoch=0,
+            suite=fields.text("suite"),
+            ceremony_id="",
+            created_at=0,
+            custodians=tuple(name for name in quorum.ids if name not in absent),
+            absent=absent,
+            seed_count=quorum.seed_count,
+            quorum=quorum,
+            certificate_sha256="",
+            policy=KeyPolicy.read(fields.object("policy")),
+            state="",
+            roster_digest=fields.text("roster_digest"),
+        )
+    except KeyquorumError:
+        return None

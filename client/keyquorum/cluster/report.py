@@ -1,0 +1,201 @@
+"""The one place that judges what became of a command's changes (docs/spec/changes.md, "What a command reports").
+
+A command puts each of its parts into one :class:`Report`. It does not judge them itself:
+``tests/unit/client/test_report.py`` finds code that does.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Hashable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from enum import IntEnum
+from types import TracebackType
+from typing import Final, Self
+
+from keyquorum.cluster.changes import Changes
+from keyquorum_core.causes import grouped
+from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_runtime.timestamps import LAST_SECOND, utc
+
+__all__ = ["Needs", "Part", "Report", "in_words", "newest_outcome", "not_known", "weakest"]
+
+_LOG = logging.getLogger("keyquorum")
+_STRENGTH: Final = (Outcome.FAILED, Outcome.UNKNOWN, Outcome.DECIDED, Outcome.IN_FORCE)
+
+
+class Needs(IntEnum):
+    """How far a change must have come for its command to succeed."""
+
+    LEDGER = 1
+    """A quorum has it as a valid change."""
+    DECISION = 2
+    """No fork can undo it."""
+    EVERYONE = 3
+    """It is in force at every custodian."""
+
+    def is_met_by(self, found: Confirmation) -> bool:
+        reached = {Outcome.IN_FORCE: Needs.EVERYONE, Outcome.DECIDED: Needs.DECISION}
+        return self <= reached.get(found.outcome, Needs.LEDGER if found.applied else 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """One change of a command. ``what`` is the subject of a sentence about it."""
+
+    what: str
+    found: Confirmation
+    error: KeyquorumError | None = None
+    """Why the custodians' answer did not come, or why the change is void."""
+
+    def reached(self, needs: Needs) -> bool:
+        """For a command whose next step depends on this part. Raises the part's error, if it has one."""
+        if self.error is not None:
+            raise self.error
+        return needs.is_met_by(self.found)
+
+
+class Report:
+    """Collects the parts of one command, and reports the weakest when its ``with`` block ends.
+
+    It raises ``reason``, with ``step`` as the next step, unless every part has what the command ``needs``. Otherwise it
+    logs a warning unless every part is in force. Without ``warns`` it does not: that is for changes which have their
+    whole effect through their place in the ledger. An exception of the block itself passes unchanged.
+    """
+
+    def __init__(self, needs: Needs, step: str, *, warns: bool = True, reason: Reason = Reason.NO_QUORUM) -> None:
+        self._needs, self._step, self._warns, self._reason = needs, step, warns, reason
+        self._parts: dict[Hashable, Part] = {}
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is not None:
+            return
+        part = self._weakest()
+        if not part.reached(self._needs):
+            details = {**part.found.missing, "outcome": str(part.found.outcome)}
+            message = f"{part.what} {in_words(part.found)}"
+            raise UnavailableError(self._reason, message, next_step=self._step, details=details)
+        if self._warns and not Needs.EVERYONE.is_met_by(part.found):
+            _LOG.warning("warning: %s %s", part.what, in_words(part.found))
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the command has found no part. Such a report is never a success."""
+        return not self._parts
+
+    @property
+    def decided(self) -> bool:
+        """Whether no fork can undo any part."""
+        return Needs.DECISION.is_met_by(self._weakest().found)
+
+    def require(self, needs: Needs, step: str) -> None:
+        """The command has found that it needs more."""
+        if needs > self._needs:
+            self._needs, self._step = needs, step
+
+    async def enter(
+        self, changes: Changes, content: bytes, what: str, *, restricts: bool = False, topic: Topic | None = None
+    ) -> Part:
+        """Have a signed change entered. An error becomes its outcome, so that the command goes on with the next part.
+
+        A change that holds the whole value of a ``topic`` takes the place of an earlier part about that topic."""
+        try:
+            return self._add(Part(what, await changes.enter(content, restricts=restricts)), topic)
+        except KeyquorumError as error:
+            return self._add(Part(what, not_known("no answer", error.message), error), topic)
+
+    def take(
+        self, statements: Statements, digest: str, what: str, *, restricts: bool = False, topic: Topic | None = None
+    ) -> Part:
+        """A part that this command did not enter: someone else did.
+
+        The question must have ``digest`` and ``topic``. With a ``topic``, no custodian may know a later change."""
+        judge = statements.confirmation if topic is None else statements.confirmation_as_newest
+        return self._add(Part(what, judge(digest, restricts=restricts)), topic)
+
+    async def unchanged(
+        self, changes: Changes, topic: Topic, digest: str, what: str, *, restricts: bool = False
+    ) -> None:
+        """A part with nothing to change, because a quorum has stated ``digest`` as the newest change, or none.
+
+        That quorum could be stale. So this gets the outcome of that change, from all custodians."""
+        with self.attempt():
+            statements = (await changes.ask([topic], [digest] if digest else [])).statements
+            if digest:
+                self.take(statements, digest, what, restricts=restricts, topic=topic)
+            else:
+                self._add(Part(what, statements.absence(topic)), topic)
+
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """For what a command reads or signs to find further parts. An error ends only this block, and is reported."""
+        try:
+            yield
+        except KeyquorumError as error:
+            self._add(Part("a part", not_known("no answer", error.message), error), None)
+
+    @contextmanager
+    def explaining(self, part: Part) -> Iterator[None]:
+        """For finding out why a part falls short. An error of this block is reported in place of its outcome."""
+        try:
+            yield
+        except KeyquorumError as error:
+            key = next(key for key, each in self._parts.items() if each is part)
+            self._parts[key] = Part(part.what, not_known("no answer", error.message), error)
+
+    def _add(self, part: Part, topic: Topic | None) -> Part:
+        self._parts[object() if topic is None else topic.tag] = part
+        return part
+
+    def _weakest(self) -> Part:
+        # A stale quorum could make a command believe that there is nothing to do.
+        if not self._parts:
+            return Part("the command's change", not_known("custodians", "they were not asked"))
+        part = min(self._parts.values(), key=lambda each: _strength(each.found))
+        if part.error is not None:
+            return part
+        return replace(part, found=weakest(*(each.found for each in self._parts.values() if each.error is None)))
+
+
+def weakest(first: Confirmation, *others: Confirmation) -> Confirmation:
+    """The outcome of several changes together. It names each custodian that lacks any of them."""
+    order = sorted((first, *others), key=_strength)
+    missing = {name: why for each in reversed(order) for name, why in each.missing.items()}
+    return replace(order[0], missing=missing, as_of=min((each.as_of for each in order if each.as_of), default=0))
+
+
+def _strength(found: Confirmation) -> tuple[int, bool, int]:
+    return _STRENGTH.index(found.outcome), found.applied, -found.everywhere_by
+
+
+def newest_outcome(statements: Statements, digest: str, *, restricts: bool = False) -> Confirmation:
+    """For a command that only shows whether a document is the one in force. The question must have its topic."""
+    return statements.confirmation_as_newest(digest, restricts=restricts)
+
+
+def not_known(who: str, why: str) -> Confirmation:
+    """The outcome of a change about which there are no statements."""
+    return Confirmation(Outcome.UNKNOWN, {who: why})
+
+
+def in_words(found: Confirmation) -> str:
+    """What became of a change, as the end of a sentence about it."""
+    missing = "; ".join(f"{', '.join(names)}: {why}" for names, why in grouped(found.missing))
+    if found.outcome is Outcome.IN_FORCE:
+        return "is in force now"
+    if found.outcome is Outcome.DECIDED:
+        date = f"{utc(min(found.everywhere_by, LAST_SECOND))} UTC"
+        return f"is decided, and in force everywhere by {date} if all have the same `max_decision_age` ({missing})"
+    if found.outcome is Outcome.FAILED:
+        return "has failed: it did not enter the ledger in time"
+    if found.applied:
+        return f"is in the ledger, but not decided yet ({missing})"
+    return f"is not known to be in the ledger ({missing})"
