@@ -29,9 +29,7 @@ SOAK = "KEYQUORUM_SOAK" in os.environ
 ALWAYS = {"key_rotate", "key_export", "data_set", "data_rewrap", "grant revoke"}
 _REFUSALS = (KeyquorumError, CommandFailedError)
 _CLAIMS = ("is in force", "is decided,", "is in the ledger")
-CHANGING = {name: each for name, each in SCENES.items() if isinstance(each, Changing)} | dict.fromkeys(
-    BY_ID.ways, BY_ID
-)
+IN_PARTS = ("service_update", "service_revoke", "grant_revoke", "data_remove", "secret oldest")
 _numbers = count()
 
 
@@ -159,11 +157,12 @@ def test_a_reported_success_is_true_whatever_the_coordinator_says(name, stage, t
 
 
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("name", CHANGING if SOAK else ["service_revoke ID", "service_update"])
+@pytest.mark.parametrize("name", [*BY_ID.ways, *IN_PARTS * SOAK])
 def test_a_report_is_true_of_each_part_also_while_a_custodian_is_absent(name, stage, tmp_path):
-    trial = Trial(CHANGING[name], CHANGING[name].ways[name], stage, None, tmp_path)
+    scene = SCENES.get(name, BY_ID)
+    trial = Trial(scene, scene.ways[name], stage, None, tmp_path)
     assert list(trial.faults_of_parts()) == []
-    assert trial.told or not name.startswith("service")
+    assert trial.told
 
 
 def test_a_client_that_reports_only_its_first_part_is_found_out(stage, tmp_path, monkeypatch):

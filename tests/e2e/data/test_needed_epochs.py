@@ -105,4 +105,5 @@ async def test_statements_about_another_notice_do_not_count(running):
         with pytest.raises(KeyquorumError) as caught:
             await client.data_register(running.key, 1, ["cd" * 32])
     assert caught.value.reason == "NO_QUORUM"
+    assert caught.value.details.pop("outcome") == "not known yet"
     assert set(caught.value.details.values()) == {"its statement answers an earlier question"}

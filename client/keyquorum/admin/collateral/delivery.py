@@ -10,9 +10,8 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.report import Needs, Report
-from keyquorum_core.changes.rules import operators_topic
 from keyquorum_core.encoding.names import PRINCIPAL, check, within
-from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError
+from keyquorum_core.errors import KeyquorumError, MalformedError, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1 import collateral_pb2 as pb
 from keyquorum_protos.v1.collateral_pb2_grpc import CollateralStub
@@ -61,13 +60,15 @@ async def _enter(connection: Connection, profile: Profile, appointment: bytes) -
     change, changes = peek_bulletin(appointment), Changes(connection, profile)
     if not change.cluster_id:  # it is from before the upgrade
         return ""
-    what, topic = "the appointment", operators_topic(change)
     step = "It must name the one before it: see --replaces of `keyquorum bulletin create`."
     try:
-        with Report(Needs.LEDGER, step, warns=False) as report:
-            statements = (await changes.ask([topic], [change.digest])).statements
-            if not report.take(statements, change.digest, what, restricts=True, topic=topic).reached(Needs.LEDGER):
-                await report.enter(changes, appointment, what, restricts=True, topic=topic)
+        statements = (await changes.ask(changes=[change.digest])).statements
+        try:
+            with Report(Needs.LEDGER, step, warns=False) as report:
+                report.take(statements, change.digest, "the appointment", restricts=True)
+        except UnavailableError:
+            with Report(Needs.LEDGER, step, warns=False) as report:
+                await report.enter(changes, appointment, "the appointment", restricts=True)
     except KeyquorumError as error:
         return f"custodians may still accept an earlier signer: {error}"
     return ""

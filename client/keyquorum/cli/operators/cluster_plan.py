@@ -168,13 +168,16 @@ def _plan(inbox: Inbox, file: Path, as_json: bool, *, again: bool) -> _Plan:
         output.note(f"WARNING: several requests have the name {name}. Only one whose words you wrote down is used.")
     if not planned and not as_json:
         output.line(f"The signed documents match {file}.")
-    unchanged = _unchanged(inbox, view, documents)
-    _note_signed(view, documents)
+    unchanged = _unchanged(inbox, view, documents, quiet=as_json)
+    if not as_json:
+        _note_signed(view, documents)
     unsigned = any(inbox.request.person[1] not in each.signers for each in documents)
     return _Plan(planned, unsigned, found, steps, unchanged)
 
 
-def _unchanged(inbox: Inbox, view: OperatorView, planned: Iterable[Document]) -> Confirmation | None:
+def _unchanged(
+    inbox: Inbox, view: OperatorView, planned: Iterable[Document], *, quiet: bool = False
+) -> Confirmation | None:
     """Proves the documents that the plan leaves alone. A stale quorum could hide a newer one, and the board a newer
     roster. None if there are none, or if the ledger decides nothing."""
     from keyquorum.cluster.report import Needs, not_known, weakest
@@ -189,7 +192,7 @@ def _unchanged(inbox: Inbox, view: OperatorView, planned: Iterable[Document]) ->
     compared = {each.digest: each for slot in sorted(slots) if (each := view.base(slot))}
     outcomes = inbox.outcomes(compared)
     for digest, found in outcomes.items():
-        if not Needs.EVERYONE.is_met_by(found):
+        if not (quiet or Needs.EVERYONE.is_met_by(found)):
             who = ", ".join(sorted(found.missing))
             age = f" No later one was decided before {utc(found.as_of)} UTC." if found.as_of else ""
             output.note(

@@ -219,6 +219,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
     from keyquorum.admin.operators.revocations import open_revocations, successor
     from keyquorum.cluster.files.keyfiles import unlock, write_new
     from keyquorum.cluster.profile import load_profile
+    from keyquorum.cluster.report import in_words
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE, peek_bulletin, sign_bulletin
     from keyquorum_core.revocations import NOTHING, Revocation, Revocations
     from keyquorum_runtime.disk.files import read_bytes
@@ -276,7 +277,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         lineage=lineage,
         also=also,
     )
-    already: StateError | None = None
+    is_listed, already = False, None
     try:
         made, envelope = following()
     except StateError as error:
@@ -284,7 +285,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
             raise
         # The coordinator could withhold a lift, or have a stale quorum hide one. Only another change excludes that.
         made, envelope = following(again=True)
-        already = error if present.is_confirmed else None
+        is_listed, already = True, error if present.is_confirmed else None
     if inbox is not None:
         if already is not None and waits:  # a new proposal would supersede the one that the others are signing
             _end_if(already, _ONCE_SIGNED)
@@ -317,8 +318,11 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         return
     with output.client_of(profile, passphrase_file) as client:
         held = client.revoke(envelope)
-    if held.is_confirmed:
-        _end_if(already, "Nothing. The list was signed again and is in force now, so no withheld lift can follow.")
+    if is_listed and held.confirmation is not None:
+        message = f"this {wish.target} is listed already. The list was signed again, and {in_words(held.confirmation)}"
+        step = "Once it is decided or in force, no lift that was signed earlier can follow."
+        details = {**held.confirmation.missing, "outcome": str(held.confirmation.outcome)}
+        raise StateError(Reason.EXISTS, message, actual=wish.subject[:200], next_step=step, details=details)
     _show_sent(before, held, as_json)
 
 
