@@ -117,9 +117,7 @@ def apply(
         if planned.steps or (wait and (yes or asks) and inbox.view().register.chain[-1].version > 1):
             awaited = _renew_keys(completion, patience if wait else 0) if yes or asks else "your --yes"
             step = "Run `keyquorum cluster apply --wait` to continue."
-            output.note(
-                f"NOT FINISHED. Waiting: {awaited}.\n{step}" if awaited else "Every key is ready for new work."
-            )
+            output.note(f"NOT FINISHED. Waiting: {awaited}.\n{step}" if awaited else "Every key is ready for new work.")
         if as_json:
             output.emit({"items": [facts_of(each, outcomes) for each in items], **planned.facts(), "awaited": awaited})
 
