@@ -3,8 +3,8 @@
 - ``rotation``: the time from an operator's order until the certificate is verified. The key has five custodians, and
   one of them is distant (:mod:`benchmarks.support.distance`). A ceremony has five rounds. So the target is five round
   trips to the slowest custodian, plus 150 ms for everything else. An empty call in the same turn measures the round
-  trip. ``processor_ms`` is each role's processor time for a rotation. ``crypto_floor_ms`` is that of all signatures and
-  sealed parts, in one process.
+  trip. ``processor_ms`` is each role's processor time for a rotation. :func:`measure_limit` shows how much of it
+  the promises force.
 - ``releases``: an owner's requests for a key while that key is rotated again and again, and the same requests without
   rotations, in turns.
 - ``repair``: 16 custodians restore one that lost 10 000 seeds, the maximum for a custodian. The floor is the necessary
@@ -22,23 +22,23 @@ import sqlite3
 import subprocess
 import sys
 import time
-from collections.abc import Callable
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Protocol
 
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.asymmetric.mldsa import MLDSA44PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 import keyquorum
 from benchmarks.release import JURISDICTIONS, cpu_seconds, lift_quota, open_parties
+from benchmarks.support.bare_rotation import REASONS, BareRotations
 from benchmarks.support.distance import Distance, move_away
 from benchmarks.support.floor import percentile
 from keyquorum.aio import AsyncClient, connect
 from keyquorum_core.ceremony.make import commitment
 from keyquorum_core.crypto.hpke import RecipientKey, seal
-from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.quorum import Custodian, Quorum
 from keyquorum_local.cluster import Cluster
@@ -128,39 +128,6 @@ async def _rotations(client: AsyncClient, layout: Layout, distance: Distance, co
     return out
 
 
-def _crypto_floor(rounds: int = 30) -> dict[str, float]:
-    """Returns the processor milliseconds for the cryptography that the specification asks of a rotation of "3 of 5"."""
-    identity, recipient = Identity.generate(), RecipientKey.generate()
-    payload, part = bytes(1500), bytes(36 * 3)
-    pair, sealed = identity.sign_pair(payload), seal(recipient.public, part, b"floor")
-    ed25519, ml_dsa = Ed25519PrivateKey.generate(), MLDSA44PrivateKey.generate()
-    halves = [(key.public_key(), key.sign(payload)) for key in (ed25519, ml_dsa)]
-    all_, others, deciding = len(FIVE), len(FIVE) - 1, 4
-    work: dict[str, tuple[int, Callable[[], object]]] = {
-        # The plan. Each custodian's ceremony key, header, commitments, certificate and statement.
-        "signatures": (1 + 5 * all_, lambda: identity.sign_pair(payload)),
-        # A custodian: the plan and four of the others' messages. The coordinator: plan and certificate. The client:
-        # certificate and statements.
-        "verifications": (all_ * (1 + 4 * others) + 1 + 3 * all_, lambda: identity.public.verifies(payload, *pair)),
-        "ceremony_keys": (all_, RecipientKey.generate),
-        "seals": (all_ * others, lambda: seal(recipient.public, part, b"floor")),
-        "openings": (all_ * others, lambda: recipient.open(sealed, b"floor")),
-        # The log signs the checkpoint, and a deciding set cosigns it. Each custodian verifies all but its own.
-        "cosignatures": (1 + deciding, lambda: (ed25519.sign(payload), ml_dsa.sign(payload))),
-        "verified_cosignatures": (
-            all_ * (1 + deciding) - deciding,
-            lambda: [key.verify(signature, payload) for key, signature in halves],
-        ),
-    }
-    out = {}
-    for name, (count, once) in work.items():
-        started = time.process_time()
-        for _ in range(rounds):
-            once()
-        out[f"{count}_{name}"] = _ms(count * (time.process_time() - started) / rounds)
-    return {**out, "all": round(sum(out.values()), 1)}
-
-
 async def _processor_time(client: AsyncClient, cluster: Cluster, count: int) -> dict[str, float]:
     """Returns the processor milliseconds of each role for one rotation, with the work that follows its answer."""
     roles = {"coordinator": [cluster.coordinator.pid], "custodians": [each.pid for each in cluster.custodians.values()]}
@@ -177,38 +144,98 @@ async def _processor_time(client: AsyncClient, cluster: Cluster, count: int) -> 
     return {**out, "all": round(sum(out.values()), 1)}
 
 
+class _Rotating(Protocol):
+    def rotate(self) -> float:
+        """Returns the seconds of one rotation."""
+
+    def spent(self) -> Mapping[str, float]:
+        """Processor seconds so far."""
+
+
+class _Release:
+    """A cluster and its client (:mod:`benchmarks.support.rotating`), with the source in ``tree``."""
+
+    def __init__(self, stack: ExitStack, tree: Path, folder: Path) -> None:
+        self._client = stack.enter_context(
+            subprocess.Popen(
+                [sys.executable, "-P", ROOT / "benchmarks/support/rotating.py", folder],
+                env={**os.environ, "PYTHONPATH": python_path(tree)},
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
+        )
+        coordinator, *custodians = map(int, self._line().split())
+        self._roles = {"client": [self._client.pid], "coordinator": [coordinator], "custodians": custodians}
+
+    def _line(self) -> str:
+        assert self._client.stdout is not None
+        return self._client.stdout.readline()
+
+    def rotate(self) -> float:
+        print(file=self._client.stdin, flush=True)
+        return float(self._line())
+
+    def spent(self) -> Mapping[str, float]:
+        return {role: cpu_seconds(pids) - cpu_seconds(()) for role, pids in self._roles.items()}
+
+
+def _in_turns(ways: Sequence[_Rotating], turns: int, count: int) -> list[tuple[float, dict[str, float]]]:
+    """For each way, the median seconds of a rotation, and its processor milliseconds."""
+    times: list[list[float]] = [[] for _ in ways]
+    spent: list[defaultdict[str, float]] = [defaultdict(float) for _ in ways]
+    for way in ways:
+        way.rotate()
+    for _ in range(turns):
+        for way, found, total in zip(ways, times, spent, strict=True):
+            time.sleep(1.2)  # the other cluster finishes what it does in the background
+            before = way.spent()
+            for _ in range(count):
+                found.append(way.rotate())
+                time.sleep(0.1)
+            for name, seconds in way.spent().items():
+                total[name] += seconds - before[name]
+    return [
+        (percentile(found, 0.5), {name: _ms(seconds / len(found)) for name, seconds in total.items()})
+        for found, total in zip(times, spent, strict=True)
+    ]
+
+
+def _both_releases(stack: ExitStack, scratch: Path) -> list[_Rotating]:
+    return [
+        _Release(stack, ROOT, scratch / "now"),
+        _Release(stack, extract(FIRST, scratch / "first"), scratch / "then"),
+    ]
+
+
 def beside_first_release(scratch: Path, *, turns: int = 3, count: int = 5) -> tuple[float, float]:
     """The median seconds of a rotation without distance, now and in release 0.1. They are measured in turns."""
-    trees = ROOT, extract(FIRST, scratch / "first")
-    found: list[list[float]] = [[], []]
     with ExitStack() as stack:
-        clusters = [
-            stack.enter_context(
-                subprocess.Popen(
-                    [sys.executable, "-P", ROOT / "benchmarks/support/rotating.py", scratch / f"cluster-{number}"],
-                    env={**os.environ, "PYTHONPATH": python_path(tree)},
-                    stdin=subprocess.PIPE,
-                    stdout=subprocess.PIPE,
-                    text=True,
-                )
-            )
-            for number, tree in enumerate(trees)
-        ]
+        (now, _), (first, _) = _in_turns(_both_releases(stack, scratch), turns, count)
+    return now, first
 
-        def rotate(cluster: subprocess.Popen[str]) -> float:
-            assert cluster.stdout is not None
-            print(file=cluster.stdin, flush=True)
-            seconds = float(cluster.stdout.readline())
-            time.sleep(0.1)
-            return seconds
 
-        for cluster in clusters:
-            rotate(cluster)
-        for _ in range(turns):
-            for cluster, times in zip(clusters, found, strict=True):
-                time.sleep(1.2)  # the other cluster finishes what it does in the background
-                times += [rotate(cluster) for _ in range(count)]
-    return percentile(found[0], 0.5), percentile(found[1], 0.5)
+def measure_limit(scratch: Path, *, turns: int = 5, count: int = 5) -> dict[str, object]:
+    """Compares a rotation with that of release 0.1, and with the least that is possible
+    (:mod:`benchmarks.support.bare_rotation`)."""
+    with ExitStack() as stack:
+        ways = [*_both_releases(stack, scratch), stack.enter_context(BareRotations(scratch / "bare"))]
+        (now, ours), (first, theirs), (limit, forced) = _in_turns(ways, turns, count)
+    ours_in_all, theirs_in_all, forced_in_all = (round(sum(each.values()), 1) for each in (ours, theirs, forced))
+    return {
+        "rotation_ms": _ms(now),
+        "first_release_ms": _ms(first),
+        "limit_ms": _ms(limit),
+        "rotation_over_first_release": now / first,
+        "limit_over_first_release": limit / first,
+        "rotation_over_limit": now / limit,
+        "processor_ms": {
+            "rotation": {**ours, "all": ours_in_all},
+            "first_release": {**theirs, "all": theirs_in_all},
+            "forced": {**{item: f"{forced[item]}: {why}" for item, why in REASONS.items()}, "all": forced_in_all},
+            "above_forced": round(ours_in_all - forced_in_all, 1),
+        },
+    }
 
 
 # -- releases meanwhile ------------------------------------------------------------------------------------------------
@@ -287,7 +314,7 @@ def _small(scratch: Path, *, rotations: int, turns: int, releases: int) -> dict[
             rotation, meanwhile = asyncio.run(run())
     finally:
         cluster.stop()
-    return {"rotation": {"crypto_floor_ms": _crypto_floor(), **rotation}, "releases": meanwhile}
+    return {"rotation": rotation, "releases": meanwhile}
 
 
 # -- repair ------------------------------------------------------------------------------------------------------------

@@ -1,4 +1,5 @@
-"""Runs a cluster of "3 of 5" in a new folder. For each line of input, it rotates a key and prints the seconds.
+"""Runs a cluster of "3 of 5" in a new folder. It prints the process ids of coordinator and custodians.
+Then, for each line of input, it rotates a key and prints the seconds.
 
 It uses only what every release has, so that it also runs with the source of an earlier one in ``PYTHONPATH``.
 """
@@ -23,6 +24,7 @@ def main(folder: Path) -> None:
         cluster.start([*cluster.custodians.values(), cluster.coordinator])
         with keyquorum.connect(layout.profile, passphrase=layout.owner_passphrase.read_text()) as client:
             client.key_create("bench")
+            print(cluster.coordinator.pid, *(each.pid for each in cluster.custodians.values()), flush=True)
             for _ in sys.stdin:
                 started = time.perf_counter()
                 client.key_rotate("bench")
