@@ -99,8 +99,8 @@ class Destroying(Driver):
         receipts = {name: DestructionReceipt.parse(payload) for name, payload in payloads.items()}
 
         def work(session: Session) -> None:
-            row = self.move(session, Step.DONE)
-            row.error = None
+            self.move(session, Step.DONE)
+            self.store(session, error=None)
             digest = H("keyquorum/v1/receipts", *(payloads[name] for name in sorted(payloads))).hex()
             self.enter_leaf(session, digest)
             for name, envelope in envelopes.items():

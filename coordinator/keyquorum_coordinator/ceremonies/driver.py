@@ -30,6 +30,7 @@ from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.ledger.outbox import enter
 from keyquorum_coordinator.storage.database import CeremonyAnswerRow, CeremonyRow, Database
 from keyquorum_coordinator.storage.errors import dump_error
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.causes import grouped
 from keyquorum_core.ceremony.make import MAX_CERTIFICATE
 from keyquorum_core.ceremony.plan import CeremonyPlan
@@ -77,9 +78,9 @@ class CeremonyProgress:
 
     ``done`` of ``total`` custodians have completed ``step``. ``custodian`` is the one that just completed it, or empty
     if the report is about the step itself. ``waiting`` has the custodians whose operators must approve. ``certificate``
-    is a DSSE envelope; it comes with step ``done`` of ceremonies that have one, and with the last report of
-    ``activate`` if that has the custodians' ``statements`` about it, NOT VERIFIED. ``note`` is for the operator, at the
-    end."""
+    is a DSSE envelope; it comes with step ``done`` of ceremonies that have one, and with the first and last report of
+    ``activate`` if the operator has asked for the custodians' ``statements`` about it. These come with the last one,
+    NOT VERIFIED. ``note`` is for the operator, at the end."""
 
     ceremony_id: str
     step: Step
@@ -145,15 +146,17 @@ class Driver(ABC):
         self._stored: dict[Step, dict[str, bytes]] = {}
         self._unsaved: dict[tuple[Step, str], bytes] = {}
 
-    async def drive(self) -> None:
-        """Drive the ceremony from its stored step to its end. Raises the error that stopped it."""
+    async def drive(self, *, new: bool = False) -> None:
+        """Drive the ceremony from its stored step to its end. Raises the error that stopped it. A ``new`` one was
+        stored a moment ago, and has no results to load."""
         try:
-            await self.database.read(self._load)
+            if not new:
+                await self.database.read(self._load)
             await self.run()
         except OvertakenError:
             raise
         except KeyquorumError as error:
-            step = await self.database.read(lambda session: Step(self.row(session).step))
+            step = await self.database.read(self._stored_step)
             if isinstance(error, _VoidError) or Step.CANCELLED in POSITIONS[self.plan.kind].get(step, ()):
                 try:
                     await self.cancel(error)
@@ -269,7 +272,7 @@ class Driver(ABC):
 
         def both(session: Session) -> None:
             work(session)
-            session.execute(delete(CeremonyAnswerRow).where(CeremonyAnswerRow.ceremony_id == self.plan.ceremony_id))
+            within(session).execute("DELETE FROM ceremony_answers WHERE ceremony_id = ?", (self.plan.ceremony_id,))
 
         await self.database.write(both)
         self._unsaved.clear()
@@ -353,52 +356,54 @@ class Driver(ABC):
         await asyncio.gather(*(cancel(link) for link in self.links.values()))
 
         def work(session: Session) -> None:
-            row = self.row(session)
-            if isinstance(error, _VoidError) and row.step not in ENDED:
-                row.step = Step.PROPOSE
+            if isinstance(error, _VoidError) and self._stored_step(session) not in ENDED:
+                self.store(session, step=str(Step.PROPOSE))
             self.move(session, Step.CANCELLED)
-            row.present = " ".join(self.settled) or row.present
-            row.error = dump_error(error)
+            self.store(session, error=dump_error(error), **_present(self.settled))
             self.enter_leaf(session, NOTHING, str(error.reason))
 
         await self.end(work)
 
     async def _note(self, error: KeyquorumError) -> None:
         """Record why a ceremony that can't be cancelled any more has stopped."""
-
-        def work(session: Session) -> None:
-            self.row(session).error = dump_error(error)
-
         with contextlib.suppress(KeyquorumError):
-            await self.write(work)
+            await self.write(partial(self.store, error=dump_error(error)))
 
     # -- stored -------------------------------------------------------------------------------------------------------
 
-    def row(self, session: Session) -> CeremonyRow:
-        return session.get_one(CeremonyRow, self.plan.ceremony_id)
+    def _stored_step(self, session: Session) -> Step:
+        query = "SELECT step FROM ceremonies WHERE ceremony_id = ?"
+        ((step,),) = within(session).execute(query, (self.plan.ceremony_id,)).fetchall()
+        return Step(step)
 
-    def move(self, session: Session, step: Step) -> CeremonyRow:
-        """Move the stored ceremony to ``step``. If it is already at this step or a later one, nothing changes.
+    def store(self, session: Session, **columns: object) -> None:
+        """Change columns of the ceremony's row."""
+        if columns:
+            changes = ", ".join(f"{name} = ?" for name in columns)
+            statement = f"UPDATE ceremonies SET {changes} WHERE ceremony_id = ?"  # noqa: S608 - names from the code
+            within(session).execute(statement, (*columns.values(), self.plan.ceremony_id))
+
+    def move(self, session: Session, *steps: Step) -> None:
+        """Move the stored ceremony through ``steps``. Those that it has reached before change nothing.
 
         Raises :class:`OvertakenError` if another coordinator has ended it, or if it can't be cancelled any more.
         """
-        row = self.row(session)
-        here = Step(row.step)
-        allowed = POSITIONS[self.plan.kind].get(here, frozenset())
+        here = stored = self._stored_step(session)
         order = [*POSITIONS[self.plan.kind], Step.DONE]
-        if here in order and step in order and order.index(step) <= order.index(here):
-            return row
-        if step not in allowed:
-            raise OvertakenError(
-                Reason.STATE,
-                f"ceremony {self.plan.ceremony_id} can't move to {step}",
-                expected=" or ".join(sorted(allowed)) or "no more steps: the ceremony has ended",
-                actual=f"{step}, from {here}",
-            )
-        row.step = step
-        row.waiting = ""
-        row.updated_at = int(self.clock())
-        return row
+        for step in steps:
+            if here in order and step in order and order.index(step) <= order.index(here):
+                continue
+            allowed = POSITIONS[self.plan.kind].get(here, frozenset())
+            if step not in allowed:
+                raise OvertakenError(
+                    Reason.STATE,
+                    f"ceremony {self.plan.ceremony_id} can't move to {step}",
+                    expected=" or ".join(sorted(allowed)) or "no more steps: the ceremony has ended",
+                    actual=f"{step}, from {here}",
+                )
+            here = step
+        if here is not stored:
+            self.store(session, step=str(here), waiting="", updated_at=int(self.clock()))
 
     async def enter(self, step: Step, *, present: Iterable[str] = (), certificate: bytes | None = None) -> None:
         """Store the moves up to ``step``, with the participants or the certificate if they are now fixed."""
@@ -420,18 +425,12 @@ class Driver(ABC):
         self._stored_change = certificate
 
     def _enter(self, step: Step, present: Iterable[str], certificate: bytes | None, session: Session) -> None:
-        row, order = self.row(session), list(POSITIONS[self.plan.kind])
-        for each in order[: order.index(step) + 1]:
-            self.move(session, each)
-        row.present = " ".join(sorted(present)) or row.present
-        if certificate is not None:
-            row.certificate = certificate
+        order = list(POSITIONS[self.plan.kind])
+        self.move(session, *order[: order.index(step) + 1])
+        self.store(session, **_present(present), **({} if certificate is None else {"certificate": certificate}))
 
     async def _waits_for(self, names: Iterable[str]) -> None:
-        def work(session: Session) -> None:
-            self.row(session).waiting = " ".join(sorted(names))
-
-        await self.write(work)
+        await self.write(partial(self.store, waiting=" ".join(sorted(names))))
 
     def enter_leaf(self, session: Session, certificate_sha256: str, reason: str = "") -> None:
         """Put the leaf about the ceremony's end into the outbox, in the transaction that ends it."""
@@ -450,7 +449,7 @@ class Driver(ABC):
 
     def _load(self, session: Session) -> None:
         """Load the results of an earlier drive."""
-        row = self.row(session)
+        row = session.get_one(CeremonyRow, self.plan.ceremony_id)
         self.certificate = row.certificate or b""
         self.settled = tuple(row.present.split())
         query = select(CeremonyAnswerRow).where(CeremonyAnswerRow.ceremony_id == self.plan.ceremony_id)
@@ -470,6 +469,11 @@ class Driver(ABC):
                     for custodian, data in given.items()
                 ],
             )
+
+
+def _present(names: Iterable[str]) -> dict[str, str]:
+    """The column with the participants, once there are some."""
+    return {"present": joined} if (joined := " ".join(sorted(names))) else {}
 
 
 def _begun_before() -> KeyquorumError:

@@ -98,13 +98,13 @@ class Tending:
         """Do one round: first update the list of epochs, then start what is due."""
         for name in self._vouching.waiting():
             await self._attempt(("restored", name), partial(self._vouch, name))
-        await self._learn()
+        epochs = await self._learn()
         relayed = not self._fanout.roster.cluster_id  # otherwise custodians read notices in the ledger
         connected = [link for link in self._fanout.links.values() if link.connected and relayed]
         await asyncio.gather(
             *(self._attempt(("notices", link.id), partial(self.notices.relay, link)) for link in connected)
         )
-        epochs = await self._notice(await self._ceremonies.keys())
+        epochs = await self._notice(await self._ceremonies.keys() if connected else epochs)  # relaying takes time
         newest = {each.key_id: each.epoch for each in reversed(epochs)}
         drilled = await self._spared()
         for each in epochs:
@@ -262,12 +262,14 @@ class Tending:
 
     # -- what is known ------------------------------------------------------------------------------------------------
 
-    async def _learn(self) -> None:
-        """Find epochs that custodians serve and this coordinator does not know yet."""
-        known = {(each.key_id, each.epoch) for each in await self._ceremonies.keys()}
+    async def _learn(self) -> Sequence[KeyEpoch]:
+        """Find epochs that custodians serve and this coordinator does not know yet. Returns all that it then knows."""
+        epochs = await self._ceremonies.keys()
+        known = {(each.key_id, each.epoch) for each in epochs}
         described = {key for link in self._fanout.links.values() for key in link.keys}
         for key_id, number in sorted(described - known):
             await self._attempt(("learn", key_id, number), partial(self._learn_one, key_id, number))
+        return await self._ceremonies.keys() if described - known else epochs
 
     async def _learn_one(self, key_id: str, number: int) -> None:
         rosters = [self._fanout.roster, *await self._database.read(self._older)]

@@ -23,7 +23,6 @@ from typing import ParamSpec, TypeVar
 
 import grpc.aio
 from google.protobuf.message import Message
-from sqlalchemy import update
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.driver import (
@@ -36,7 +35,8 @@ from keyquorum_coordinator.ceremonies.driver import (
     stopped,
 )
 from keyquorum_coordinator.custodians.connection import Link
-from keyquorum_coordinator.storage.database import KeyRow, StaleRow
+from keyquorum_coordinator.storage.database import StaleRow
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.ceremony.checks import check_certificate, check_commitments, check_present, check_signed
 from keyquorum_core.ceremony.make import (
     CERTIFICATE_TYPE,
@@ -59,6 +59,13 @@ LONG_STEP = 0.5
 """A step that takes more seconds than this is stored, so that people see where a ceremony waits."""
 _FEW_SEEDS = 40
 _MAX_STATEMENT = 1 << 17
+_RETIRE = "UPDATE keys SET state = 'retired', retired_at = ? WHERE key_id = ? AND epoch < ? AND state = 'active'"
+_ACTIVE = """
+INSERT INTO keys (key_id, epoch, state, certificate, certificate_sha256, ceremony_id, created_at)
+VALUES (?, ?, 'active', ?, ?, ?, ?) ON CONFLICT (key_id, epoch) DO UPDATE
+SET state = 'active', certificate = excluded.certificate, certificate_sha256 = excluded.certificate_sha256,
+    ceremony_id = excluded.ceremony_id, created_at = excluded.created_at
+"""
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -103,6 +110,8 @@ class Making(Driver):
         request = pb.ActivateRequest(ceremony_id=self.plan.ceremony_id, certificate=certificate)
         if self.question is not None:
             request.nonce, request.history = self.question.nonce, self.question.history
+            # The operator's client verifies the certificate while the ledger decides.
+            self.tell(CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", 0, len(signers), certificate))
         first: dict[str, asyncio.Task[Message | None]] = {}
 
         async def try_once(link: Link) -> Message | None:
@@ -276,7 +285,8 @@ class Making(Driver):
             carried.append(_Carried(Step.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key"))
             with blaming(Step.PROPOSE, name):
                 keys[name] = CeremonyKey.parse(carried[-1].payload())
-                check_keys(self.plan, keys)
+                # Only an equal key is at fault together with this one.
+                check_keys(self.plan, {each: key for each, key in keys.items() if key.hpke == keys[name].hpke})
         return {name: key.digest for name, key in keys.items()}
 
     def _deliveries(
@@ -344,26 +354,13 @@ class Making(Driver):
         stale = {**dict.fromkeys(found.absent, "the custodian was absent when the epoch was made"), **late}
 
         def work(session: Session) -> None:
-            row = self.move(session, Step.DONE)
-            row.error = None
+            self.move(session, Step.DONE)
+            self.store(session, error=None)
             self.enter_leaf(session, found.digest)
-            session.execute(
-                update(KeyRow)
-                .where(KeyRow.key_id == plan.key_id, KeyRow.epoch < plan.epoch, KeyRow.state == "active")
-                .values(state="retired", retired_at=now)
-                .execution_options(synchronize_session=False)
-            )
-            session.merge(
-                KeyRow(
-                    key_id=plan.key_id,
-                    epoch=plan.epoch,
-                    state="active",
-                    certificate=certificate,
-                    certificate_sha256=found.digest,
-                    ceremony_id=plan.ceremony_id,
-                    created_at=plan.created_at,
-                )
-            )
+            database = within(session)
+            database.execute(_RETIRE, (now, plan.key_id, plan.epoch))
+            made = plan.key_id, plan.epoch, certificate, found.digest, plan.ceremony_id, plan.created_at
+            database.execute(_ACTIVE, made)
             for name, cause in stale.items():
                 session.merge(
                     StaleRow(key_id=plan.key_id, epoch=plan.epoch, custodian=name, since=now, cause=cause[:500])

@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -26,10 +26,12 @@ from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyRow, Database, KeyRow, StaleRow
 from keyquorum_coordinator.storage.errors import load_error
+from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_coordinator.storage.rosters import keep_roster
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, check_plan, open_plan
 from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError, failure
 from keyquorum_runtime.system.logs import logger
 
@@ -49,6 +51,20 @@ _DRIVERS: Final[Mapping[Kind, type[Driver]]] = {
     Kind.REPLACE: Rebuilding,
     Kind.DESTROY: Destroying,
 }
+
+_BEGUN: Final = "SELECT plan, step, certificate, error FROM ceremonies WHERE ceremony_id = ?"
+_BEGIN: Final = """
+INSERT INTO ceremonies (ceremony_id, number, kind, plan, key_id, epoch, step, created_at, updated_at)
+VALUES (?, (SELECT coalesce(max(number), 0) + 1 FROM ceremonies), ?, ?, ?, ?, ?, ?, ?)
+"""
+_OTHERS: Final = "SELECT ceremony_id, kind, step FROM ceremonies WHERE key_id = ? AND epoch = ? AND step <> 'cancelled'"
+_MADE: Final = "SELECT 1 FROM keys WHERE key_id = ? AND epoch = ?"
+_EPOCH: Final = """
+SELECT key_id, epoch, state, certificate, ceremony_id, created_at, coalesce(retired_at, 0), coalesce(ended_at, 0),
+    certificate_sha256
+FROM keys WHERE key_id = ? AND epoch BETWEEN ? AND ? ORDER BY epoch DESC LIMIT 1
+"""
+_LACKING: Final = "SELECT custodian FROM stale_custodians WHERE key_id = ? AND epoch = ? ORDER BY custodian"
 
 _log = logger()
 
@@ -140,14 +156,13 @@ class Ceremonies:
         *,
         certificates: bool = False,
         newest: bool = False,
-        epoch: int = 0,
         after: tuple[str, int] | None = None,
         limit: int | None = None,
     ) -> Sequence[KeyEpoch]:
-        """All epochs, the epochs of one key, the newest epoch of each key, or one epoch. Sorted by key id, newest epoch
+        """All epochs, the epochs of one key, or the newest epoch of each key. Sorted by key id, newest epoch
         first. Certificates are only read if ``certificates`` is true. With ``after``, the list continues after this key
         id and epoch. Without arguments, the result is the same object until something has changed."""
-        wanted = _Wanted(key_id, epoch, certificates, newest, after, limit)
+        wanted = _Wanted(key_id, certificates, newest, after, limit)
         if wanted != _ALL:
             return await self._database.read(partial(_epochs, wanted))
 
@@ -167,9 +182,9 @@ class Ceremonies:
 
     async def key(self, key_id: str, epoch: int = 0) -> KeyEpoch:
         """One epoch of a key, by default the newest. Raises :class:`StateError` (``UNKNOWN_KEY``, ``EPOCH``)."""
-        found = await self.keys(key_id, certificates=True, newest=not epoch, epoch=epoch) if key_id else []
-        if found:
-            return found[0]
+        found = await self._database.read_plain(partial(_one_epoch, key_id, epoch))
+        if found is not None:
+            return found
         known = await self.keys(key_id) if epoch and key_id else []
         if not known:
             names = ", ".join(each.key_id for each in await self.keys(newest=True, limit=10)) or "a created key"
@@ -206,11 +221,11 @@ class Ceremonies:
         plan = ordered.plan
         run = self._runs.get(plan.ceremony_id)
         if run is None:
-            finished = await self._enter(plan, plan_envelope)
+            new, finished = await self._enter(plan, plan_envelope)
             if finished is not None:
                 yield finished
                 return
-            run = self._runs.get(plan.ceremony_id) or self._start(plan, plan_envelope, question)
+            run = self._runs.get(plan.ceremony_id) or self._start(plan, plan_envelope, question, new=new)
         if run.plan_envelope != plan_envelope:
             self._check_same(plan, run.plan_envelope)
         async for progress in run.follow():
@@ -223,7 +238,8 @@ class Ceremonies:
         if key_id:
             query = query.where(CeremonyRow.key_id == key_id)
         plans = await self._database.read(lambda session: list(session.scalars(query)))
-        spared = await self._spared()  # read after the plans, because a drill is stored before its ceremonies
+        # Read after the plans, because a drill is stored before its ceremonies.
+        spared = await self._spared() if plans else ()
         count = 0
         for envelope in plans:
             try:
@@ -309,47 +325,37 @@ class Ceremonies:
                 next_step="Make a new plan with a new ceremony id",
             )
 
-    async def _enter(self, plan: CeremonyPlan, envelope: bytes) -> CeremonyProgress | None:
-        """Store a new ceremony. For a finished one, return its last progress. For a cancelled one, raise the reason."""
+    async def _enter(self, plan: CeremonyPlan, envelope: bytes) -> tuple[bool, CeremonyProgress | None]:
+        """Store a ceremony. Returns whether it is new, and the last progress of a finished one. For a cancelled one,
+        raise the reason."""
         now = int(self._clock())
         total = len(plan.quorum.ids)
 
-        def work(session: Session) -> CeremonyProgress | None:
-            row = session.get(CeremonyRow, plan.ceremony_id)
-            if row is not None:
-                self._check_same(plan, row.plan)
-                if row.step == Step.DONE:
-                    return CeremonyProgress(plan.ceremony_id, Step.DONE, "", total, total, row.certificate or b"")
-                if row.step == Step.CANCELLED:
-                    raise load_error(row.error) or StateError(Reason.CEREMONY, "the ceremony was cancelled")
-                return None
+        def work(session: Session) -> tuple[bool, CeremonyProgress | None]:
+            database = within(session)
+            for known, step, certificate, error in database.execute(_BEGUN, (plan.ceremony_id,)).fetchall():
+                self._check_same(plan, known)
+                if step == Step.CANCELLED:
+                    raise load_error(error) or StateError(Reason.CEREMONY, "the ceremony was cancelled")
+                done = CeremonyProgress(plan.ceremony_id, Step.DONE, "", total, total, certificate or b"")
+                return False, done if step == Step.DONE else None
             _refuse_rivals(session, plan)
-            newest = session.scalar(select(func.max(CeremonyRow.number))) or 0
-            session.add(
-                CeremonyRow(
-                    ceremony_id=plan.ceremony_id,
-                    number=newest + 1,
-                    kind=plan.kind,
-                    plan=envelope,
-                    key_id=plan.key_id,
-                    epoch=plan.epoch,
-                    step=Step.PROPOSE,
-                    created_at=now,
-                    updated_at=now,
-                )
-            )
-            return None
+            row = plan.ceremony_id, str(plan.kind), envelope, plan.key_id, plan.epoch, str(Step.PROPOSE), now, now
+            database.execute(_BEGIN, row)
+            return True, None
 
         if self.running >= _MAX_RUNNING:
             raise RefusedError(Reason.QUOTA, "too many ceremonies at the same time", expected=f"at most {_MAX_RUNNING}")
         return await self._database.write(work)
 
-    def _start(self, plan: CeremonyPlan, envelope: bytes, question: Question | None = None) -> _Run:
+    def _start(
+        self, plan: CeremonyPlan, envelope: bytes, question: Question | None = None, *, new: bool = False
+    ) -> _Run:
         run = self._runs[plan.ceremony_id] = _Run(envelope, question)
-        run.task = asyncio.create_task(self._drive(plan, run))
+        run.task = asyncio.create_task(self._drive(plan, run, new=new))
         return run
 
-    async def _drive(self, plan: CeremonyPlan, run: _Run) -> None:
+    async def _drive(self, plan: CeremonyPlan, run: _Run, *, new: bool) -> None:
         make = _DRIVERS[plan.kind]
         log = _log.bind(ceremony=plan.ceremony_id, kind=str(plan.kind), key=plan.key_id, epoch=plan.epoch)
         try:
@@ -357,11 +363,12 @@ class Ceremonies:
                 driver = make(self._database, self._fanout, plan, run.plan_envelope, run.add, self._clock, self.changes)
                 driver.question = run.question
                 try:
-                    await driver.drive()
+                    await driver.drive(new=new)
                     break
                 except OvertakenError:  # another coordinator moved it on: continue from its current step
                     if await self._over(plan, run):
                         break
+                    new = False
                     await asyncio.sleep(_OVERTAKEN_PAUSE)
             log.info("ceremony.done")
         except KeyquorumError as error:
@@ -383,7 +390,7 @@ class Ceremonies:
 
     async def _over(self, plan: CeremonyPlan, run: _Run) -> bool:
         """Whether another coordinator finished the ceremony. Raises the reason if it was cancelled."""
-        finished = await self._enter(plan, run.plan_envelope)
+        _, finished = await self._enter(plan, run.plan_envelope)
         if finished is not None:
             run.add(finished)
         return finished is not None
@@ -391,24 +398,20 @@ class Ceremonies:
 
 def _refuse_rivals(session: Session, plan: CeremonyPlan) -> None:
     """Refuse a second ceremony that makes or destroys the same epoch. Raises ``EXISTS``."""
-    kinds = sorted(MAKING) if plan.kind in MAKING else [plan.kind]
-    others = select(CeremonyRow.ceremony_id).where(
-        CeremonyRow.key_id == plan.key_id,
-        CeremonyRow.epoch == plan.epoch,
-        CeremonyRow.kind.in_(kinds),
-        CeremonyRow.step != Step.CANCELLED,
-    )
-    if plan.kind not in MAKING:
-        others = others.where(CeremonyRow.step != Step.DONE)
-        if plan.kind is not Kind.DESTROY:
-            return  # several custodians may be repaired at the same time
-    rival = session.scalars(others.limit(1)).first()
-    made = plan.kind in MAKING and session.get(KeyRow, (plan.key_id, plan.epoch)) is not None
+    database, epoch = within(session), (plan.key_id, plan.epoch)
+    others = database.execute(_OTHERS, epoch).fetchall()
+    if plan.kind in MAKING:
+        rival = next((name for name, kind, _ in others if kind in MAKING), "")
+    elif plan.kind is Kind.DESTROY:
+        rival = next((name for name, kind, step in others if kind == plan.kind and step != Step.DONE), "")
+    else:
+        return  # several custodians may be repaired at the same time
+    made = plan.kind in MAKING and database.execute(_MADE, epoch).fetchall()
     if rival or made:
         raise StateError(
             Reason.EXISTS,
             f"key {plan.key_id} epoch {plan.epoch} already exists, or another ceremony is {_DOING[plan.kind]} it",
-            actual=rival or "",
+            actual=rival,
             next_step=f"Finish or cancel ceremony {rival}" if rival else "",
         )
 
@@ -421,14 +424,13 @@ class _Wanted:
     """The arguments of :meth:`Ceremonies.keys`."""
 
     key_id: str
-    epoch: int
     certificates: bool
     newest: bool
     after: tuple[str, int] | None
     limit: int | None
 
 
-_ALL: Final = _Wanted("", 0, False, False, None, None)
+_ALL: Final = _Wanted("", False, False, None, None)
 
 
 def _state(session: Session) -> object:
@@ -456,8 +458,6 @@ def _epochs(wanted: _Wanted, session: Session) -> list[KeyEpoch]:
     stale = select(StaleRow.key_id, StaleRow.epoch, StaleRow.custodian).order_by(StaleRow.custodian)
     if wanted.key_id:
         rows, stale = rows.where(KeyRow.key_id == wanted.key_id), stale.where(StaleRow.key_id == wanted.key_id)
-    if wanted.epoch:
-        rows, stale = rows.where(KeyRow.epoch == wanted.epoch), stale.where(StaleRow.epoch == wanted.epoch)
     if wanted.newest:
         last = select(KeyRow.key_id, func.max(KeyRow.epoch).label("epoch")).group_by(KeyRow.key_id).subquery()
         rows = rows.join(last, (last.c.key_id == KeyRow.key_id) & (last.c.epoch == KeyRow.epoch))
@@ -483,6 +483,15 @@ def _epochs(wanted: _Wanted, session: Session) -> list[KeyEpoch]:
         )
         for row in session.execute(rows)
     ]
+
+
+def _one_epoch(key_id: str, epoch: int, database: Statements) -> KeyEpoch | None:
+    """This epoch of a key, or its newest one if ``epoch`` is 0."""
+    for *columns, digest in database.execute(_EPOCH, (key_id, epoch, epoch or MAX_INTEGER)).fetchall():
+        found = KeyEpoch(*columns)
+        stale = tuple(name for (name,) in database.execute(_LACKING, (key_id, found.epoch)).fetchall())
+        return replace(found, stale=stale, certificate_sha256=digest)
+    return None
 
 
 def _records(session: Session, key_id: str, running: bool, before: int, limit: int) -> list[StoredCeremony]:

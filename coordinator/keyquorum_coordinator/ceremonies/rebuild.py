@@ -149,9 +149,8 @@ class Rebuilding(Driver):
         wrong = ", ".join(f"{name} ({count} seeds)" for name, count in sorted(receipt.wrong.items()))
 
         def work(session: Session) -> None:
-            row = self.move(session, Step.DONE)
-            row.error = None
-            row.certificate = certificate
+            self.move(session, Step.DONE)
+            self.store(session, error=None, certificate=certificate)
             self.enter_leaf(session, hashlib.sha256(payload).hexdigest())
             session.merge(CeremonyReceiptRow(ceremony_id=plan.ceremony_id, custodian=plan.target, receipt=envelope))
             session.execute(

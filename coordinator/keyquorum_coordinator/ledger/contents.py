@@ -17,6 +17,7 @@ from sqlalchemy.orm import Session
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.storage.change_table import ChangeRow
 from keyquorum_coordinator.storage.database import Database
+from keyquorum_coordinator.storage.plain import within
 from keyquorum_core.cache import Cache
 from keyquorum_core.changes import owners, transfers
 from keyquorum_core.changes.epochs import EPOCH
@@ -43,6 +44,9 @@ _LEAST: Final = 4096
 """What the smallest offer counts as. A signature is larger."""
 _ANSWER_SECONDS: Final = 5.0
 _RECENT_BYTES: Final = 1 << 20
+_STORE: Final = """
+INSERT INTO changes (content_sha256, digest, kind, owner, size, stored_at, content) VALUES (?, ?, ?, ?, ?, ?, ?)
+"""
 
 _log = logger()
 
@@ -69,11 +73,13 @@ class Contents:
         row = await self._database.call(_row, content, int(self._clock()) if limited else 0)
 
         def store(session: Session) -> None:
-            if session.get(ChangeRow, row.content_sha256) is not None:
+            database = within(session)
+            if database.execute("SELECT 1 FROM changes WHERE content_sha256 = ?", (row.content_sha256,)).fetchall():
                 return
             if row.owner and limited:
                 _check_quota(session, row)
-            session.merge(row)
+            values = row.content_sha256, row.digest, row.kind, row.owner, row.size, row.stored_at, row.content
+            database.execute(_STORE, values)
 
         if row.size <= _RECENT_BYTES:
             self._recent[row.content_sha256] = content

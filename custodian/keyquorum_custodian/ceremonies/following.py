@@ -57,7 +57,7 @@ class Following:
     def _retire(self, certificate: bytes) -> None:
         seat, plan = self._seat, peek_certificate(certificate).plan
         if any(held.epoch < plan.epoch and held.retired_at is None for held in seat.epochs.of(plan.key_id)):
-            with seat.keystore.transaction():
+            with seat.keystore.transaction(durable=False):  # if this is lost, the certificate is applied again
                 seat.keystore.retire_epochs(plan.key_id, plan.epoch, seat.now())
             seat.epochs.retire_before(plan.key_id, plan.epoch, seat.now())
 

@@ -225,7 +225,7 @@ class Steps:
         """See :meth:`Making.activate`. There are no other checks: a complete certificate is final."""
         async with self._step(ceremony_id, MAKING):
             await self._making.activate(ceremony_id, certificate)
-            self._scrub()
+            self.scrub()
 
     async def give(self, ceremony_id: str, request: bytes) -> tuple[bytes, bytes]:
         """See :meth:`Rebuilding.give`."""
@@ -236,7 +236,7 @@ class Steps:
         """See :meth:`Rebuilding.restore`."""
         async with self._step(ceremony_id, REBUILDING, Step.RESTORE, certificate):
             receipt = await self._rebuilding.restore(ceremony_id, certificate, gifts)
-            self._scrub()
+            self.scrub()
             return receipt
 
     async def erase(self, ceremony_id: str, consents: list[bytes]) -> bytes:
@@ -244,10 +244,12 @@ class Steps:
         async with self._step(ceremony_id, {Kind.DESTROY}, Step.ERASE):
             return self._destroying.erase(ceremony_id, consents)
 
-    def _scrub(self) -> None:
-        """Overwrite the ceremony's deleted key in the database file. If that fails, a later scrub does it."""
-        with contextlib.suppress(KeyquorumError):
-            self._keystore.scrub()
+    def scrub(self) -> None:
+        """Overwrite the ceremony's deleted key in the database file, unless that is done. If it fails, a later scrub
+        does it."""
+        if self._keystore.needs_scrub:
+            with contextlib.suppress(KeyquorumError):
+                self._keystore.scrub()
 
     @contextlib.asynccontextmanager
     async def _step(
@@ -304,7 +306,7 @@ class Steps:
             self._approvals.withdraw(row.ceremony_id)
             if row.state is not State.CONFIRMED:
                 self._keystore.drop_secrets(row.ceremony_id)
-        self._scrub()
+        self.scrub()
         return str(row.state)
 
 

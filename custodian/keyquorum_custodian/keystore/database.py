@@ -100,6 +100,8 @@ class Vault:
     """The seeds in the token, if the sealing scheme stores them there."""
     write_problem: KeyquorumError | None = None
     """Why the latest attempt to write failed, such as a full disk. None after a success."""
+    needs_scrub: bool = True
+    """Whether the files may still have secrets that were deleted in a ceremony. After a start, this is not known."""
 
     def close(self) -> None:
         """Close the file and the token. The file is also complete if the process ends without this call."""

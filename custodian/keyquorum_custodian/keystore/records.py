@@ -164,6 +164,7 @@ class SeedRecords(Vault):
         """See :meth:`Vault.scrub`. Also destroys deleted seeds in the token."""
         super().scrub()
         self.sweep()
+        self.needs_scrub = False
 
     def sweep(self) -> int:
         """Destroy keys in the token that have no row in the keystore, and return their number. Raises
@@ -305,6 +306,7 @@ class SeedRecords(Vault):
         return RecipientKey.from_seed_bytes(self._unseal(blob(rows[0][0]), "ceremony_keys", ceremony_id))
 
     def drop_ceremony_key(self, ceremony_id: str) -> None:
+        self.needs_scrub = True
         self._db.execute("DELETE FROM ceremony_keys WHERE ceremony_id = ?", (ceremony_id,))
 
     # -- answers and accusations -----------------------------------------------------------------------------------

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,7 @@ from keyquorum_protos.v1 import custodian_pb2 as custodian_pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from tests.support.fakes.fake_ceremonies import FakeCeremonies, start_committee
 from tests.support.fakes.fake_custodian import FakeCommittee
-from tests.support.scenes.coordinator import Owner, Running, claim, plan_envelope, run_job
+from tests.support.scenes.coordinator import Owner, Running, claim, make_folder, plan_envelope, run_job
 
 STEPS = ["propose", "share", "deliver", "confirm", "activate"]
 
@@ -80,6 +81,27 @@ async def test_a_key_is_made_certified_and_listed(
     assert all(each.calls == STEPS for each in ceremonies.values())
     error = await refusal(operator.keys.RunCeremony(pb.RunCeremonyRequest(plan=plan_envelope(committee))).read())
     assert error.reason is Reason.EXISTS
+
+
+async def test_a_key_is_made_after_a_cancelled_ceremony_on_postgresql(server, committee, ceremonies, tmp_path):
+    config = replace(make_folder(tmp_path / "coordinator", committee), database=server.database())
+    running = await Running.again(config, committee)
+    try:
+        keys = running.caller("operator", "root").keys
+        ceremonies["is-1"].lie = True
+        error = await refusal(drain(keys.RunCeremony(pb.RunCeremonyRequest(plan=plan_envelope(committee)))))
+        assert error.reason is Reason.CEREMONY
+        ceremonies["is-1"].lie = False
+        request = pb.RunCeremonyRequest(plan=plan_envelope(committee))
+        *_, done = [event async for event in keys.RunCeremony(request)]
+        assert [event.certificate async for event in keys.RunCeremony(request)] == [done.certificate]
+        for epoch in (0, 1):
+            key = await keys.Get(pb.GetKeyRequest(key_id="k2", epoch=epoch))
+            assert (key.epoch, key.state, key.certificate) == (1, "active", done.certificate)
+        listed = await keys.ListCeremonies(pb.ListCeremoniesRequest(key_id="k2"))
+        assert [each.step for each in listed.ceremonies] == ["done", "cancelled"]
+    finally:
+        await running.stop()
 
 
 async def test_a_worker_that_wants_the_epochs_certificate_gets_it_with_every_job(

@@ -179,6 +179,22 @@ async def test_everything_else_is_answered_while_a_step_is_under_way(served: Ser
     await served.answers_everything()
 
 
+async def test_the_ceremony_s_key_is_overwritten_while_the_ledger_decides(served: Served) -> None:
+    make = Make.rotate(served.committee, KEY).propose()
+    store, folder = served.committee.nodes[ME].keystore, served.committee.directory(ME)
+    ((key,),) = store.select("SELECT sealed FROM ceremony_keys")
+
+    def on_disk() -> bool:
+        return any(key in path.read_bytes() for path in folder.glob("keystore*"))
+
+    make.deliver()
+    assert on_disk()
+    await served.ceremonies.Confirm(pb.ConfirmRequest(ceremony_id=make.id, commitments=make.commitments.values()))
+    async with asyncio.timeout(60):
+        while on_disk():
+            await served.release()
+
+
 async def test_a_key_s_next_step_waits_for_the_one_under_way(served: Served) -> None:
     make, deliver = await rotation_at(served, Step.DELIVER)
     work = held(served)

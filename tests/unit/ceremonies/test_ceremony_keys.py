@@ -15,6 +15,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_custodian.keystore.database import blob
 from tests.support.ceremonies import Make, Rebuild, derived, leave_behind, refused
 from tests.support.custodian import Committee, build_committee
+from tests.support.fuses import restart
 
 ME = "ch-1"
 
@@ -77,6 +78,16 @@ def test_a_making_needs_its_key_until_the_parts_are_opened(committee: Committee)
     make.activate()
     check_erased(committee, keys + parts)
     assert derived(committee, 1, "key-2")
+
+
+def test_a_custodian_that_is_killed_before_it_overwrites_the_key_does_it_at_the_end(committee: Committee) -> None:
+    make = Make(committee, committee.plan("key-2")).share()
+    keys = made(committee)
+    make.confirm()
+    restart(committee, ME)
+    assert keys[0] in files(committee), "else the test proves nothing"
+    make.activate()
+    check_erased(committee, keys)
 
 
 @pytest.mark.parametrize("step", ["propose", "share", "deliver", "confirm"])

@@ -140,7 +140,8 @@ class _Early:
         event = to_verify(claimed)
         with suppress(KeyquorumError):  # then the custodians are asked again
             digest = open_certificate(event.certificate, self._profile).digest
-            if await self._changes.in_force(
+            # The certificate first comes alone, so that it is verified while the ledger decides.
+            if event.statements and await self._changes.in_force(
                 self.question, digest, as_claimed(StateResponse(statements=event.statements))
             ):
                 self.in_force = digest
@@ -546,7 +547,7 @@ class Ceremonies:
                 progress(Progress(Stage.CEREMONY, event.done, event.total, detail, event.step[:16]))
                 if event.step == "done" and (event.certificate or plan.kind not in MAKING):
                     return claimed
-                if event.statements and early is not None:
+                if event.certificate and early is not None:
                     await early.take(claimed)
         raise RefusedError(Reason.CEREMONY, "the ceremony ended, but the coordinator sent no outcome")
 

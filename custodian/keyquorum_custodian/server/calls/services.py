@@ -40,6 +40,7 @@ __all__ = ["AdminService", "CeremoniesService", "CustodianService"]
 
 _Context = Any
 _OVERTAKEN = (0.003, 0.01, 0.04)  # seconds
+_ANSWER_LEAVES = 0.002  # seconds
 _LISTED = 1000  # ceremonies and leases in one answer, because this thread also releases keys
 
 
@@ -179,6 +180,8 @@ class CeremoniesService(rpc.CeremoniesServicer):
         await self._hold(request.ceremony_id)
         certificate = await self._steps.confirm(request.ceremony_id, list(request.commitments))
         self._log.info("ceremony confirmed", ceremony=request.ceremony_id)
+        # The custodian now waits for the ledger. Otherwise the answer to *activate* would wait for this.
+        asyncio.get_running_loop().call_later(_ANSWER_LEAVES, self._steps.scrub)
         return pb.ConfirmResponse(certificate=certificate)
 
     async def Activate(self, request: pb.ActivateRequest, context: _Context) -> pb.ActivateResponse:
