@@ -2,9 +2,9 @@
 
 - ``rotation``: the time from an operator's order until the certificate is verified. The key has five custodians, and
   one of them is distant (:mod:`benchmarks.support.distance`). A ceremony has five rounds. So the target is five round
-  trips to the slowest custodian, plus 150 ms for everything else. An empty call in the same turn measures the round
-  trip. ``processor_ms`` is each role's processor time for a rotation. :func:`measure_limit` shows how much of it
-  the promises force.
+  trips to the slowest custodian, plus 150 ms for everything else. The coordinator saves two of them if only one
+  custodian is distant. An empty call in the same turn measures the round trip. ``processor_ms`` is each role's
+  processor time for a rotation. :func:`measure_limit` shows how much of it the promises force.
 - ``releases``: an owner's requests for a key while that key is rotated again and again, and the same requests without
   rotations, in turns.
 - ``repair``: 16 custodians restore one that lost 10 000 seeds, the maximum for a custodian. The floor is the necessary
@@ -122,6 +122,7 @@ async def _rotations(client: AsyncClient, layout: Layout, distance: Distance, co
             "most_ms": _ms(max(found)),
             "target_ms": _ms(limit),
             "beyond_5_round_trips_p50_ms": _ms(percentile(beyond, 0.5)),
+            "beyond_3_round_trips_p50_ms": _ms(percentile(found, 0.5) - 3 * round_trip),
             "within_target": f"{sum(each <= limit for each in found)} of {count}",
         }
     distance.set(0.0)

@@ -3,6 +3,7 @@
 - ``manager``: starts, resumes, lists and cancels ceremonies
 - ``driver``: the common part of all kinds
 - ``make``: *generate* and *rotate*
+- ``ahead``: saves round trips to a distant custodian
 - ``rebuild``: *repair* and *replace*
 - ``destroy``: *destroy*
 - ``scheduled_plans``: plans that a key's own policy orders

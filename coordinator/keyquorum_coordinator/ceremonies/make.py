@@ -1,8 +1,8 @@
 """Drives *generate* and *rotate*: propose, share, deliver, confirm, activate.
 
-Each step asks all participants at the same time. A rotation continues without custodians that can't be reached or lack
-the previous epoch, if the others can decide (:mod:`keyquorum_core.deciding`) and the key's policy allows it. Those
-custodians are then *stale*.
+Each step asks all participants at the same time, and a distant one sooner (:mod:`ahead`). A rotation continues without
+custodians that can't be reached or lack the previous epoch, if the others can decide (:mod:`keyquorum_core.deciding`)
+and the key's policy allows it. Those custodians are then *stale*.
 
 The coordinator verifies the signatures on the certificate. It verifies those on other statements only after a failure,
 to name the custodian at fault.
@@ -25,6 +25,7 @@ import grpc.aio
 from google.protobuf.message import Message
 from sqlalchemy.orm import Session
 
+from keyquorum_coordinator.ceremonies.ahead import Ahead, distant
 from keyquorum_coordinator.ceremonies.driver import (
     GRACE,
     CeremonyProgress,
@@ -180,31 +181,62 @@ class Making(Driver):
             raise
 
     async def _steps(self, carried: list[_Carried]) -> tuple[bytes, EpochCertificate]:
-        plan = self.plan
-        proposed = await self._propose()
-        keys = await self._compute(self._keys, proposed, carried)
-        self.settled = tuple(sorted(proposed))
-        # Otherwise a custodian that is back after a restart could be given another group than the others.
-        if len(proposed) < len(plan.quorum.ids):
-            await self.enter(Step.SHARE, present=proposed)
-        share = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=[proposed[name].statement for name in self.settled])
-        answers = await self._step(Step.SHARE, lambda link: partial(link.ceremonies.Share, share))
-        deliveries = await self._compute(self._deliveries, parse(Step.SHARE, pb.ShareResponse, answers), keys, carried)
-        answers = await self._step(Step.DELIVER, lambda link: partial(link.ceremonies.Deliver, deliveries[link.id]))
-        delivered = parse(Step.DELIVER, pb.DeliverResponse, answers)
-        expected = await self._compute(self._expected_certificate, delivered, carried)
-        confirm = pb.ConfirmRequest(
-            ceremony_id=plan.ceremony_id, commitments=[delivered[name].commitments for name in self.settled]
-        )
+        shared, keys = await self._propose_and_share(carried)
+        deliveries = await self._compute(self._deliveries, shared, keys, carried)
+        expected, confirmed = await self._deliver_and_confirm(deliveries, carried)
+        return await self._compute(self._whole_certificate, expected, confirmed), expected
 
-        async def confirmed_by(link: Link, timeout: float) -> Message:
-            answer: pb.ConfirmResponse = await link.ceremonies.Confirm(confirm, timeout=timeout)
+    def _distant(self, names: Collection[str]) -> Link | None:
+        """Custodians of releases 0.1 and 0.2 take no calls ahead."""
+        return distant(self.links, names) if self.roster.cluster_id else None
+
+    async def _propose_and_share(self, carried: list[_Carried]) -> tuple[dict[str, pb.ShareResponse], dict[str, str]]:
+        """The answers to *share*, and the digests of the ceremony keys."""
+        plan = self.plan
+
+        async def share(link: Link, keys: list[bytes], *, ahead: bool = False) -> pb.ShareResponse:
+            request = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=keys, ahead=ahead)
+            answer: pb.ShareResponse = await link.ceremonies.Share(request, timeout=self._attempt(Step.SHARE))
+            return answer
+
+        async def shared_by(link: Link) -> Message:
+            return await early.answer(link) or await share(link, [proposed[name].statement for name in self.settled])
+
+        invited = self.settled or plan.quorum.ids
+        with contextlib.closing(Ahead(self._distant(invited), invited, partial(share, ahead=True))) as early:
+            proposed = await self._propose(early)
+            keys = await self._compute(self._keys, proposed, carried)
+            self.settled = tuple(sorted(proposed))
+            # Otherwise a custodian that is back after a restart could be given another group than the others.
+            if len(proposed) < len(plan.quorum.ids):
+                await self.enter(Step.SHARE, present=proposed)
+            return parse(Step.SHARE, pb.ShareResponse, await self._step(Step.SHARE, shared_by)), keys
+
+    async def _deliver_and_confirm(
+        self, deliveries: Mapping[str, pb.DeliverRequest], carried: list[_Carried]
+    ) -> tuple[EpochCertificate, dict[str, pb.ConfirmResponse]]:
+        """The certificate that follows from the commitments, and the answers to *confirm*."""
+
+        async def delivered_by(link: Link) -> Message:
+            timeout = self._attempt(Step.DELIVER)
+            answer: pb.DeliverResponse = await link.ceremonies.Deliver(deliveries[link.id], timeout=timeout)
+            early.heard(link.id, answer.commitments)
+            return answer
+
+        async def confirm(link: Link, commitments: list[bytes], *, ahead: bool = False) -> pb.ConfirmResponse:
+            request = pb.ConfirmRequest(ceremony_id=self.plan.ceremony_id, commitments=commitments, ahead=ahead)
+            answer: pb.ConfirmResponse = await link.ceremonies.Confirm(request, timeout=self._attempt(Step.CONFIRM))
             self.verify_early(answer.certificate, CERTIFICATE_TYPE, link.id)
             return answer
 
-        answers = await self._step(Step.CONFIRM, lambda link: partial(confirmed_by, link))
-        confirmed = parse(Step.CONFIRM, pb.ConfirmResponse, answers)
-        return await self._compute(self._whole_certificate, expected, confirmed), expected
+        async def confirmed_by(link: Link) -> Message:
+            return await early.answer(link) or await confirm(link, [delivered[name].commitments for name in present])
+
+        present = self.settled
+        with contextlib.closing(Ahead(self._distant(present), present, partial(confirm, ahead=True))) as early:
+            delivered = parse(Step.DELIVER, pb.DeliverResponse, await self._step(Step.DELIVER, delivered_by))
+            expected = await self._compute(self._expected_certificate, delivered, carried)
+            return expected, parse(Step.CONFIRM, pb.ConfirmResponse, await self._step(Step.CONFIRM, confirmed_by))
 
     async def _compute(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """For a small committee, the way to another thread and back takes longer than the work."""
@@ -212,13 +244,9 @@ class Making(Driver):
             return function(*args, **kwargs)
         return await asyncio.to_thread(function, *args, **kwargs)
 
-    async def _step(
-        self, step: Step, method: Callable[[Link], Callable[..., Awaitable[Message]]]
-    ) -> Mapping[str, bytes]:
+    async def _step(self, step: Step, call: Callable[[Link], Awaitable[Message]]) -> Mapping[str, bytes]:
         """Ask all participants. The move is stored only if that takes long: custodians repeat answers that are lost."""
-        asking = asyncio.create_task(
-            self.ask_all(step, self.settled, lambda link: method(link)(timeout=self._attempt(step)))
-        )
+        asking = asyncio.create_task(self.ask_all(step, self.settled, call))
         try:
             await asyncio.wait([asking], timeout=LONG_STEP)
             if not asking.done():
@@ -228,7 +256,7 @@ class Making(Driver):
             asking.cancel()
             await asyncio.gather(asking, return_exceptions=True)
 
-    async def _propose(self) -> dict[str, pb.ProposeResponse]:
+    async def _propose(self, early: Ahead[pb.ShareResponse]) -> dict[str, pb.ProposeResponse]:
         """The proposals of the participants.
 
         Once the participants are fixed, they stay the same. They are in this coordinator's database. If another
@@ -236,17 +264,26 @@ class Making(Driver):
         """
         settled = self.settled
         propose = pb.ProposeRequest(plan=self.envelope, ceremony_keys=True)
+
+        async def proposed_by(link: Link) -> Message:
+            answer: pb.ProposeResponse = await link.ceremonies.Propose(propose, timeout=self._attempt(Step.PROPOSE))
+            if not answer.went_by:  # otherwise the participants may be fewer than those who are asked
+                early.heard(link.id, answer.statement)
+            return answer
+
         asked = await self.ask(
             Step.PROPOSE,
             settled or self.plan.quorum.ids,
-            lambda link: link.ceremonies.Propose(propose, timeout=self._attempt(Step.PROPOSE)),
+            proposed_by,
             enough=lambda answers: not settled and self._may_go_on(answers),
         )
         answers = parse(Step.PROPOSE, pb.ProposeResponse, asked.answers)
         older = self.outdated(answers)
         if older:
             raise stopped(Step.PROPOSE, older)
-        went_by = next((set(each.went_by) for _, each in sorted(answers.items()) if each.went_by), set(settled))
+        # A custodian that was asked ahead names itself, also if the others went on without it.
+        named = (set(each.went_by) for _, each in sorted(answers.items()) if each.went_by)
+        went_by = min(named, key=len, default=set(settled))
         absent = {name: error for name, error in asked.errors.items() if _may_be_absent(self.plan.kind, error)}
         if len(absent) != len(asked.errors) or went_by - set(answers):
             raise stopped(Step.PROPOSE, asked.errors or {"": _lost(went_by - set(answers))})

@@ -8,17 +8,23 @@ __all__ = ["Latency"]
 
 _WEIGHT = 0.2
 _WINDOW = 128
+_FEW = 4
 _REFRESH = 16  # samples between two sorts of the window
 
 
 class Latency:
-    """Both values are in seconds, and 0 before the first sample."""
+    """All values are in seconds, and 0 before the first sample."""
 
     def __init__(self) -> None:
         self.mean = 0.0
         self.p95 = 0.0
         self._samples: deque[float] = deque(maxlen=_WINDOW)
         self._since_sort = 0
+
+    @property
+    def least(self) -> float:
+        """The lowest of the last few values, which a short load does not raise. 0 while there are too few."""
+        return min(self._samples[-back] for back in range(1, _FEW + 1)) if len(self._samples) >= _FEW else 0.0
 
     def add(self, seconds: float) -> None:
         samples = self._samples

@@ -732,7 +732,9 @@ class CeremonyEvent(_message.Message):
     done: _builtins.int
     total: _builtins.int
     certificate: _builtins.bytes
-    """With step "done": the epoch certificate, if the ceremony has one."""
+    """With step "done": the epoch certificate, if the ceremony has one. If the request has a question, also with the
+    first event of step "activate".
+    """
     note: _builtins.str
     """With step "done": a message to the operator."""
     @_builtins.property

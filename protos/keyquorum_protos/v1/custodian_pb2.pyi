@@ -906,7 +906,10 @@ class ShareRequest(_message.Message):
 
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
+    AHEAD_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
+    ahead: _builtins.bool
+    """The called custodian's key is left out, because its answer to Propose is still on the way. It adds the key itself."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """DSSE envelopes with the ceremony keys of all participants."""
@@ -916,10 +919,11 @@ class ShareRequest(_message.Message):
         *,
         ceremony_id: _builtins.str = ...,
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
+        ahead: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "keys", b"keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "keys", b"keys"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1008,7 +1012,10 @@ class ConfirmRequest(_message.Message):
 
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     COMMITMENTS_FIELD_NUMBER: _builtins.int
+    AHEAD_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
+    ahead: _builtins.bool
+    """The called custodian's commitments are left out, because they are still on the way. It adds them itself."""
     @_builtins.property
     def commitments(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The commitments of all participants."""
@@ -1018,10 +1025,11 @@ class ConfirmRequest(_message.Message):
         *,
         ceremony_id: _builtins.str = ...,
         commitments: _abc.Iterable[_builtins.bytes] | None = ...,
+        ahead: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "commitments", b"commitments"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "commitments", b"commitments"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

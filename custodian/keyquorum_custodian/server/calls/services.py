@@ -11,7 +11,7 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable
 from typing import Any
 
 from keyquorum_core.ceremony.plan import PLAN_TYPE, CeremonyPlan
-from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.ceremony.states import Kind, Step
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -163,9 +163,18 @@ class CeremoniesService(rpc.CeremoniesServicer):
         self._log.info("ceremony proposed", ceremony=proposed.ceremony_id)
         return pb.ProposeResponse(statement=proposed.statement, went_by=proposed.went_by, ceremony_keys=True)
 
+    async def _own(self, ceremony_id: str, step: Step) -> list[bytes]:
+        """This custodian's answer to a step, for a call that came ahead of it. Without it, the next step refuses."""
+        for pause in (0, *_OVERTAKEN):
+            await asyncio.sleep(pause)
+            if (stored := self._node.keystore.answer(ceremony_id, step)) is not None:
+                return [stored[1]]
+        return []
+
     async def Share(self, request: pb.ShareRequest, context: _Context) -> pb.ShareResponse:
         await self._hold(request.ceremony_id)
-        shared = await self._steps.share(request.ceremony_id, list(request.keys))
+        own = await self._own(request.ceremony_id, Step.PROPOSE) if request.ahead else []
+        shared = await self._steps.share(request.ceremony_id, [*request.keys, *own])
         self._log.info("ceremony parts shared", ceremony=request.ceremony_id)
         return pb.ShareResponse(header=shared.header, parts=[_part_out(part) for part in shared.parts])
 
@@ -178,7 +187,8 @@ class CeremoniesService(rpc.CeremoniesServicer):
 
     async def Confirm(self, request: pb.ConfirmRequest, context: _Context) -> pb.ConfirmResponse:
         await self._hold(request.ceremony_id)
-        certificate = await self._steps.confirm(request.ceremony_id, list(request.commitments))
+        own = await self._own(request.ceremony_id, Step.DELIVER) if request.ahead else []
+        certificate = await self._steps.confirm(request.ceremony_id, [*request.commitments, *own])
         self._log.info("ceremony confirmed", ceremony=request.ceremony_id)
         # The custodian now waits for the ledger. Otherwise the answer to *activate* would wait for this.
         asyncio.get_running_loop().call_later(_ANSWER_LEAVES, self._steps.scrub)
