@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -26,6 +28,8 @@ from keyquorum_core.errors import KeyquorumError, Reason, StateError, Unavailabl
 from keyquorum_core.leaves.types import parse_leaf
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from tests.integration.coordinator.test_small_artifacts import OUTPUT, Scene, commit_while_a_worker_waits
+from tests.support.fakes.fake_ceremonies import start_committee
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.outside.postgres import Postgres
 from tests.support.scenes.coordinator import Owner, Running, Worker, claim, make_folder, new_job, run_job
@@ -55,6 +59,26 @@ async def test_the_schema_and_a_job_on_postgresql(server: Postgres) -> None:
     assert (await jobs.submit(new_job())).state == "submitted"
     assert (await jobs.cancel("a" * 26, "done")).state == "cancelled"
     database.close()
+
+
+async def test_the_plain_statements_of_a_small_job_work_on_postgresql(server: Postgres, tmp_path: Path) -> None:
+    committee, _ = await start_committee()
+    config = replace(make_folder(tmp_path / "coordinator", committee), database=server.database())
+    running = await Running.again(config, committee)
+    try:
+        scene = Scene(running)
+        assert (await (await commit_while_a_worker_waits(scene))).bundle == b"bundle"
+        await scene.teller.caller.workers.Complete(await scene.until_the_end())
+        outcome = await scene.alice.jobs.GetOutcome(pb.GetOutcomeRequest(job_id=scene.job, small=list(OUTPUT)))
+        assert (outcome.job.state, dict(outcome.artifacts)) == ("completed", OUTPUT)
+        assert outcome.receipts
+        assert len(await scene.batches()) == 1
+        await running.server.releases.settled()
+        kept = pb.GetEvidenceRequest(sha256=hashlib.sha256(outcome.evidence).hexdigest())
+        assert (await scene.alice.cluster.GetEvidence(kept)).document == outcome.evidence
+    finally:
+        await running.stop()
+        await committee.stop()
 
 
 def test_coordinators_take_turns_and_write_one_log(shared: tuple[CoordinatorConfig, Log, Log]) -> None:
