@@ -145,8 +145,8 @@ def _key_request(recipient: bytes) -> KeyRequest:
 
 
 def _leaf(document: bytes, recipient: bytes, evidence: bytes = b"") -> bytes:
-    digests = [hashlib.sha256(each).hexdigest() for each in (document, recipient, evidence)]
-    return Leaf(job_id(document), *digests, "bench", 1, 1, "worker" if evidence else "owner").to_bytes()
+    asked, key, shown = (hashlib.sha256(each).hexdigest() for each in (document, recipient, evidence))
+    return Leaf(job_id(document), asked, key, shown, "bench", 1, 1, "worker" if evidence else "owner").to_bytes()
 
 
 def _admit(step: int, envelope: bytes) -> KeyRequest | None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import dataclasses
 import sys
 from collections.abc import Callable
-from functools import cached_property, partial
+from functools import partial
 from types import FunctionType
 from typing import Any
 
@@ -23,16 +23,18 @@ class _LateMethod:
     def __init__(self, create: Callable[..., FunctionType], name: str, *parts: Any, **named: Any) -> None:
         self.__name__ = name
         self._create = partial(create, name, *parts, **named)
+        self._made: FunctionType | None = None
 
-    @cached_property
     def _method(self) -> FunctionType:
-        return self._create()
+        if self._made is None:
+            self._made = self._create()
+        return self._made
 
     def __call__(self, *arguments: Any) -> Any:
-        return self._method(*arguments)  # the class has ``__repr__`` inside another function
+        return self._method()(*arguments)  # the class has ``__repr__`` inside another function
 
     def __get__(self, instance: object, owner: type) -> Any:
-        method = self._method
+        method = self._method()
         for each in owner.__mro__:
             if vars(each).get(self.__name__) is self:
                 method.__qualname__ = f"{each.__qualname__}.{self.__name__}"
