@@ -177,6 +177,28 @@ def test_a_matching_file_voids_a_withheld_change(scene, monkeypatch, seen):
     assert agree(scene, **declared) == []
 
 
+def with_bob(scene, before):
+    """The complete list of members after this one, which also has bob."""
+    body = {**before.body, "owner bob": scene.request("bob").digest}
+    made = replace(before.content, version=before.version + 1, body=body, replaces=before.digest)
+    return sign_bulletin(made, [key_of(scene, "per"), key_of(scene, "quinn")])
+
+
+def test_a_matching_file_voids_two_withheld_changes_in_a_row(scene, monkeypatch):
+    stated_by(scene, monkeypatch)
+    first = with_bob(scene, scene.board.register.accepted[MEMBERS])
+    second = with_bob(scene, Document.peek(first))
+    for each in (first, second):
+        scene.inbox("olga").add(each)
+    renewed = agree(scene, classifications=["research", "medical"])
+    assert [each.kind for each in renewed] == [MEMBERS]
+    scene.enter(scene.board.register.accepted[MEMBERS].envelope, first, second)
+    scene.deliver("ch-1")
+    assert owners_at(scene) == ["alice", "mallory"]
+    stated_by(scene, monkeypatch)
+    assert agree(scene, classifications=["research", "medical"]) == []
+
+
 def test_a_plan_names_a_proposal_that_the_file_no_longer_has(scene, capsys):
     declared = {"operators": scene.words(*OPERATORS), "classifications": ["research", "medical"]}
     scene.apply(owners=scene.words("alice", "bob"), **declared)

@@ -96,8 +96,11 @@ def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool
 
 
 def _is_withheld(complete: Document | None, in_force: Document) -> bool:
-    """Whether the ledger would still take the newest document that enough operators have signed."""
-    return complete is not None and bool(complete.cluster_id) and complete.replaces == in_force.digest
+    """Whether the ledger could still take the newest document that enough operators have signed."""
+    if complete is None or not complete.cluster_id:
+        return False
+    # The coordinator could withhold its predecessors too.
+    return complete.replaces == in_force.digest or complete.version > in_force.version
 
 
 def _serves_as(there: Document, draft: Document, now: int) -> bool:
