@@ -199,6 +199,18 @@ def test_a_matching_file_voids_two_withheld_changes_in_a_row(scene, monkeypatch)
     assert agree(scene, classifications=["research", "medical"]) == []
 
 
+def test_again_voids_the_withheld_successor_of_a_change_that_is_on_its_way(scene, monkeypatch):
+    declared = {"owners": ["alice"], "classifications": ["research", "medical"]}
+    stated_by(scene, monkeypatch)
+    agree(scene, **declared)
+    on_its_way = scene.board.register.accepted[MEMBERS]
+    withheld = with_bob(scene, on_its_way)
+    agree(scene, again=True, **declared)
+    scene.enter(on_its_way.envelope, scene.board.register.accepted[MEMBERS].envelope, withheld)
+    with scene.custodian("ch-1") as node:
+        assert "owner bob" not in Document.peek(node.changes.newest(Topic(MEMBERS)).content).body
+
+
 def test_a_plan_names_a_proposal_that_the_file_no_longer_has(scene, capsys):
     declared = {"operators": scene.words(*OPERATORS), "classifications": ["research", "medical"]}
     scene.apply(owners=scene.words("alice", "bob"), **declared)

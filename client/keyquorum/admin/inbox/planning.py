@@ -86,11 +86,12 @@ def _needed(drafts: list[Document], view: OperatorView, now: int, *, again: bool
         last, pending = view.base(draft.slot), view.pending(draft.slot)
         if pending and pending.replaces != draft.replaces:
             pending = None
-        matching = last if last and _serves_as(last, draft, now) else None
+        # A version that is still on its way to the ledger can have a withheld successor too.
+        matching = last if last and not (again and draft.cluster_id) and _serves_as(last, draft, now) else None
         if matching and (view.item(matching).missing or view.awaits_ledger(matching)):
             needed.append(matching)
         # The coordinator could enter a version that it has withheld. Only another change of this slot excludes that.
-        elif not matching or (draft.cluster_id and (again or _is_withheld(view.register.last(draft.slot), matching))):
+        elif not matching or (draft.cluster_id and _is_withheld(view.register.last(draft.slot), matching)):
             needed.append(pending if pending and _serves_as(pending, draft, now) else draft)
     return needed
 
