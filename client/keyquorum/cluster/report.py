@@ -69,6 +69,7 @@ class Report:
     def __init__(self, needs: Needs, step: str, *, warns: bool = True, reason: Reason = Reason.NO_QUORUM) -> None:
         self._needs, self._step, self._warns, self._reason = needs, step, warns, reason
         self._parts: dict[Hashable, Part] = {}
+        self._unchanged: list[Confirmation] = []
 
     def __enter__(self) -> Self:
         return self
@@ -84,7 +85,7 @@ class Report:
             message = f"{part.what} {in_words(part.found)}"
             raise UnavailableError(self._reason, message, next_step=self._step, details=details)
         if self._warns and not Needs.EVERYONE.is_met_by(part.found):
-            _LOG.warning("warning: %s %s", part.what, in_words(part.found))
+            _LOG.warning("warning: %s %s%s", part.what, in_words(part.found), self._left_open())
 
     @property
     def is_empty(self) -> bool:
@@ -130,9 +131,10 @@ class Report:
         with self.attempt():
             statements = (await changes.ask([topic], [digest] if digest else [])).statements
             if digest:
-                self.take(statements, digest, what, restricts=restricts, topic=topic)
+                part = self.take(statements, digest, what, restricts=restricts, topic=topic)
             else:
-                self._add(Part(what, statements.absence(topic)), topic)
+                part = self._add(Part(what, statements.absence(topic)), topic)
+            self._unchanged.append(part.found)
 
     @contextmanager
     def attempt(self) -> Iterator[None]:
@@ -150,6 +152,13 @@ class Report:
         except KeyquorumError as error:
             key = next(key for key, each in self._parts.items() if each is part)
             self._parts[key] = Part(part.what, not_known("no answer", error.message), error)
+
+    def _left_open(self) -> str:
+        # A stale quorum could hide a change. Where the command has entered nothing, no date ends that one.
+        if not (as_of := min((each.as_of for each in self._unchanged if each.as_of), default=0)):
+            return ""
+        date = f"{utc(min(as_of, LAST_SECOND))} UTC"
+        return f". This does not cover a change that was decided after {date}: repeat the command when all answer"
 
     def _add(self, part: Part, topic: Topic | None) -> Part:
         self._parts[object() if topic is None else topic.tag] = part

@@ -290,6 +290,8 @@ def test_a_removal_proves_that_another_identity_has_nothing_to_remove(coordinato
     coordinator.ask = without_one  # only for the proof: the removal itself is in force
     asyncio.run(listing.remove(coordinator.header(FIRST), by_name=True))
     assert ("warning: the removal of cohort is decided" in caplog.text) == (third != "answers")
+    # A change that the missing custodian knows would stay in force after the date in that warning.
+    assert ("does not cover a change that was decided after" in caplog.text) == (third != "answers")
 
 
 @pytest.mark.parametrize("third", ["answers", "is behind"])
