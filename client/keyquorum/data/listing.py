@@ -112,10 +112,16 @@ class Listing:
                 with report.attempt():
                     reading = await self._changes.read([other.topic], contents=True)
                     value, newest = self._value(other, reading), reading.statements.newest(other.topic).digest
-                    if value.digest and value.owner == other.owner:
+                    if value.owner == other.owner and (value.digest or self._is_own_name(other)):
                         await self._update(report, other, change, what, restricts=True)
                     else:
                         await report.unchanged(self._changes, other.topic, newest, what, restricts=True)
+
+    def _is_own_name(self, empty: DataSetValue) -> bool:
+        """Whether to remove this name although it means nothing, because the coordinator could withhold a push.
+
+        Who acts for another owner could have a data set of release 0.2 with this name, which the ledger lacks."""
+        return empty.identity == self._owner.owner_identity and not self._session.profile.principal("owner").actor
 
     async def grant(self, header: DataSetHeader, grant: Grant) -> tuple[bool, tuple[str, ...]]:
         """List a grant instead of those that a job could use in its place. Returns whether it is decided, and the ids

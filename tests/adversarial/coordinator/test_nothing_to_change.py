@@ -316,3 +316,21 @@ def test_a_lost_part_of_a_revocation_stops_no_other_and_is_reported(coordinator,
         asyncio.run(methods._withdraw(coordinator.listing(), "model"))
     entered = coordinator.committee.ledger.contents.values()
     assert [each in entered for each in sent] == [index != lost for index in range(3)]
+
+
+def test_removing_an_inherited_name_voids_a_withheld_push_of_the_heir(coordinator):
+    """The inherited part only has to succeed here, so its identity signs it."""
+    earlier, listing = Identity.generate(), coordinator.listing()
+    coordinator.withhold(coordinator.name, SECOND)
+    inherited, own = coordinator.header(FIRST), listing._sign
+    inherited.description.owner_identity = earlier.public
+
+    async def sign(value, *terms):
+        if value.identity == earlier.public:
+            return owners_change(coordinator.committee, earlier, value)
+        return await own(value, *terms)
+
+    listing._sign = sign
+    asyncio.run(listing.remove(inherited, by_name=True))
+    enter(coordinator.committee, *coordinator.kept)
+    assert coordinator.means() == {""}
