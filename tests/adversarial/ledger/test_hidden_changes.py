@@ -229,10 +229,12 @@ def test_revoking_a_revoked_subject_proposes_the_list_again_once(scene, monkeypa
     scene.inbox("olga").add(envelope)
     held = HeldRevocations(first, (), (), Confirmation(Outcome.IN_FORCE, {}), replace(lineage, given=first))
     monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(Mock(revocations=lambda: held)))
+    options = "--reason", "again", "--unknown", "--expires", "1h"
     for _ in range(2):
-        assert "revoked already" in scene.client("olga", "revoke", "owner", "b" * 64, "--reason", "again", "--unknown")
+        assert "revoked already" in scene.client("olga", "revoke", "owner", "b" * 64, *options)
         again = scene.inbox("per").view().pending("revocations")
         assert (again.version, again.replaces, again.body) == (2, first.digest, first.body)
+        assert again.expires_at == first.expires_at  # a command that fails must not stop releases earlier
 
 
 @both_rosters

@@ -284,7 +284,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         if error.reason is not Reason.EXISTS or present is None or not lineage.cluster_id:
             raise
         # The coordinator could withhold a lift, or have a stale quorum hide one. Only another change excludes that.
-        made, envelope = following(again=True)
+        # The command fails, so it must not bring the list's end nearer.
+        made, envelope = following(again=True, expires_at=max(now + seconds, previous.expires_at if previous else 0))
         is_listed, already = True, error if present.is_confirmed else None
     if inbox is not None:
         if already is not None and waits:  # a new proposal would supersede the one that the others are signing
