@@ -21,7 +21,8 @@ from scripts.vectors.vector_files import NOW, Vector, b64, fixed, identity, writ
 ABOUT = (
     "docs/spec/changes.md. Vectors with a leaf are one ledger, in order: expect says whether the change is valid,"
     " history is the running hash after it, and means has the topics that it sets, by tag. The others are statements"
-    " of the first custodian, for the question with this nonce and the data set's topic."
+    " of the first custodian, for the question with this nonce and the data set's topic. One also answers for a key"
+    " and its older epochs: the custodian has erased the first, never had the third, and holds the others."
 )
 ALICE, DATA, GRANT, SERVICE = identity("alice").public, fixed("data").hex(), "11" * 16, "22" * 16
 FIRST = Roster(
@@ -134,8 +135,11 @@ def main() -> None:
         history=NO_HISTORY, knows="", knows_decided=True, topics=(TopicState(tag, "cd" * 32, DATA),),
         time=NOW, decided_at=NOW, max_decision_age=86400, ledger_time=NOW, decided_time=NOW,
     )  # fmt: skip
+    epochs = {"hr/1": f"1/{'01' * 32}", "hr/2": f"2/{'02' * 32}", "hr/3": "", "hr/4": f"4/{'04' * 32}"}
+    holding = replace(stated, keys={"hr": epochs["hr/4"], **epochs}, holds=("hr/2", "hr/4"))
     for name, statement, by, expect in (
         ("a statement", stated, signer, "current"),
+        ("a statement about older epochs", holding, signer, "current"),
         ("an old decision", replace(stated, decided_at=NOW - 86401), signer, "valid"),
         ("another nonce", replace(stated, nonce="01" * 16), signer, "invalid"),
         ("no topic", replace(stated, topics=()), signer, "invalid"),

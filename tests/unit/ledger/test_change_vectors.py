@@ -11,7 +11,7 @@ from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.statement import STATEMENT_TYPE, Question, Statement
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import peek_payload, peek_type
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, MalformedError
 from keyquorum_core.leaves.types import Change
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import peek_roster
@@ -70,6 +70,27 @@ def test_the_signed_bytes_are_pinned():
     assert STATEMENT_TYPE == "application/vnd.keyquorum.statement.v1+json"
     payload = peek_payload(NAMED["a statement"]["envelope"], STATEMENT_TYPE, "statement")
     assert Statement.parse(payload).payload() == payload
+
+
+def test_the_members_about_older_epochs_are_pinned():
+    plain, payload = (
+        peek_payload(NAMED[name]["envelope"], STATEMENT_TYPE, "statement")
+        for name in ("a statement", "a statement about older epochs")
+    )
+    keys = {"hr": "4/" + "04" * 32, "hr/1": "1/" + "01" * 32, "hr/2": "2/" + "02" * 32, "hr/3": ""}
+    keys["hr/4"] = keys["hr"]
+    assert not {"keys", "holds"} & json.loads(plain).keys()
+    assert json.loads(payload) == {**json.loads(plain), "keys": keys, "holds": ["hr/2", "hr/4"]}
+    assert b',"holds":["hr/2","hr/4"],"keys":{"hr":"4/04' in payload
+    found = Statement.parse(payload)
+    assert (found.holds, found.payload()) == (("hr/2", "hr/4"), payload)
+
+
+@pytest.mark.parametrize("holds", [b"[]", b'["hr/0"]', b'["hr/02"]', b'"hr/2"'])
+def test_holds_is_left_out_or_lists_epochs(holds):
+    payload = peek_payload(NAMED["a statement about older epochs"]["envelope"], STATEMENT_TYPE, "statement")
+    with pytest.raises(MalformedError):
+        Statement.parse(payload.replace(b'["hr/2","hr/4"]', holds))
 
 
 def test_the_ledger_with_the_rare_kinds_and_the_exceptions():
