@@ -208,6 +208,30 @@ async def test_a_caller_hears_that_a_held_request_could_not_be_sent(
     assert sorted([each.custodian async for each in release if each.answer.HasField("refusal")]) == asking.spare
 
 
+async def test_held_requests_are_not_lost_with_the_caller_whose_release_was_sending_them(
+    asking: Asking, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await asking.one()
+    await asking.heard()
+    await asking.one()
+    entry, reading = await asking.sequencer.append(b"later", b"later"), asyncio.Event()
+
+    async def slow(*_: int) -> None:
+        reading.set()
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(asking.sequencer, "consistency", slow)
+        leaving = asyncio.create_task(asking.witnesses.release(entry, pb.ReleaseRequest(leaf=b"later")))
+        await reading.wait()
+        leaving.cancel()
+    await asyncio.wait([leaving])
+    first = await asking.late.get()  # it needs no other release to get its request
+    await asking.witnesses.finish()
+    rest = [await asking.late.get() for _ in asking.spare[1:]]
+    assert sorted(each.custodian for each in (first, *rest)) == asking.spare
+
+
 @pytest.mark.parametrize(("liars", "sealed"), [(("ch-1",), MAX_MESSAGE - 4096), (("ch-1", "de-1"), MAX_MESSAGE // 2)])
 async def test_huge_answers_do_not_make_a_message_too_large_for_the_caller(
     committee: FakeCommittee, fanout: Fanout, liars: tuple[str, ...], sealed: int

@@ -268,6 +268,11 @@ class Witnesses:
                 target = await self._target(newest, [link])
                 await self._show([(each.entry, each.request) for each in held], target)
                 update = await self._update(link, target)
+            except asyncio.CancelledError:  # the requests are not those of the caller that has left
+                for each in held:
+                    self._spares.hold(link.id, each)
+                self._spares.hurry(link.id)
+                raise
             except KeyquorumError as error:
                 _log.warning("release.not_passed_on", custodian=link.id, count=len(held), reason=str(error.reason))
                 for each in held:
