@@ -221,6 +221,10 @@ class Ceremonies:
         plan = ordered.plan
         run = self._runs.get(plan.ceremony_id)
         if run is None:
+            if self.running >= _MAX_RUNNING:
+                raise RefusedError(
+                    Reason.QUOTA, "too many ceremonies at the same time", expected=f"at most {_MAX_RUNNING}"
+                )
             new, finished = await self._enter(plan, plan_envelope)
             if finished is not None:
                 yield finished
@@ -344,8 +348,6 @@ class Ceremonies:
             database.execute(_BEGIN, row)
             return True, None
 
-        if self.running >= _MAX_RUNNING:
-            raise RefusedError(Reason.QUOTA, "too many ceremonies at the same time", expected=f"at most {_MAX_RUNNING}")
         return await self._database.write(work)
 
     def _start(
@@ -359,7 +361,9 @@ class Ceremonies:
         make = _DRIVERS[plan.kind]
         log = _log.bind(ceremony=plan.ceremony_id, kind=str(plan.kind), key=plan.key_id, epoch=plan.epoch)
         try:
-            while True:
+            # It may have ended since ``resume`` saw it running.
+            ended = not new and await self._over(plan, run)
+            while not ended:
                 driver = make(self._database, self._fanout, plan, run.plan_envelope, run.add, self._clock, self.changes)
                 driver.question = run.question
                 try:

@@ -83,6 +83,14 @@ async def test_a_key_is_made_certified_and_listed(
     assert error.reason is Reason.EXISTS
 
 
+async def test_a_ceremony_that_ends_while_it_is_resumed_is_not_driven_again(running, committee, ceremonies):
+    manager, plan = running.server.ceremonies, plan_envelope(committee)
+    *_, done = [each async for each in manager.run(plan)]
+    late = manager._start(manager._open(plan).plan, plan)  # as ``resume`` does with what it has read before
+    assert [(each.step, each.certificate) async for each in late.follow()] == [("done", done.certificate)]
+    assert all(each.calls == STEPS for each in ceremonies.values())
+
+
 async def test_a_key_is_made_after_a_cancelled_ceremony_on_postgresql(server, committee, ceremonies, tmp_path):
     config = replace(make_folder(tmp_path / "coordinator", committee), database=server.database())
     running = await Running.again(config, committee)
