@@ -31,7 +31,7 @@ from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.operators.roster import peek_roster
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_local.layout import Layout, open_layout
-from keyquorum_runtime.tls import certificates, tls_files
+from keyquorum_runtime.tls import certificates
 from keyquorum_runtime.tls.connections import TlsIdentity
 from tests.support.custodian import PASSPHRASE, Committee
 from tests.support.ledger import MemoryLog
@@ -127,7 +127,8 @@ async def upgraded(data: ReleaseData, monkeypatch: pytest.MonkeyPatch) -> AsyncI
     connect = fanout.open_channel
     monkeypatch.setattr(fanout, "open_channel", lambda address, *rest, **how: connect(places[address], *rest, **how))
     # Nodes issue themselves certificates for 90 days, and TLS always checks them with the machine's clock.
-    monkeypatch.setattr(tls_files, "issue_own", lambda own, now: certificates.issue_own(own, now=int(time.time())))
+    issue_own = certificates.issue_own
+    monkeypatch.setattr(certificates, "issue_own", lambda own, now: issue_own(own, now=int(time.time())))
     servers = []
     for custodian in committee.roster.custodians:
         file = committee.directory(custodian.id) / "custodian.toml"
