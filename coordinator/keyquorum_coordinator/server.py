@@ -383,7 +383,7 @@ class CoordinatorServer:
                 self.fanout,
                 self.database,
                 self._clock,
-                self.job_requests.withdrawals.check_signer,
+                self.job_requests.withdrawals,
                 self.tending.notices.changed,
                 self.outlook,
                 teams.changed,

@@ -14,6 +14,7 @@ from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offe
 from keyquorum.admin.operators.dependents import Dependent, list_dependents
 from keyquorum.admin.operators.drills import Drills, DrillState, FinishedDrill, MomentCallback
 from keyquorum.admin.operators.orders import peek_order
+from keyquorum.legacy.revocation_lists import send_list
 from keyquorum.admin.operators.revocations import HeldRevocations, fetch, hand_over
 from keyquorum.admin.operators.subjects import resolve, typed
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
@@ -278,11 +279,13 @@ class AdminMethods:
         return await resolve(self._session, target, await asyncio.to_thread(typed, target, text))
 
     async def revoke(self, document: bytes) -> HeldRevocations:
-        """Send a signed revocation document to the coordinator, which applies it and sends it to every custodian.
+        """Put a signed revocation document in force. For operators.
 
-        For operators. Raises :class:`MalformedError` (``BULLETIN``) if the coordinator answers with another document.
+        Raises ``NO_QUORUM`` unless a quorum of custodians states that it is the ledger's newest. Under a roster without
+        a cluster id, raises :class:`MalformedError` (``BULLETIN``) if the coordinator answers with another document.
         """
-        return await hand_over(self._session.connection("operator"), self._session.profile, document)
+        send = hand_over if self._session.profile.roster.cluster_id else send_list
+        return await send(self._session.connection("operator"), self._session.profile, document)
 
     async def certificate_offers(self) -> CertificateOffers:
         """Return the new TLS certificates that custodians and the coordinator want in the next roster, verified.

@@ -28,7 +28,7 @@ from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_runtime.disk import atomic
 from keyquorum_runtime.rpc.changes import question_message
-from keyquorum_runtime.rpc.claimed import Claimed, to_verify
+from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
 __all__ = ["Changes", "Reading"]
 
@@ -45,6 +45,8 @@ class Reading:
     _contents: Mapping[str, bytes]
     subjects: Sequence[bytes] = ()
     """For a status: the stored subjects that the coordinator lists, NOT VERIFIED."""
+    stopped_jobs: Sequence[str] = ()
+    """For an entered change: the jobs that it ended or took from their worker, NOT VERIFIED."""
 
     @property
     def attachments(self) -> Mapping[str, bytes]:
@@ -137,31 +139,40 @@ class Changes:
         If this raises an error, the change may be in force all the same. So the envelope stays in the profile's
         ``state_dir`` until its outcome is known.
         """
-        from keyquorum_core.operators.bulletin import peek_bulletin
-
-        change = await asyncio.to_thread(peek_bulletin, content)
-        kept = self._file.with_name("unconfirmed") / f"{change.kind}-{hashlib.sha256(content).hexdigest()[:16]}.json"
-        try:
-            found = await self._enter(
-                content, change.digest, change.last_moment, restricts=restricts, waits=not restricts
-            )
-            if restricts and found.outcome is Outcome.UNKNOWN:  # some are missing, so it matters whether it is decided
-                found = await self._enter(content, change.digest, change.last_moment, restricts=True, waits=True)
-        except KeyquorumError:
-            _keep(kept, content)
-            raise
-        if found.outcome is Outcome.UNKNOWN:
-            _keep(kept, content)
-        else:
-            with contextlib.suppress(OSError):
-                kept.unlink()
+        _, found, _ = await self._enter(content, (), restricts=restricts)
         return found
 
-    async def _enter(self, content: bytes, digest: str, last: int, *, restricts: bool, waits: bool) -> Confirmation:
-        question = self._question((), [digest])
-        request = pb.EnterChangeRequest(content=content, question=question_message(question), restricts=not waits)
-        reading = await self._reading(question, await self._connection.unary(self._stub.Enter, request, timeout=60))
-        return reading.statements.confirmation(digest, restricts=restricts, last_moment=last)
+    async def hand_in(self, content: bytes, topics: Sequence[Topic], *, restricts: bool) -> tuple[str, Reading]:
+        """As :meth:`enter`, but returns the change's digest, and the statements about it and about these topics."""
+        digest, _, reading = await self._enter(content, topics, restricts=restricts)
+        return digest, reading
+
+    async def _enter(
+        self, content: bytes, topics: Sequence[Topic], *, restricts: bool
+    ) -> tuple[str, Confirmation, Reading]:
+        from keyquorum_core.operators.bulletin import peek_bulletin
+
+        change, stopped = await asyncio.to_thread(peek_bulletin, content), list[str]()
+        kept = self._file.with_name("unconfirmed") / f"{change.kind}-{hashlib.sha256(content).hexdigest()[:16]}.json"
+        # If some custodians lack a restriction, it matters whether it is decided.
+        for waits in (False, True) if restricts else (True,):
+            question = self._question(topics, [change.digest])
+            request = pb.EnterChangeRequest(content=content, question=question_message(question), restricts=not waits)
+            try:
+                answer = await self._connection.unary(self._stub.Enter, request, timeout=60)
+                reading = await self._reading(question, answer)
+            except KeyquorumError:
+                _keep(kept, content)
+                raise
+            stopped += shown(answer).stopped_jobs
+            found = reading.statements.confirmation(change.digest, restricts=restricts, last_moment=change.last_moment)
+            if found.outcome is not Outcome.UNKNOWN:
+                with contextlib.suppress(OSError):
+                    kept.unlink()
+                break
+        else:
+            _keep(kept, content)
+        return change.digest, found, replace(reading, stopped_jobs=stopped)
 
     def early_question(self) -> Question:
         """A question that goes with an order, before the digest of its outcome is known. See :meth:`in_force`."""

@@ -14,7 +14,7 @@ from enum import IntEnum
 from types import TracebackType
 from typing import Final, Self
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import Changes, Reading
 from keyquorum_core.causes import grouped
 from keyquorum_core.changes.agreement import Confirmation, Outcome, Statements
 from keyquorum_core.changes.topics import Topic
@@ -112,6 +112,14 @@ class Report:
             return self._add(Part(what, await changes.enter(content, restricts=restricts)), topic)
         except KeyquorumError as error:
             return self._add(Part(what, not_known("no answer", error.message), error), topic)
+
+    async def enter_as_newest(
+        self, changes: Changes, content: bytes, what: str, topic: Topic, *, restricts: bool = False
+    ) -> Reading:
+        """For a command whose only part is this change, which must be the newest of its topic. Raises its error."""
+        digest, reading = await changes.hand_in(content, [topic], restricts=restricts)
+        self.take(reading.statements, digest, what, restricts=restricts, topic=topic)
+        return reading
 
     def take(
         self, statements: Statements, digest: str, what: str, *, restricts: bool = False, topic: Topic | None = None

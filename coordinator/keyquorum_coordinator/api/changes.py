@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -12,6 +12,7 @@ from keyquorum_coordinator.api.outlook import OutlookAsker
 from keyquorum_coordinator.custodians.fanout import Fanout
 from keyquorum_coordinator.data import catalogue
 from keyquorum_coordinator.jobs import ended
+from keyquorum_coordinator.jobs.revocations import Withdrawals
 from keyquorum_coordinator.ledger.approval_requests import approval_requests
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_coordinator.storage.change_table import ChangeRow
@@ -22,11 +23,11 @@ from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, o
 from keyquorum_core.changes.owners import DataSetValue, Notice, Withdrawal, open_owners
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1 import changes_pb2_grpc as rpc
 from keyquorum_runtime.rpc.changes import read_question
@@ -45,9 +46,8 @@ _Context = Any
 
 
 class ChangesService(rpc.ChangesServicer):
-    """``clock`` returns unix seconds. ``check_signer`` gets an owner and a signer, and refuses one that is revoked or
-    retired. ``noticed`` follows each data notice, ``delegated`` each list of delegations, and ``approved`` each
-    approval."""
+    """``clock`` returns unix seconds. ``noticed`` follows each data notice, ``delegated`` each list of delegations, and
+    ``approved`` each approval."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class ChangesService(rpc.ChangesServicer):
         fanout: Fanout,
         database: Database,
         clock: Callable[[], float],
-        check_signer: Callable[[PublicIdentity, PublicIdentity | None], Awaitable[None]],
+        withdrawals: Withdrawals,
         noticed: Callable[[], None] = lambda: None,
         outlook: OutlookAsker | None = None,
         delegated: Callable[[str], None] = lambda owner: None,
@@ -64,7 +64,8 @@ class ChangesService(rpc.ChangesServicer):
         self._approved = approved
         self._delegated = delegated
         self._outlook = outlook
-        self._check_signer = check_signer
+        self._withdrawals = withdrawals
+        self._check_signer = withdrawals.check_signer
         self._noticed = noticed
         self._changes = changes
         self._fanout = fanout
@@ -80,6 +81,11 @@ class ChangesService(rpc.ChangesServicer):
             return await self._changes.ask(question)
         if peer.role == "owner":
             return await self._enter_owners(peer, request, question)
+        if kind == REVOCATIONS.name:
+            stopped = await self._withdrawals.enter(request.content, restricts=request.restricts)
+            answer = await self._changes.ask(question)
+            answer.stopped_jobs.extend(job.job_id for job in stopped)
+            return answer
         # Every custodian stores even a void change permanently.
         self._require_cluster(await asyncio.to_thread(_open_operators, request.content, self._fanout.roster))
         await self._changes.enter(request.content, restricts=request.restricts)

@@ -3,8 +3,9 @@
 Custodians verify and apply the document themselves, with or without this coordinator. The coordinator verifies it in
 the same way. One transaction stores the document with the effects of its new entries: jobs end, workers enter or leave
 quarantine, and the ledger's outbox gets leaves. Other transactions wait for it, so everything that takes long is
-computed before. A background task enters the document in the ledger. Under a roster without a cluster id, it instead
-gives the document to each custodian that has an older one, until all have it. It also continues after a restart.
+computed before. The document then enters the ledger like every other change; a background task sees to that after a
+failure or restart. Under a roster without a cluster id, this task gives the document to each custodian that has an
+older one, until all have it.
 """
 
 from __future__ import annotations
@@ -122,6 +123,22 @@ class Withdrawals:
         Raises ``TOO_LARGE``, ``STORAGE``, :class:`MalformedError`, and :class:`RefusedError` with the custodians'
         reason codes: ``SIGNATURE…``, ``BULLETIN``, ``EXPIRED``, ``NOT_YET_VALID``, ``ROLLBACK``.
         """
+        try:
+            return (await self._accept(envelope))[1]
+        finally:
+            self._waking.set()
+
+    async def enter(self, envelope: bytes, *, restricts: bool) -> list[StoredJob]:
+        """:meth:`accept`, and then :meth:`Changes.enter`. If that fails, the background task takes over."""
+        try:
+            digest, changed = await self._accept(envelope)
+            await self._changes.enter(envelope, restricts=restricts)
+            self._entered = digest
+            return changed
+        finally:
+            self._waking.set()
+
+    async def _accept(self, envelope: bytes) -> tuple[str, list[StoredJob]]:
         if len(envelope) > MAX_RELAYED:
             raise MalformedError(
                 Reason.TOO_LARGE,
@@ -141,13 +158,12 @@ class Withdrawals:
             done, changed = await self._database.write(partial(self._store, bulletin, envelope, effects, now))
             if done:
                 break
-        self._waking.set()
         if changed is None:
-            return []
+            return bulletin.digest, []
         _log.warning("revocations.accepted", version=bulletin.version, digest=revocations.digest, jobs=len(changed))
         self._on_leaf()
         self._jobs.heard(changed)
-        return changed
+        return bulletin.digest, changed
 
     def _store(
         self, bulletin: Bulletin, envelope: bytes, effects: _Effects, now: int, session: Session

@@ -35,8 +35,8 @@ class Requests:
         return row is not None and row.decision == APPROVED
 
     def withdraw(self) -> None:
-        """End the open request. A decision stays on record."""
+        """End the open request. It is asked anew if its cause returns. Only the admin's decision stays on record."""
         if self.open:
             with self._keystore.transaction():
-                self._approvals.withdraw(self.open)
+                self._approvals.forget(self.open)
             self.open = ""

@@ -121,8 +121,12 @@ class Approvals:
                 self._keystore.decide_approval(request_id, decision, int(self._clock()))
         return row
 
+    def forget(self, request_id: str) -> None:
+        """Delete a pending request, so that it can be asked again later. Call this inside a transaction."""
+        self._keystore.change("DELETE FROM approvals WHERE request_id = ? AND decision = ''", request_id)
+
     def withdraw(self, request_id: str) -> None:
-        """Reject a pending request that is not needed any more. Call this inside a transaction."""
+        """Reject a pending request that can never be needed again. Call this inside a transaction."""
         row = self._keystore.approval(request_id)
         if row is not None and not row.decision:
             self._keystore.decide_approval(request_id, REJECTED, int(self._clock()))

@@ -349,7 +349,11 @@ async def test_a_replaced_or_withheld_list_is_not_called_in_force(cluster, monke
     async def ask(topics, asked, contents=False):
         return Reading(changes.ask(committee, topics, asked, names=answering[0]), {})
 
-    monkeypatch.setattr(revocations, "Changes", lambda *_: Mock(ask=ask, enter=AsyncMock()))
+    async def hand_in(content, topics, restricts):
+        digest = peek_bulletin(content).digest
+        return digest, await ask(topics, [digest])
+
+    monkeypatch.setattr(revocations, "Changes", lambda *_: Mock(ask=ask, hand_in=hand_in))
     connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=first)))
     profile = Mock(roster=committee.roster, cluster="demo")
     with pytest.raises(gate.KeyquorumError, match="a later change has replaced it"):

@@ -221,20 +221,50 @@ def test_a_plan_names_a_proposal_that_the_file_no_longer_has(scene, capsys):
 
 
 def test_revoking_a_revoked_subject_proposes_the_list_again_once(scene, monkeypatch):
-    now, lineage = int(time.time()), Lineage(scene.board.register.roster.cluster_id)
-    how = {"now": now, "expires_at": now + DAY, "signers": [key_of(scene, "olga"), key_of(scene, "per")]}
-    first, envelope = successor(
-        None, "demo", Revocation("owner", "b" * 64, "lost", now), lift=False, lineage=lineage, **how
-    )
-    scene.inbox("olga").add(envelope)
-    held = HeldRevocations(first, (), (), Confirmation(Outcome.IN_FORCE, {}), replace(lineage, given=first))
-    monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(Mock(revocations=lambda: held)))
+    first = list_in_force(scene, monkeypatch, ("owner", "b" * 64))
     options = "--reason", "again", "--unknown", "--expires", "1h"
     for _ in range(2):
         assert "revoked already" in scene.client("olga", "revoke", "owner", "b" * 64, *options)
         again = scene.inbox("per").view().pending("revocations")
         assert (again.version, again.replaces, again.body) == (2, first.digest, first.body)
         assert again.expires_at == first.expires_at  # a command that fails must not stop releases earlier
+
+
+def list_in_force(scene, monkeypatch, entry, outcome=Outcome.IN_FORCE):
+    """The operators have signed a list with this entry, and the custodians state this outcome."""
+    now, lineage = int(time.time()), Lineage(scene.board.register.roster.cluster_id)
+    how = {"now": now, "expires_at": now + DAY, "signers": [key_of(scene, "olga"), key_of(scene, "per")]}
+    first, envelope = successor(None, "demo", Revocation(*entry, "lost", now), lift=False, lineage=lineage, **how)
+    scene.inbox("olga").add(envelope)
+    held = HeldRevocations(first, (), (), Confirmation(outcome, {}), replace(lineage, given=first))
+    monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(Mock(revocations=lambda: held)))
+    return first
+
+
+@pytest.mark.parametrize(
+    ("more", "second"), [((), "NOT IN FORCE YET"), (("--lift",), "lifting the revocation of this owner is proposed")]
+)
+def test_a_repeated_command_keeps_its_proposal_while_a_custodian_is_away(scene, monkeypatch, more, second):
+    list_in_force(scene, monkeypatch, ("owner", "b" * 64), Outcome.DECIDED)
+    line = "olga", "revoke", "owner", "b" * 64, "--reason", "again", *more
+    assert "NOT IN FORCE YET" in scene.client(*line)
+    waiting = scene.inbox("per").view().pending("revocations")
+    assert second in scene.client(*line)
+    assert scene.inbox("per").view().pending("revocations").digest == waiting.digest
+
+
+def test_a_machine_is_not_called_revoked_while_one_of_its_ids_is_only_proposed(scene, monkeypatch):
+    ids = [f"tpm2:{each * 64}" for each in "abc"]
+    list_in_force(scene, monkeypatch, ("hardware", ids[0]))
+
+    def revoke(*known):
+        monkeypatch.setattr("keyquorum.cli.operators.revoke._subjects", lambda *_: known)
+        return scene.client("olga", "revoke", "hardware", "gpu-1", "--reason", "stolen")
+
+    assert "NOT IN FORCE YET. Call" in revoke(*ids[:2])
+    assert "is proposed, but NOT IN FORCE YET" in revoke(*ids[:2])
+    assert "NOT IN FORCE YET. Call" in revoke(*ids[1:])
+    assert [each["subject"] for each in scene.inbox("per").view().pending("revocations").body["revoked"]] == ids
 
 
 @both_rosters

@@ -85,7 +85,7 @@ def judgements(source):
         if not isinstance(node, ast.Call):
             continue
         owner, _, called = ast.unparse(node.func).rpartition(".")
-        judges = called in ("Confirmation", "confirmation", "confirmation_as_newest", "absence")
+        judges = called in ("Confirmation", "confirmation", "confirmation_as_newest", "absence", "hand_in")
         if judges or (called == "enter" and owner != "report"):
             yield node.lineno
 

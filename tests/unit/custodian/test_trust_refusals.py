@@ -1,6 +1,7 @@
 """Each check of what a custodian accepts from its operator, from owners and from the ledger refuses by itself."""
 
 import json
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -13,6 +14,7 @@ from keyquorum_core.legacy.signed_notices import sign_notice
 from keyquorum_core.operators.bulletin import Bulletin
 from keyquorum_core.operators.recovery import WAITING_SECONDS
 from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_custodian.trust import data_notices, owners
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.members import require_member
@@ -128,3 +130,18 @@ def test_a_custodian_signs_for_new_operators_only_as_a_member_and_in_time(commit
 def test_new_operators_are_installed_without_a_restart_only_if_nothing_else_changes(committee):
     envelope = next_roster(committee, committee.operator, quorum={"at_least": 3})
     assert "restart the custodian" in refused(Reason.ROSTER, read_next, committee.directory("ch-1"), envelope).next_step
+
+
+def test_a_withdrawn_question_is_asked_again_and_a_rejected_one_is_not(tmp_path):
+    committee = build_committee(tmp_path)
+    with closing(committee.open(committee.ids[0])) as node:
+        approvals = node.ceremonies.approvals
+        requests = Requests(node.keystore, approvals, "roster")
+        for about in ("first", "second", "first"):
+            assert not requests.approved([about], [about])
+            (asked,) = approvals.pending()
+            assert asked.difference == (about,)
+        approvals.decide(asked.request_id, asked.subject, approve=False)
+        requests.withdraw()
+        assert not requests.approved(["first"], ["first"])
+        assert approvals.pending() == ()

@@ -1,4 +1,4 @@
-"""Fetches the operators' revocation document, makes its next version, and sends it to the coordinator.
+"""Fetches the operators' revocation document, makes its next version, and has it entered in the ledger.
 
 docs/spec/revocations.md describes the document. An operator signs the whole list each time. So the current document is
 verified first: the coordinator must not be able to add entries. Only the custodians' statements show which version is
@@ -21,14 +21,14 @@ from keyquorum_core.changes.agreement import Confirmation, Statements
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.errors import MalformedError, Reason, StateError, UnavailableError
+from keyquorum_core.errors import Reason, StateError, UnavailableError
 from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.bulletin import Bulletin, check_cluster_id, peek_bulletin, sign_bulletin, verify_bulletin
 from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocations, check_follows
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
-__all__ = ["CustodianHas", "HeldRevocations", "fetch", "hand_over", "open_revocations", "successor"]
+__all__ = ["CustodianHas", "HeldRevocations", "document_in", "fetch", "hand_over", "open_revocations", "reported", "successor",]
 
 _LOG = logging.getLogger("keyquorum")
 _TOPIC = Topic(REVOCATIONS.name)
@@ -164,7 +164,7 @@ def successor(
 async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
     """Fetch the newest document of the coordinator and the ledger. Raises the errors of :func:`open_revocations`."""
     found = await connection.unary(connection.revocations.Get, pb.GetRevocationsRequest())
-    held, cluster_id = _held(found, await _document(found, profile)), profile.roster.cluster_id
+    held, cluster_id = reported(found, await document_in(found, profile)), profile.roster.cluster_id
     if not cluster_id:
         return held
     changes, document = Changes(connection, profile), held.document
@@ -202,49 +202,32 @@ def _stated(held: HeldRevocations, statements: Statements) -> HeldRevocations:
 
 
 async def hand_over(connection: Connection, profile: Profile, envelope: bytes) -> HeldRevocations:
-    """Send the document to the coordinator, which stores it, applies it and sends it to the custodians.
+    """Have the document entered in the ledger, like every other change. The roster must have a cluster id.
 
-    Raises the coordinator's error if it refuses the document, and :class:`MalformedError` (``BULLETIN``) if it answers
-    with another one. Under a roster with a cluster id, raises ``NO_QUORUM`` unless a quorum states that it has the
-    change.
+    Raises the coordinator's error if it refuses the document, and ``NO_QUORUM`` unless a quorum states that it is the
+    newest change.
     """
     sent = await asyncio.to_thread(open_revocations, envelope, profile)
     check_cluster_id(sent, profile.roster.cluster_id)  # no custodian could confirm it otherwise
-    request = pb.AcceptRevocationsRequest(document=envelope)
-    found = await connection.unary(connection.revocations.Accept, request)
-    held = _held(found, sent if to_verify(found).document == envelope else await _document(found, profile))
-    if held.document is None or held.document.digest != sent.digest:
-        raise MalformedError(
-            Reason.BULLETIN,
-            "the coordinator answered with another document than the one that was sent",
-            expected=sent.digest,
-            actual=held.document.digest if held.document is not None else "none",
-            next_step="Give the file to each custodian's admin: `keyquorum-custodian install FILE --dir DIR`.",
-        )
-    if not sent.cluster_id:
-        return held
-    changes, held = Changes(connection, profile), replace(held, lineage=Lineage(sent.cluster_id, sent))
+    held = HeldRevocations(sent, (), lineage=Lineage(sent.cluster_id, sent))
     step = (
         "Look at `keyquorum revoke list` later. If it is urgent, give the list in your profile's state/unconfirmed to"
         " each custodian's admin: `keyquorum-custodian install FILE --dir DIR`."
     )
-    restricts = not held.revocations.lifted
+    changes, restricts = Changes(connection, profile), not held.revocations.lifted
     with Report(Needs.LEDGER, step, warns=False) as report:  # the caller gets the outcome with the list
-        statements = (await changes.ask([_TOPIC], [sent.digest])).statements
-        part = report.take(statements, sent.digest, sent.name, restricts=restricts, topic=_TOPIC)
-        if not part.reached(Needs.DECISION):
-            await report.enter(changes, envelope, sent.name, restricts=restricts, topic=_TOPIC)
-            statements = (await changes.ask([_TOPIC], [sent.digest])).statements
-            report.take(statements, sent.digest, sent.name, restricts=restricts, topic=_TOPIC)
-    return _stated(held, statements)
+        reading = await report.enter_as_newest(changes, envelope, sent.name, _TOPIC, restricts=restricts)
+    return _stated(replace(held, jobs=tuple(job[:26] for job in reading.stopped_jobs)), reading.statements)
 
 
-async def _document(found: Claimed[pb.RevocationsState], profile: Profile) -> Bulletin | None:
+async def document_in(found: Claimed[pb.RevocationsState], profile: Profile) -> Bulletin | None:
+    """The document in the coordinator's answer. Raises the errors of :func:`open_revocations`."""
     envelope = to_verify(found).document
     return await asyncio.to_thread(open_revocations, envelope, profile) if envelope else None
 
 
-def _held(claimed: Claimed[pb.RevocationsState], document: Bulletin | None) -> HeldRevocations:
+def reported(claimed: Claimed[pb.RevocationsState], document: Bulletin | None) -> HeldRevocations:
+    """``document`` with what the coordinator reports about it."""
     found = shown(claimed)
     return HeldRevocations(
         document,

@@ -6,6 +6,7 @@ Custodians apply a revocation as soon as they receive it.
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -250,16 +251,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         latest = inbox.latest("revocations") if inbox else None
         if latest and (previous is None or latest.version > previous.version):
             previous, waits = peek_bulletin(latest.envelope), bool(inbox and inbox.item(latest.digest).missing)
-            named = Revocation(wish.target, wish.subject, wish.reason, int(time.time())).name
-            if (
-                not wish.lift
-                and named in Revocations.read(previous).revoked.keys() - present.revocations.revoked.keys()
-            ):
-                raise StateError(
-                    Reason.EXISTS,
-                    f"the revocation of this {wish.target} is proposed, but NOT IN FORCE YET",
-                    next_step="Call the other operators: they must run `keyquorum sign`.",
-                )
+            _end_if_proposed(wish, (subject, *also), present.revocations, Revocations.read(previous))
     ask = output.passphrase_source(passphrase_file)
     me = found.principal("operator")
     signers = [unlock(me.key_file, "operator", me.name, ask)]
@@ -288,9 +280,11 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         made, envelope = following(again=True, expires_at=max(now + seconds, previous.expires_at if previous else 0))
         is_listed, already = True, error if present.is_confirmed else None
     if inbox is not None:
-        if already is not None and waits:  # a new proposal would supersede the one that the others are signing
-            _end_if(already, _ONCE_SIGNED)
-        made = replace(made, version=max(made.version, inbox.view().next_version(made.kind)))
+        # A new proposal would supersede the one that the others are signing, and lose their signatures.
+        if is_listed and waits and previous is not None:
+            made = previous
+        else:
+            made = replace(made, version=max(made.version, inbox.view().next_version(made.kind)))
         item = inbox.add(sign_bulletin(made, [each.identity for each in signers]))
         _end_if(already, _ONCE_SIGNED)
         if as_json:
@@ -325,6 +319,22 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         details = {**held.confirmation.missing, "outcome": str(held.confirmation.outcome)}
         raise StateError(Reason.EXISTS, message, actual=wish.subject[:200], next_step=step, details=details)
     _show_sent(before, held, as_json)
+
+
+def _end_if_proposed(wish: _Wish, subjects: Sequence[str], in_force: Revocations, proposed: Revocations) -> None:
+    """Fails if the proposal has all that the command would do, and the list in force does not."""
+    from keyquorum_core.revocations import Revocation
+
+    names = [Revocation(wish.target, each, wish.reason, 0).name for each in subjects]
+    is_in_force, is_proposed = (
+        all((name in each.revoked) != wish.lift for name in names) for each in (in_force, proposed)
+    )
+    if is_proposed and not is_in_force:
+        raise StateError(
+            Reason.NOT_FOUND if wish.lift else Reason.EXISTS,
+            f"{'lifting ' * wish.lift}the revocation of this {wish.target} is proposed, but NOT IN FORCE YET",
+            next_step="Call the other operators: they must run `keyquorum sign`.",
+        )
 
 
 def _end_if(already: StateError | None, step: str) -> None:
