@@ -1077,9 +1077,10 @@ class SyncMethods(ABC):
         return self._run(self._async.subjects(target, text))
 
     def revoke(self, document: bytes) -> HeldRevocations:
-        """Send a signed revocation document to the coordinator, which applies it and sends it to every custodian.
+        """Put a signed revocation document in force. For operators.
 
-        For operators. Raises :class:`MalformedError` (``BULLETIN``) if the coordinator answers with another document.
+        Raises ``NO_QUORUM`` unless a quorum of custodians states that it is the ledger's newest. Under a roster without
+        a cluster id, raises :class:`MalformedError` (``BULLETIN``) if the coordinator answers with another document.
         """
         return self._run(self._async.revoke(document))
 

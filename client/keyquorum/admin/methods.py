@@ -14,7 +14,6 @@ from keyquorum.admin.operators.certificates import CertificateOffers, fetch_offe
 from keyquorum.admin.operators.dependents import Dependent, list_dependents
 from keyquorum.admin.operators.drills import Drills, DrillState, FinishedDrill, MomentCallback
 from keyquorum.admin.operators.orders import peek_order
-from keyquorum.legacy.revocation_lists import send_list
 from keyquorum.admin.operators.revocations import HeldRevocations, fetch, hand_over
 from keyquorum.admin.operators.subjects import resolve, typed
 from keyquorum.admin.status.cluster import ClusterStatus, cluster_status
@@ -26,6 +25,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback, silent
 from keyquorum.cluster.session import Session
+from keyquorum.legacy.revocation_lists import send_list
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.crypto.keywrap import LoadedKeys

@@ -281,6 +281,7 @@ class StateResponse(_message.Message):
     PROBLEMS_FIELD_NUMBER: _builtins.int
     CONTENTS_FIELD_NUMBER: _builtins.int
     SUBJECTS_FIELD_NUMBER: _builtins.int
+    STOPPED_JOBS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def statements(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """By custodian: its signed statement, or why there is none."""
@@ -295,6 +296,10 @@ class StateResponse(_message.Message):
     def subjects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """For an outlook: the encoded Subject of each data set, grant and service that the caller may know of."""
 
+    @_builtins.property
+    def stopped_jobs(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """Only for Enter with the operators' revocations: the jobs that they ended, or whose worker they revoked."""
+
     def __init__(
         self,
         *,
@@ -302,10 +307,11 @@ class StateResponse(_message.Message):
         problems: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         contents: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
         subjects: _abc.Iterable[_builtins.bytes] | None = ...,
+        stopped_jobs: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "problems", b"problems", "statements", b"statements", "subjects", b"subjects"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "problems", b"problems", "statements", b"statements", "stopped_jobs", b"stopped_jobs", "subjects", b"subjects"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

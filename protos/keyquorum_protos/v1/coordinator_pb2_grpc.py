@@ -655,7 +655,7 @@ class RevocationsServicer:
 
     def Accept(self, request, context):
         """Accepts the next signed version of the revocations, ends the jobs that it revokes, and sends it to every custodian.
-        Idempotent.
+        Idempotent. For rosters without a cluster id, and for clients of release 0.2. Others call Changes.Enter.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

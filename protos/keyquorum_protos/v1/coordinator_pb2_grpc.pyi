@@ -235,7 +235,7 @@ class RevocationsStub:
     def __new__(cls, channel: _aio.Channel) -> RevocationsAsyncStub: ...
     Accept: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.AcceptRevocationsRequest, _coordinator_pb2.RevocationsState]
     """Accepts the next signed version of the revocations, ends the jobs that it revokes, and sends it to every custodian.
-    Idempotent.
+    Idempotent. For rosters without a cluster id, and for clients of release 0.2. Others call Changes.Enter.
     """
     Get: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.GetRevocationsRequest, _coordinator_pb2.RevocationsState]
     Find: _grpc.UnaryUnaryMultiCallable[_coordinator_pb2.FindSubjectRequest, _coordinator_pb2.FindSubjectResponse]
@@ -248,7 +248,7 @@ class RevocationsAsyncStub(RevocationsStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Accept: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.AcceptRevocationsRequest, _coordinator_pb2.RevocationsState]  # type: ignore[assignment]
     """Accepts the next signed version of the revocations, ends the jobs that it revokes, and sends it to every custodian.
-    Idempotent.
+    Idempotent. For rosters without a cluster id, and for clients of release 0.2. Others call Changes.Enter.
     """
     Get: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.GetRevocationsRequest, _coordinator_pb2.RevocationsState]  # type: ignore[assignment]
     Find: _aio.UnaryUnaryMultiCallable[_coordinator_pb2.FindSubjectRequest, _coordinator_pb2.FindSubjectResponse]  # type: ignore[assignment]
@@ -264,7 +264,7 @@ class RevocationsServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_coordinator_pb2.RevocationsState, _abc.Awaitable[_coordinator_pb2.RevocationsState]]:
         """Accepts the next signed version of the revocations, ends the jobs that it revokes, and sends it to every custodian.
-        Idempotent.
+        Idempotent. For rosters without a cluster id, and for clients of release 0.2. Others call Changes.Enter.
         """
 
     @_abc_1.abstractmethod

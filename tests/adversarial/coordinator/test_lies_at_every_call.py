@@ -23,7 +23,10 @@ from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
 from keyquorum_protos.v1.coordinator_pb2 import GetKeyRequest
 from tests.support.cluster import Running, eventually, sign_again
 from tests.support.lies.liar import ENTER, Lie
-from tests.support.lies.scenes import BY_ID, NO_SCENE, SCENES, Changing, Resolving
+from tests.support.lies.scenes import SCENES
+from tests.support.lies.scenes.common import Changing, Resolving
+from tests.support.lies.scenes.excused import NO_SCENE
+from tests.support.lies.scenes.services import BY_ID
 from tests.support.lies.stage import CommandFailedError, Person, commands, open_stage
 
 SOAK = "KEYQUORUM_SOAK" in os.environ
@@ -182,7 +185,9 @@ def test_revoking_a_revoked_subject_voids_a_withheld_lift(stage, tmp_path):
         me.facts.first.write_bytes(stage.newest(Topic("revocations")))
         me.run("revoke worker {worker} --reason found --lift --offline --from {first} --out {lift}")
         # With a higher version, the coordinator passes it on, and only the ledger refuses it.
-        sign_again(Running(stage.layout, None), [me.facts.lift], version=peek_bulletin(me.facts.lift.read_bytes()).version + 1)
+        sign_again(
+            Running(stage.layout, None), [me.facts.lift], version=peek_bulletin(me.facts.lift.read_bytes()).version + 1
+        )
         with pytest.raises(CommandFailedError, match="EXISTS"):
             scene.ways["revoke worker"](me)
         assert stage.newest(Topic("revocations")) != me.facts.first.read_bytes()

@@ -1,7 +1,6 @@
 """Each check of what a custodian accepts from its operator, from owners and from the ledger refuses by itself."""
 
 import json
-from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -132,16 +131,15 @@ def test_new_operators_are_installed_without_a_restart_only_if_nothing_else_chan
     assert "restart the custodian" in refused(Reason.ROSTER, read_next, committee.directory("ch-1"), envelope).next_step
 
 
-def test_a_withdrawn_question_is_asked_again_and_a_rejected_one_is_not(tmp_path):
-    committee = build_committee(tmp_path)
-    with closing(committee.open(committee.ids[0])) as node:
-        approvals = node.ceremonies.approvals
-        requests = Requests(node.keystore, approvals, "roster")
-        for about in ("first", "second", "first"):
-            assert not requests.approved([about], [about])
-            (asked,) = approvals.pending()
-            assert asked.difference == (about,)
-        approvals.decide(asked.request_id, asked.subject, approve=False)
-        requests.withdraw()
-        assert not requests.approved(["first"], ["first"])
-        assert approvals.pending() == ()
+def test_a_withdrawn_question_is_asked_again_and_a_rejected_one_is_not(committee):
+    node = committee.open("ch-1")
+    approvals = node.ceremonies.approvals
+    requests = Requests(node.keystore, approvals, "roster")
+    for about in ("first", "second", "first"):
+        assert not requests.approved([about], [about])
+        (asked,) = approvals.pending()
+        assert asked.difference == (about,)
+    approvals.decide(asked.request_id, asked.subject, approve=False)
+    requests.withdraw()
+    assert not requests.approved(["first"], ["first"])
+    assert approvals.pending() == ()

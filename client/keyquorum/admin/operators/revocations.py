@@ -28,7 +28,16 @@ from keyquorum_core.revocations import NOTHING, REVOCATIONS, Revocation, Revocat
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.rpc.claimed import Claimed, shown, to_verify
 
-__all__ = ["CustodianHas", "HeldRevocations", "document_in", "fetch", "hand_over", "open_revocations", "reported", "successor",]
+__all__ = [
+    "CustodianHas",
+    "HeldRevocations",
+    "document_in",
+    "fetch",
+    "hand_over",
+    "open_revocations",
+    "reported",
+    "successor",
+]
 
 _LOG = logging.getLogger("keyquorum")
 _TOPIC = Topic(REVOCATIONS.name)

@@ -1,0 +1,183 @@
+"""Scenes with approvals, transfers and teams."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest, decision
+from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.changes.transfers import Transfer, acceptance_topic, transfer_topic
+from keyquorum_core.operators.bulletin import peek_bulletin
+from tests.support.cluster import KEY
+from tests.support.lies.scenes.common import (
+    RESEARCH,
+    Changing,
+    Resolving,
+    command,
+    nothing,
+)
+from tests.support.lies.stage import Person
+
+# -- approvals ---------------------------------------------------------------------------------------------------------
+
+
+def _is_asked(me: Person) -> None:
+    with Person(me.stage, me.other, me.name, me.folder).connected() as other:
+        me.facts.id = other.client.approval_ask(me.owner, me.name, key=KEY, **RESEARCH).digest
+
+
+def _has_approved(me: Person) -> None:
+    _is_asked(me)
+    me.client.approve(me.facts.id)
+
+
+def _decision(me: Person) -> Approval | None:
+    content = me.stage.newest(decision(me.facts.id, me.identity.fingerprint))
+    return Approval.of(content) if content else None
+
+
+def _has_asked(me: Person) -> bool:
+    content = me.stage.newest(Topic(ApprovalRequest.KIND, "", me.identity))
+    return bool(content) and ApprovalRequest.of(content).reason == me.name
+
+
+APPROVALS = [
+    Changing(
+        done=_has_asked,
+        ways={
+            "approval_ask": lambda me: me.client.approval_ask(me.other, me.name, key=KEY, **RESEARCH),
+            "approval ask": lambda me: me.run(
+                f"approval ask --to {me.other} --reason {{name}} --key {KEY} --classification research"
+            ),
+        },
+    ),
+    Changing(
+        prepare=_has_approved,
+        done=lambda me: _decision(me).refusal == "no",
+        ways={"approve": lambda me: me.client.approve(me.facts.id, refuse="no")},
+    ),
+]
+
+
+# -- transfers ---------------------------------------------------------------------------------------------------------
+
+
+def _transfer(me: Person) -> Transfer | None:
+    envelope = me.stage.newest(transfer_topic(me.identity.fingerprint))
+    return Transfer.read(peek_bulletin(envelope)) if envelope else None
+
+
+def _heir(me: Person) -> str:
+    found = _transfer(me)
+    return found.heir if found else ""
+
+
+def _give(me: Person) -> None:
+    me.client.transfer(me.other)
+
+
+def _keep(me: Person) -> None:
+    me.client.transfer_cancel()
+    me.facts.heir = me.other
+
+
+def _ordered_transfer(me: Person) -> None:
+    _keep(me)
+    me.facts.order = me.path()
+    me.facts.order.write_bytes(me.client.order_transfer(me.owner, me.other))
+
+
+def _be_named(me: Person) -> None:
+    with Person(me.stage, me.other, me.name, me.folder).connected() as giver:
+        me.facts.giver, me.facts.transfer = me.other, giver.client.transfer(me.owner).digest
+
+
+def _heirs_of(transfers: Iterable[Mapping[str, object]]) -> object:
+    return next((each["heir"] for each in transfers), "")
+
+
+TRANSFERS = [
+    Changing(
+        prepare=_keep,
+        done=lambda me: _heir(me) == me.other,
+        ways={"transfer": _give, "identity transfer": command("identity transfer --to {heir} --yes")},
+    ),
+    Changing(
+        prepare=_ordered_transfer,
+        done=lambda me: _heir(me) == me.other,
+        ways={
+            "transfer_send": lambda me: me.client.transfer_send(me.facts.order.read_bytes()),
+            "identity send": command("identity send {order}"),
+        },
+        own=False,
+    ),
+    Changing(
+        prepare=_give,
+        done=lambda me: not _heir(me),
+        ways={"transfer_cancel": _keep, "identity cancel": command("identity cancel")},
+    ),
+    Changing(
+        prepare=_be_named,
+        done=lambda me: bool(me.stage.newest(acceptance_topic(me.facts.transfer))),
+        ways={
+            "transfer_accept": lambda me: me.client.transfer_accept(me.other),
+            "identity accept": command("identity accept {giver} --yes"),
+        },
+    ),
+    Resolving(
+        prepare=_keep,
+        change=_give,
+        truth=_heir,
+        ways={
+            "owner": lambda me: _heirs_of(each.as_dict() for each in me.client.owner().transfers),
+            "identity show": command("identity show", lambda said, out: _heirs_of(said["transfers"])),
+        },
+    ),
+    Resolving(
+        prepare=nothing,
+        change=nothing,
+        truth=lambda me: (me.identity.fingerprint,),
+        ways={"subjects": lambda me: me.client.subjects("owner", me.owner)},
+        own=False,
+    ),
+]
+
+
+# -- teams -------------------------------------------------------------------------------------------------------------
+
+
+def _delegate(me: Person) -> object:
+    return me.client.team_add(me.name, until="1h", issuer="github", claims={"sub": me.path().name})
+
+
+def _delegation(me: Person) -> Delegation | None:
+    content = me.stage.newest(delegations_topic(me.owner, me.identity))
+    return Delegations.of(content).find(me.name) if content else None
+
+
+TEAMS = [
+    Changing(
+        done=lambda me: _delegation(me) is not None,
+        ways={
+            "team_add": _delegate,
+            "team add": lambda me: me.run(f"team add {{name}} --until 1h --issuer a --claim sub={me.name}"),
+        },
+    ),
+    Changing(
+        prepare=_delegate,
+        done=lambda me: _delegation(me) is None,
+        ways={"team_remove": lambda me: me.client.team_remove(me.name), "team remove": command("team remove {name}")},
+    ),
+    Resolving(
+        prepare=_delegate,
+        change=_delegate,
+        truth=lambda me: dict(_delegation(me).claims),
+        ways={
+            "team": lambda me: next(each.claims for each in me.client.team() if each.name == me.name),
+            "team show": lambda me: next(
+                each["claims"] for each in me.run("team show")["delegations"] if each["name"] == me.name
+            ),
+        },
+    ),
+]
