@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.manager import Ceremonies, CeremonyProgress
+from keyquorum_coordinator.custodians.latency import Latency
 from keyquorum_coordinator.custodians.priority import Precedence
 from keyquorum_coordinator.storage.database import Database
 from keyquorum_custodian.server.calls.services import CeremoniesService
@@ -39,6 +40,7 @@ class DirectLink:
     def __init__(self, committee: Committee, custodian: str) -> None:
         self.id = custodian
         self.connected = True
+        self.latency = Latency()
         self.keys: dict[tuple[str, int], str] = {}
         self.ceremonies = _Calls(self)
         self._committee = committee

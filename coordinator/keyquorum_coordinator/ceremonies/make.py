@@ -5,7 +5,7 @@ custodians that can't be reached or lack the previous epoch, if the others can d
 and the key's policy allows it. Those custodians are then *stale*.
 
 The coordinator verifies the signatures on the certificate. It verifies those on other statements only after a failure,
-to name the custodian at fault.
+to name the custodian at fault. If the roster has a cluster id, a rotation even asks for them only after a failure.
 
 If the ceremony stops before the certificate is complete, it is cancelled everywhere. After that it can't be cancelled,
 because a custodian may have made the epoch active already. If the ledger decides, custodians activate the epoch when
@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import ParamSpec, TypeVar
 
@@ -30,6 +30,7 @@ from keyquorum_coordinator.ceremonies.driver import (
     GRACE,
     CeremonyProgress,
     Driver,
+    OvertakenError,
     StepAnswers,
     blaming,
     parse,
@@ -53,6 +54,7 @@ from keyquorum_core.ceremony.states import Kind, Step, phase
 from keyquorum_core.crypto.signing import merge, open_multi, peek_payload
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Making"]
 
@@ -71,20 +73,43 @@ SET state = 'active', certificate = excluded.certificate, certificate_sha256 = e
 P = ParamSpec("P")
 T = TypeVar("T")
 
+_log = logger()
+
 
 @dataclass(frozen=True, slots=True)
 class _Carried:
-    """A statement that the coordinator only passes on. Every custodian verifies its signature in the next step."""
+    """A statement that the coordinator only passes on. Custodians verify its signature, if it has one."""
 
     step: Step
     custodian: str
     envelope: bytes
     payload_type: str
     what: str
+    blobs: tuple[bytes, ...] = ()
 
     def payload(self) -> bytes:
         """NOT VERIFIED."""
         return peek_payload(self.envelope, self.payload_type, self.what, MAX_CERTIFICATE)
+
+
+@dataclass(frozen=True, slots=True)
+class _Pass:
+    """One way through the steps up to the certificate. ``earlier`` is what the one without signatures has carried."""
+
+    unsigned: bool
+    earlier: Sequence[_Carried] = ()
+    carried: list[_Carried] = field(default_factory=list)
+
+    def carry(self, said: _Carried) -> bytes:
+        """Note a statement. Returns its payload, NOT VERIFIED."""
+        self.carried.append(said)
+        payload = said.payload()
+        for each in self.earlier:
+            same_step = (each.step, each.custodian) == (said.step, said.custodian)
+            # The others would refuse it as another request, and the liar would not be named.
+            if same_step and (each.payload(), each.blobs) != (payload, said.blobs):
+                raise RefusedError(Reason.CEREMONY, f"the custodian changed its {said.what} when it had to sign")
+        return payload
 
 
 class Making(Driver):
@@ -173,29 +198,38 @@ class Making(Driver):
     async def _agree(self) -> tuple[bytes, EpochCertificate]:
         """Take the steps up to the complete certificate. Returns its envelope, signed by all participants, and
         content."""
-        carried: list[_Carried] = []
+        first = _Pass(unsigned=True)
+        if self.plan.kind is Kind.ROTATE and self.roster.cluster_id:
+            try:
+                return await self._steps(first)
+            except KeyquorumError as error:
+                if not first.carried or isinstance(error, UnavailableError | OvertakenError):
+                    raise
+                _log.warning("ceremony.needs_signatures", ceremony=self.plan.ceremony_id, message=error.message)
+                self.forget_answers()
+        signed = _Pass(unsigned=False, earlier=first.carried)
         try:
-            return await self._steps(carried)
+            return await self._steps(signed)
         except KeyquorumError:
-            await asyncio.to_thread(self._blame_signer, carried)
+            await asyncio.to_thread(self._blame_signer, signed.carried)
             raise
 
-    async def _steps(self, carried: list[_Carried]) -> tuple[bytes, EpochCertificate]:
-        shared, keys = await self._propose_and_share(carried)
-        deliveries = await self._compute(self._deliveries, shared, keys, carried)
-        expected, confirmed = await self._deliver_and_confirm(deliveries, carried)
+    async def _steps(self, way: _Pass) -> tuple[bytes, EpochCertificate]:
+        shared, keys = await self._propose_and_share(way)
+        deliveries = await self._compute(self._deliveries, shared, keys, way)
+        expected, confirmed = await self._deliver_and_confirm(deliveries, way)
         return await self._compute(self._whole_certificate, expected, confirmed), expected
 
     def _distant(self, names: Collection[str]) -> Link | None:
         """Custodians of releases 0.1 and 0.2 take no calls ahead."""
         return distant(self.links, names) if self.roster.cluster_id else None
 
-    async def _propose_and_share(self, carried: list[_Carried]) -> tuple[dict[str, pb.ShareResponse], dict[str, str]]:
+    async def _propose_and_share(self, way: _Pass) -> tuple[dict[str, pb.ShareResponse], dict[str, str]]:
         """The answers to *share*, and the digests of the ceremony keys."""
         plan = self.plan
 
         async def share(link: Link, keys: list[bytes], *, ahead: bool = False) -> pb.ShareResponse:
-            request = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=keys, ahead=ahead)
+            request = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=keys, ahead=ahead, unsigned=way.unsigned)
             answer: pb.ShareResponse = await link.ceremonies.Share(request, timeout=self._attempt(Step.SHARE))
             return answer
 
@@ -204,8 +238,8 @@ class Making(Driver):
 
         invited = self.settled or plan.quorum.ids
         with contextlib.closing(Ahead(self._distant(invited), invited, partial(share, ahead=True))) as early:
-            proposed = await self._propose(early)
-            keys = await self._compute(self._keys, proposed, carried)
+            proposed = await self._propose(early, way.unsigned)
+            keys = await self._compute(self._keys, proposed, way)
             self.settled = tuple(sorted(proposed))
             # Otherwise a custodian that is back after a restart could be given another group than the others.
             if len(proposed) < len(plan.quorum.ids):
@@ -213,7 +247,7 @@ class Making(Driver):
             return parse(Step.SHARE, pb.ShareResponse, await self._step(Step.SHARE, shared_by)), keys
 
     async def _deliver_and_confirm(
-        self, deliveries: Mapping[str, pb.DeliverRequest], carried: list[_Carried]
+        self, deliveries: Mapping[str, pb.DeliverRequest], way: _Pass
     ) -> tuple[EpochCertificate, dict[str, pb.ConfirmResponse]]:
         """The certificate that follows from the commitments, and the answers to *confirm*."""
 
@@ -224,7 +258,9 @@ class Making(Driver):
             return answer
 
         async def confirm(link: Link, commitments: list[bytes], *, ahead: bool = False) -> pb.ConfirmResponse:
-            request = pb.ConfirmRequest(ceremony_id=self.plan.ceremony_id, commitments=commitments, ahead=ahead)
+            request = pb.ConfirmRequest(
+                ceremony_id=self.plan.ceremony_id, commitments=commitments, ahead=ahead, unsigned=way.unsigned
+            )
             answer: pb.ConfirmResponse = await link.ceremonies.Confirm(request, timeout=self._attempt(Step.CONFIRM))
             self.verify_early(answer.certificate, CERTIFICATE_TYPE, link.id)
             return answer
@@ -235,7 +271,7 @@ class Making(Driver):
         present = self.settled
         with contextlib.closing(Ahead(self._distant(present), present, partial(confirm, ahead=True))) as early:
             delivered = parse(Step.DELIVER, pb.DeliverResponse, await self._step(Step.DELIVER, delivered_by))
-            expected = await self._compute(self._expected_certificate, delivered, carried)
+            expected = await self._compute(self._expected_certificate, delivered, way)
             return expected, parse(Step.CONFIRM, pb.ConfirmResponse, await self._step(Step.CONFIRM, confirmed_by))
 
     async def _compute(self, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -256,14 +292,14 @@ class Making(Driver):
             asking.cancel()
             await asyncio.gather(asking, return_exceptions=True)
 
-    async def _propose(self, early: Ahead[pb.ShareResponse]) -> dict[str, pb.ProposeResponse]:
+    async def _propose(self, early: Ahead[pb.ShareResponse], unsigned: bool) -> dict[str, pb.ProposeResponse]:
         """The proposals of the participants.
 
         Once the participants are fixed, they stay the same. They are in this coordinator's database. If another
         coordinator drove the ceremony before, the custodians' answers name them (``went_by``).
         """
         settled = self.settled
-        propose = pb.ProposeRequest(plan=self.envelope, ceremony_keys=True)
+        propose = pb.ProposeRequest(plan=self.envelope, ceremony_keys=True, unsigned=unsigned)
 
         async def proposed_by(link: Link) -> Message:
             answer: pb.ProposeResponse = await link.ceremonies.Propose(propose, timeout=self._attempt(Step.PROPOSE))
@@ -315,26 +351,28 @@ class Making(Driver):
             with blaming(each.step, each.custodian):
                 self.signed(each.envelope, each.payload_type, each.custodian, each.what)
 
-    def _keys(self, proposed: Mapping[str, pb.ProposeResponse], carried: list[_Carried]) -> dict[str, str]:
+    def _keys(self, proposed: Mapping[str, pb.ProposeResponse], way: _Pass) -> dict[str, str]:
         """The digest of each custodian's key for this ceremony."""
         keys = {}
         for name, response in sorted(proposed.items()):
-            carried.append(_Carried(Step.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key"))
+            said = _Carried(Step.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key")
             with blaming(Step.PROPOSE, name):
-                keys[name] = CeremonyKey.parse(carried[-1].payload())
+                keys[name] = CeremonyKey.parse(way.carry(said))
                 # Only an equal key is at fault together with this one.
                 check_keys(self.plan, {each: key for each, key in keys.items() if key.hpke == keys[name].hpke})
         return {name: key.digest for name, key in keys.items()}
 
     def _deliveries(
-        self, shared: Mapping[str, pb.ShareResponse], keys: dict[str, str], carried: list[_Carried]
+        self, shared: Mapping[str, pb.ShareResponse], keys: dict[str, str], way: _Pass
     ) -> dict[str, pb.DeliverRequest]:
         headers = [shared[name].header for name in sorted(shared)]
-        out = {name: pb.DeliverRequest(ceremony_id=self.plan.ceremony_id, headers=headers) for name in sorted(shared)}
+        request = partial(pb.DeliverRequest, ceremony_id=self.plan.ceremony_id, headers=headers, unsigned=way.unsigned)
+        out = {name: request() for name in sorted(shared)}
         for name, response in sorted(shared.items()):
-            carried.append(_Carried(Step.SHARE, name, response.header, PARTS_TYPE, "parts header"))
+            blobs = tuple(each.SerializeToString() for each in response.parts)
+            said = _Carried(Step.SHARE, name, response.header, PARTS_TYPE, "parts header", blobs)
             with blaming(Step.SHARE, name):
-                header = PartsHeader.parse(carried[-1].payload())
+                header = PartsHeader.parse(way.carry(said))
                 check_header(self.plan, header, name)
                 if header.keys != keys:
                     raise RefusedError(Reason.CEREMONY, "the custodian sealed its parts to the wrong ceremony keys")
@@ -352,14 +390,12 @@ class Making(Driver):
                 out[parts.to].parts.append(parts)
         return out
 
-    def _expected_certificate(
-        self, delivered: Mapping[str, pb.DeliverResponse], carried: list[_Carried]
-    ) -> EpochCertificate:
+    def _expected_certificate(self, delivered: Mapping[str, pb.DeliverResponse], way: _Pass) -> EpochCertificate:
         stated = {}
         for name, response in delivered.items():
-            carried.append(_Carried(Step.DELIVER, name, response.commitments, COMMITMENTS_TYPE, "commitments"))
+            said = _Carried(Step.DELIVER, name, response.commitments, COMMITMENTS_TYPE, "commitments")
             with blaming(Step.DELIVER, name):
-                stated[name] = Commitments.parse(carried[-1].payload())
+                stated[name] = Commitments.parse(way.carry(said))
         try:
             return check_commitments(self.plan, self.plan.quorum, stated)
         except KeyquorumError as error:

@@ -11,6 +11,9 @@
    (:mod:`keyquorum_core.ceremony.checks`) and signs the :class:`EpochCertificate`. All sign the same bytes, which name
    the absent custodians.
 
+If the roster has a cluster id, a rotation's seeds also depend on the headers (:func:`headers_digest`). The statements
+of steps 2 to 4 are then signed only after a failure.
+
 Payloads are RFC 8785 JSON, and any other form is refused, so that equal values have equal bytes. Commitments are hashes
 of 256-bit secrets and may be public. Parts and seeds are secret and never appear in messages or errors.
 """
@@ -51,6 +54,7 @@ __all__ = [
     "commitment",
     "commitments_to",
     "derive_seeds",
+    "headers_digest",
     "new_parts",
     "seed",
 ]
@@ -94,21 +98,36 @@ def new_parts(quorum: Quorum, me: str, rng: Rng = secrets.token_bytes) -> dict[i
     return {index: rng(PART_SIZE) for index in quorum.indices_of(me)}
 
 
-def seed(ceremony_id: str, index: int, parts: Mapping[str, bytes], before: bytes | None = None) -> bytes:
+def headers_digest(headers: Mapping[str, str]) -> bytes:
+    """H("keyquorum/v1/headers", the 32-byte digest of each participant's header, in order of custodian id)."""
+    return H("keyquorum/v1/headers", *(bytes.fromhex(headers[name]) for name in sorted(headers)))
+
+
+def _info(rotated: bool, bound: bytes) -> tuple[str, tuple[bytes, ...]]:
+    """The label of a seed's ``info``, and the values between the ceremony id and the index."""
+    if bound:
+        return "keyquorum/v1/bound-seed", (bound,)
+    return "keyquorum/v1/rotated-seed" if rotated else "keyquorum/v1/seed", ()
+
+
+def seed(
+    ceremony_id: str, index: int, parts: Mapping[str, bytes], before: bytes | None = None, bound: bytes = b""
+) -> bytes:
     """Derives a seed from the parts of its holders that take part: HKDF-SHA-256 without salt, 32 bytes.
 
     The input is the parts in order of custodian id, and ``info`` is H("keyquorum/v1/seed", ceremony id, u64be(index)).
     In a rotation, the seed of the previous epoch (``before``) precedes the parts, and the label is
     "keyquorum/v1/rotated-seed". One honest part, or a previous seed that is still secret, makes the result
-    unpredictable.
+    unpredictable. ``bound`` is the :func:`headers_digest`, if the seed depends on it. It precedes the index, and the
+    label is "keyquorum/v1/bound-seed".
     """
     if len(parts) < 1 or any(len(part) != PART_SIZE for part in parts.values()):
         raise MalformedError(Reason.CEREMONY, "bad seed parts", expected=f"{PART_SIZE} bytes from each holder")
     if before is not None and len(before) != SEED_SIZE:
         raise MalformedError(Reason.CEREMONY, "bad seed size", expected=SEED_SIZE, actual=len(before))
-    label = "keyquorum/v1/seed" if before is None else "keyquorum/v1/rotated-seed"
+    label, more = _info(before is not None, bound)
     ikm = (before or b"") + b"".join(parts[name] for name in sorted(parts))
-    return hkdf_sha256(ikm, salt=b"", info=H(label, _id_bytes(ceremony_id), _u64(index)), length=SEED_SIZE)
+    return hkdf_sha256(ikm, salt=b"", info=H(label, _id_bytes(ceremony_id), *more, _u64(index)), length=SEED_SIZE)
 
 
 def commitment(ceremony_id: str, index: int, seed: bytes) -> bytes:
@@ -140,13 +159,14 @@ def derive_seeds(
     parts: Mapping[str, Mapping[int, bytes]],
     present: Collection[str] | None = None,
     before: Mapping[int, Seed] | None = None,
+    bound: bytes = b"",
 ) -> dict[int, bytes]:
     """Derives all seeds that this custodian (``me``) holds. ``parts`` has the parts that each custodian, this one
     included, gave to it: custodian id → index → part. The result is secret.
 
     ``present`` are the custodians that take part, by default all. ``before`` are this custodian's seeds of the previous
-    epoch, in a rotation. Raises :class:`RefusedError` with ``CEREMONY`` that names a custodian whose parts are missing,
-    surplus or of the wrong size.
+    epoch, in a rotation. ``bound`` is as for :func:`seed`. Raises :class:`RefusedError` with ``CEREMONY`` that names a
+    custodian whose parts are missing, surplus or of the wrong size.
     """
     mine = set(quorum.indices_of(me))
     taking_part = set(quorum.ids if present is None else present)
@@ -161,11 +181,15 @@ def derive_seeds(
         check_indices("seeds of the previous epoch", me, before, mine)
         if any(isinstance(value, bytes) and len(value) != SEED_SIZE for value in before.values()):
             raise MalformedError(Reason.CEREMONY, "bad seed size", expected=SEED_SIZE)
-    return _derive(ceremony_id, sorted(mine), [parts.get(name, {}) for name in quorum.ids], before)
+    return _derive(ceremony_id, sorted(mine), [parts.get(name, {}) for name in quorum.ids], before, bound)
 
 
 def _derive(
-    ceremony_id: str, indices: list[int], parts: list[Mapping[int, bytes]], before: Mapping[int, Seed] | None
+    ceremony_id: str,
+    indices: list[int],
+    parts: list[Mapping[int, bytes]],
+    before: Mapping[int, Seed] | None,
+    bound: bytes,
 ) -> dict[int, bytes]:
     """Does the same as :func:`seed` for many seeds at once. ``parts`` are in order of custodian id."""
     kept = {index: value for index, value in (before or {}).items() if isinstance(value, KeptSeed)}
@@ -178,8 +202,8 @@ def _derive(
     shortest = PART_SIZE + (SEED_SIZE if before is not None else 0)
     if any(len(value) < shortest for value in inputs.values()):
         raise MalformedError(Reason.CEREMONY, "bad seed parts", expected=f"{PART_SIZE} bytes from each holder")
-    label = "keyquorum/v1/seed" if before is None else "keyquorum/v1/rotated-seed"
-    infos = H_each(label, _id_bytes(ceremony_id), ((_u64(index),) for index in indices))
+    label, more = _info(before is not None, bound)
+    infos = H_each(label, _id_bytes(ceremony_id), ((*more, _u64(index)) for index in indices))
     return {
         index: _from_kept(kept[index], bytes(inputs[index][SEED_SIZE:]), info)
         if index in kept

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Annotated, TypeAlias
 
 from keyquorum_core.crypto.hpke import MAX_PUBLIC
@@ -42,11 +42,17 @@ class Statement(JsonRecord):
 
     plan_digest: Sha256
     custodian: CustodianId
+    _payload: bytes = field(default=b"", init=False, repr=False, compare=False)
+
+    def payload(self) -> bytes:
+        if not self._payload:  # kept, because a statement that was read is then named by its digest
+            object.__setattr__(self, "_payload", JsonRecord.payload(self))
+        return self._payload
 
     @property
     def digest(self) -> str:
         """SHA-256 of the payload in hex. Other statements name it."""
         return hashlib.sha256(self.to_payload()).hexdigest()
 
-    to_payload = JsonRecord.payload
+    to_payload = payload
     """Plans and certificates have this method too."""

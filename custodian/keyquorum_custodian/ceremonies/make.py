@@ -14,8 +14,9 @@ from __future__ import annotations
 import base64
 import hashlib
 import os
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import ParamSpec, TypeVar
 
 from keyquorum_core.ceremony import make
 from keyquorum_core.ceremony.checks import check_commitments, check_present, check_seeds
@@ -32,9 +33,10 @@ from keyquorum_core.ceremony.parts import (
     seal_parts,
 )
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
+from keyquorum_core.ceremony.statements import Statement
 from keyquorum_core.ceremony.states import Kind, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import peek_payload
+from keyquorum_core.crypto.signing import peek_payload, sign_many
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import transcript
@@ -42,6 +44,15 @@ from keyquorum_core.errors import Reason, RefusedError, StateError
 from keyquorum_custodian.canary import Falsify
 from keyquorum_custodian.ceremonies.context import CeremonySeat, check_move, check_senders, wrong_state
 from keyquorum_custodian.ceremonies.make_checks import stale
+from keyquorum_custodian.ceremonies.unsigned import (
+    bare,
+    blameless,
+    is_bare,
+    is_quick,
+    needs_signatures,
+    read_bare,
+    require_own,
+)
 from keyquorum_custodian.keys.epochs import hold
 from keyquorum_custodian.keystore.records import ACTIVE, RETIRED, CeremonyRow, EpochRow
 from keyquorum_custodian.trust.data_notices import require_no_slots
@@ -50,20 +61,31 @@ __all__ = ["Making", "Shared"]
 
 _MAX_SHARED = 64 << 20
 
+P = ParamSpec("P")
+S = TypeVar("S", bound=Statement)
+T = TypeVar("T")
+
 
 @dataclass(frozen=True, slots=True)
 class Shared:
-    """The answer to *share*: a signed header (DSSE envelope) and one sealed blob for each co-holder that takes part."""
+    """The answer to *share*: a header (DSSE envelope) and one sealed blob for each co-holder that takes part."""
 
     header: bytes
     parts: tuple[SealedPart, ...]
 
 
 class Making:
-    """One custodian's steps in *generate* and *rotate* ceremonies."""
+    """One custodian's steps in *generate* and *rotate* ceremonies.
 
-    def __init__(self, seat: CeremonySeat) -> None:
+    ``bound``: the new seeds depend on the headers. Only then can the coordinator ask for ``unsigned`` keys, headers and
+    commitments, in requests and answers (:mod:`unsigned`).
+    """
+
+    def __init__(self, seat: CeremonySeat, *, bound: bool = False, unsigned: bool = False) -> None:
         self._seat = seat
+        self._bound = bound
+        # Without the bond, a coordinator could open the parts and seal them again, and nobody would notice.
+        self._unsigned = unsigned and bound
 
     # -- propose, share --------------------------------------------------------------------------------------------
 
@@ -71,7 +93,7 @@ class Making:
         """Accept the plan: generate a key for this ceremony, and return it signed. ``fresh``: the row is not stored
         yet."""
         seat = self._seat
-        recipient, answer = await seat.work(self._make_key, plan)
+        recipient, answer = await self._compute(plan, self._make_key, plan)
         with seat.keystore.transaction():
             if fresh:
                 seat.keystore.insert_ceremony(row, seat.now())
@@ -84,7 +106,11 @@ class Making:
     def _make_key(self, plan: CeremonyPlan) -> tuple[RecipientKey, bytes]:
         recipient = RecipientKey.generate(plan.suite)
         key = CeremonyKey(plan.digest, self._seat.me, recipient.public)
-        return recipient, self._seat.sign(CEREMONY_KEY_TYPE, key.to_payload())
+        return recipient, self._say(CEREMONY_KEY_TYPE, key)
+
+    async def key_again(self, stored: bytes) -> bytes:
+        """The answer to a repeated *propose*."""
+        return await self._again(stored, CEREMONY_KEY_TYPE, lambda: None)
 
     def went_by(self, row: CeremonyRow) -> tuple[str, ...]:
         """The custodians that take part, as this one recorded them in *share*; empty before that. A coordinator that
@@ -101,12 +127,15 @@ class Making:
         """
         seat = self._seat
         row = seat.row(ceremony_id)
-        request = seat.digest(Step.SHARE, keys)
+        request = seat.digest(Step.SHARE, await self._named(keys, CEREMONY_KEY_TYPE))
         stored = seat.stored(row, Step.SHARE, request, State.SHARED)
         if stored is not None:
-            return _decode_shared(stored)
+            answer = _decode_shared(stored)
+            header = await self._again(answer.header, make.PARTS_TYPE, lambda: self._open_keys(keys))
+            return replace(answer, header=header)
         plan = seat.plan(row, State.SHARED)
-        parts, answer = await seat.work(self._draw, plan, keys)
+        self._require_own(row, Step.PROPOSE, CEREMONY_KEY_TYPE, keys)
+        parts, answer = await self._compute(plan, self._draw, plan, keys)
         absent = sorted(set(plan.quorum.ids) - set(_header(answer.header).keys))
         if absent and plan.ordered_by is OrderedBy.POLICY:
             # A rotation retires the stock of confirmed slots. Without these custodians, there would be no new one.
@@ -117,15 +146,18 @@ class Making:
             seat.keystore.save_answer(row.ceremony_id, Step.SHARE, request, _encode_shared(answer))
         return answer
 
-    def _draw(self, plan: CeremonyPlan, envelopes: list[bytes]) -> tuple[dict[int, bytes], Shared]:
-        seat = self._seat
+    def _open_keys(self, envelopes: list[bytes]) -> dict[str, CeremonyKey]:
         keys: dict[str, CeremonyKey] = {}
         for envelope in envelopes:
-            key = seat.open_said(envelope, CEREMONY_KEY_TYPE, CeremonyKey.parse, "ceremony key")
+            key = self._open(envelope, CEREMONY_KEY_TYPE, CeremonyKey)
             # With two keys of one custodian, co-holders could seal to different ones.
             if key.custodian in keys:
                 raise make.refused(f"there are two ceremony keys of {key.custodian}", [key.custodian])
             keys[key.custodian] = key
+        return keys
+
+    def _draw(self, plan: CeremonyPlan, envelopes: list[bytes]) -> tuple[dict[int, bytes], Shared]:
+        seat, keys = self._seat, self._open_keys(envelopes)
         check_keys(plan, keys)
         # A coordinator could leave honest custodians out.
         check_present(plan, keys)
@@ -134,7 +166,7 @@ class Making:
             raise make.refused(f"the ceremony key of {seat.me} is missing", [seat.me])
         parts = make.new_parts(plan.quorum, seat.me, os.urandom)
         sealed = seal_parts(plan, seat.me, parts, keys)
-        header = seat.sign(make.PARTS_TYPE, parts_header(plan, seat.me, keys, sealed).to_payload())
+        header = self._say(make.PARTS_TYPE, parts_header(plan, seat.me, keys, sealed))
         return parts, Shared(header, sealed)
 
     # -- deliver, confirm, activate --------------------------------------------------------------------------------
@@ -147,19 +179,29 @@ class Making:
         """
         seat = self._seat
         row = seat.row(ceremony_id)
-        request = seat.digest(Step.DELIVER, [*headers, *(transcript(p.sender, p.to.encode(), p.sealed) for p in parts)])
+        named = await self._named(headers, make.PARTS_TYPE)
+        request = seat.digest(Step.DELIVER, [*named, *(transcript(p.sender, p.to.encode(), p.sealed) for p in parts)])
         stored = seat.stored(row, Step.DELIVER, request, State.DELIVERED)
         if stored is not None:
-            return stored
+            return await self._again(
+                stored,
+                make.COMMITMENTS_TYPE,
+                lambda: [self._open(each, make.PARTS_TYPE, PartsHeader) for each in headers],
+            )
         plan = seat.plan(row, State.DELIVERED)
         shared = seat.keystore.answer(ceremony_id, Step.SHARE)
         if shared is None:
             raise wrong_state(row, State.DELIVERED)
-        mine = _header(_decode_shared(shared[1]).header)
+        said = _decode_shared(shared[1]).header
+        if self._unsigned:
+            require_own(said, make.PARTS_TYPE, headers)
+        mine = _header(said)
         before = await self._before(plan)
         falsify = seat.canary.in_ceremony(plan.key_id, plan.policy)
         own, recipient = seat.keystore.parts(row), seat.keystore.ceremony_key(ceremony_id)
-        seeds, answer = await seat.work(self._derive, plan, mine, headers, parts, own, recipient, before, falsify)
+        seeds, answer = await self._compute(
+            plan, self._derive, plan, mine, headers, parts, own, recipient, before, falsify
+        )
         with seat.keystore.transaction():
             seat.keystore.replace_parts_by_seeds(row, seeds)
             seat.keystore.move_ceremony(ceremony_id, State.DELIVERED, seat.now())
@@ -183,10 +225,12 @@ class Making:
         given = {seat.me: own}
         for sender, part in self._parts_by_sender(plan, set(opened), parts).items():
             given[sender] = open_parts(plan, opened[sender], sender, seat.me, part, recipient)
-        seeds = make.derive_seeds(plan.quorum, plan.ceremony_id, seat.me, given, present=opened.keys(), before=before)
         digests = {name: header.digest for name, header in opened.items()}
+        # Custodians that have seen other keys or blobs get other seeds, and so never sign the same certificate.
+        bound = make.headers_digest(digests) if self._bound else b""
+        seeds = make.derive_seeds(plan.quorum, plan.ceremony_id, seat.me, given, opened.keys(), before, bound)
         commitments = Commitments.to_seeds(plan, seat.me, falsify(seeds) if falsify else seeds, digests)
-        return seeds, seat.sign(make.COMMITMENTS_TYPE, commitments.to_payload())
+        return seeds, self._say(make.COMMITMENTS_TYPE, commitments)
 
     async def _before(self, plan: CeremonyPlan) -> Mapping[int, Seed] | None:
         """This custodian's seeds of the epoch that is rotated, which is the key's newest; None for *generate*."""
@@ -206,12 +250,16 @@ class Making:
         """
         seat = self._seat
         row = seat.row(ceremony_id)
-        request = seat.digest(Step.CONFIRM, commitments)
+        request = seat.digest(Step.CONFIRM, await self._named(commitments, make.COMMITMENTS_TYPE))
         stored = seat.stored(row, Step.CONFIRM, request, State.CONFIRMED)
         if stored is not None:
             return stored
         plan = seat.plan(row, State.CONFIRMED)
-        answer = await seat.work(self._agree, plan, commitments, await seat.seeds(row))
+        self._require_own(row, Step.DELIVER, make.COMMITMENTS_TYPE, commitments)
+        # With invented participants, a coordinator could use up any number of epochs at this custodian alone.
+        if self._unsigned and seat.keystore.epoch(plan.key_id, plan.epoch - 1) is None:
+            raise needs_signatures("the plan skips an epoch number")
+        answer = await self._compute(plan, self._agree, plan, commitments, await seat.seeds(row))
         with seat.keystore.transaction():
             seat.keystore.sign_epoch(row.key_id, row.epoch, ceremony_id)
             seat.keystore.move_ceremony(ceremony_id, State.CONFIRMED, seat.now())
@@ -223,7 +271,7 @@ class Making:
         seat = self._seat
         stated: dict[str, Commitments] = {}
         for envelope in commitments:
-            statement = seat.open_said(envelope, make.COMMITMENTS_TYPE, Commitments.parse, "commitments")
+            statement = self._open(envelope, make.COMMITMENTS_TYPE, Commitments)
             # A custodian could commit to two values, and let the order decide.
             if statement.custodian in stated:
                 raise make.refused(
@@ -308,6 +356,47 @@ class Making:
         seat.epochs.add(held, now)
         seat.epochs.retire_before(row.key_id, newest, now)
 
+    # -- with or without signatures --------------------------------------------------------------------------------
+
+    async def _compute(self, plan: CeremonyPlan, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """The computation of a step."""
+        if not self._unsigned:
+            return await self._seat.work(function, *args, **kwargs)
+        quick = is_quick(plan) and self._seat.keystore.token_seeds is None  # a hardware module can take long
+        with blameless():
+            return function(*args, **kwargs) if quick else await self._seat.work(function, *args, **kwargs)
+
+    def _open(self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
+        if self._unsigned:
+            return kind.parse(read_bare(envelope, payload_type, kind.NAME))
+        return self._seat.open_said(envelope, payload_type, kind.parse, kind.NAME)
+
+    def _say(self, payload_type: str, statement: Statement) -> bytes:
+        payload = statement.to_payload()
+        return sign_many((), payload_type, payload) if self._unsigned else self._seat.sign(payload_type, payload)
+
+    def _require_own(self, row: CeremonyRow, step: Step, payload_type: str, envelopes: list[bytes]) -> None:
+        """Without signatures, only the stored answer to ``step`` shows what this custodian has said."""
+        if self._unsigned:
+            _, own = self._seat.keystore.answer(row.ceremony_id, step) or (b"", b"")
+            require_own(own, payload_type, envelopes)
+
+    async def _named(self, envelopes: list[bytes], payload_type: str) -> list[bytes]:
+        """The envelopes as they count for a request's digest. Signatures do not make it another request."""
+        if self._unsigned or not self._bound:
+            return envelopes
+        return await self._seat.work(lambda: [bare(each, payload_type) for each in envelopes])
+
+    async def _again(self, stored: bytes, payload_type: str, verify_request: Callable[[], object]) -> bytes:
+        """A stored statement, with or without signatures as the request asks."""
+        if is_bare(stored) == self._unsigned:
+            return stored
+        if self._unsigned:
+            return bare(stored, payload_type)
+        # A coordinator could have an answer to its own inventions signed, and show it as this custodian's lie.
+        await self._seat.work(verify_request)
+        return await self._seat.work(self._seat.sign, payload_type, peek_payload(stored, payload_type, "an answer"))
+
     # -- helpers of the steps --------------------------------------------------------------------------------------
 
     def _open_headers(self, plan: CeremonyPlan, mine: PartsHeader, envelopes: list[bytes]) -> dict[str, PartsHeader]:
@@ -315,7 +404,7 @@ class Making:
         one."""
         opened: dict[str, PartsHeader] = {}
         for envelope in envelopes:
-            header = self._seat.open_said(envelope, make.PARTS_TYPE, PartsHeader.parse, "parts header")
+            header = self._open(envelope, make.PARTS_TYPE, PartsHeader)
             name = header.custodian
             # A custodian could sign two headers, and let the order decide.
             if name in opened:

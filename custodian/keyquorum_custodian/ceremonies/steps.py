@@ -27,6 +27,7 @@ from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.ceremonies.policy import CeremonyPolicy, OwnPolicy
 from keyquorum_custodian.ceremonies.preview import asked_by, difference
 from keyquorum_custodian.ceremonies.rebuild import Rebuilding
+from keyquorum_custodian.ceremonies.unsigned import is_bound
 from keyquorum_custodian.config import AUTOMATIC
 from keyquorum_custodian.keystore.records import CeremonyRow
 from keyquorum_custodian.offload import Work, at_once, on_the_spot
@@ -68,7 +69,6 @@ class Steps:
         self._keystore = seat.keystore
         self._approvals = approvals
         self._own_policy = own_policy
-        self._making = Making(seat)
         self._rebuilding = Rebuilding(seat)
         self._destroying = Destroying(seat)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -81,14 +81,19 @@ class Steps:
         async with lock:
             yield
 
+    def _making(self, kind: Kind, unsigned: bool) -> Making:
+        return Making(self._seat, bound=is_bound(kind, self._seat.roster), unsigned=unsigned)
+
     # -- propose ---------------------------------------------------------------------------------------------------
 
-    async def propose(self, envelope: bytes, certificate: bytes = b"", rosters: Sequence[bytes] = ()) -> Proposed:
+    async def propose(
+        self, envelope: bytes, certificate: bytes = b"", rosters: Sequence[bytes] = (), unsigned: bool = False
+    ) -> Proposed:
         """Take part in the ceremony of a signed plan, or raise the reason against it.
 
         *repair* and *replace* need two more arguments. ``certificate`` is the envelope of the epoch certificate that
         the plan names. ``rosters`` are envelopes of earlier rosters, back to the one that the epoch was certified
-        under.
+        under. ``unsigned`` is as for :class:`Making`, here and in the next three steps.
 
         Raises:
 
@@ -109,9 +114,11 @@ class Steps:
         roster = self._seat.roster
         ordered = await self._seat.work(open_plan, envelope, roster.operator_identities(), roster.operator_threshold)
         async with self._turn(ordered.plan.key_id):
-            return await self._propose(ordered, certificate, rosters)
+            return await self._propose(ordered, certificate, rosters, unsigned)
 
-    async def _propose(self, ordered: OrderedPlan, certificate: bytes, rosters: Sequence[bytes]) -> Proposed:
+    async def _propose(
+        self, ordered: OrderedPlan, certificate: bytes, rosters: Sequence[bytes], unsigned: bool
+    ) -> Proposed:
         plan = ordered.plan
         row = self._keystore.ceremony(plan.ceremony_id)
         if row is not None:
@@ -124,7 +131,7 @@ class Steps:
                 raise wrong_state(row, State.PROPOSED)
             stored = self._keystore.answer(plan.ceremony_id, Step.PROPOSE)
             if stored is not None:
-                return await self._proposed_before(row, stored[1])
+                return await self._proposed_before(row, stored[1], unsigned)
         if rosters:
             self._learn_rosters(rosters)
         await self._check(plan, ordered.signers, certificate, known=row is not None)
@@ -132,17 +139,18 @@ class Steps:
         self._require_approval(plan, _row(ordered, State.PENDING), fresh=fresh)
         row = _row(ordered, State.PROPOSED)
         if plan.kind in MAKING:
-            answer = await self._making.propose(row, plan, fresh=fresh)
+            answer = await self._making(plan.kind, unsigned).propose(row, plan, fresh=fresh)
         elif plan.kind in REBUILDING:
             answer = await self._rebuilding.propose(row, plan, fresh=fresh)
         else:
             answer = self._destroying.propose(row, plan, fresh=fresh)
         return Proposed(plan.ceremony_id, answer)
 
-    async def _proposed_before(self, row: CeremonyRow, stored: bytes) -> Proposed:
+    async def _proposed_before(self, row: CeremonyRow, stored: bytes, unsigned: bool) -> Proposed:
         plan = self._seat.in_force(row)
         if plan.kind in MAKING:
-            return Proposed(row.ceremony_id, stored, self._making.went_by(row))
+            making = self._making(plan.kind, unsigned)
+            return Proposed(row.ceremony_id, await making.key_again(stored), making.went_by(row))
         if plan.kind in REBUILDING and row.state is State.PROPOSED:
             return Proposed(row.ceremony_id, await self._rebuilding.repeat(row, plan))
         return Proposed(row.ceremony_id, stored)
@@ -206,25 +214,27 @@ class Steps:
 
     # -- the other steps -------------------------------------------------------------------------------------------
 
-    async def share(self, ceremony_id: str, keys: list[bytes]) -> Shared:
+    async def share(self, ceremony_id: str, keys: list[bytes], unsigned: bool = False) -> Shared:
         """See :meth:`Making.share`."""
-        async with self._step(ceremony_id, MAKING, Step.SHARE):
-            return await self._making.share(ceremony_id, keys)
+        async with self._step(ceremony_id, MAKING, Step.SHARE) as kind:
+            return await self._making(kind, unsigned).share(ceremony_id, keys)
 
-    async def deliver(self, ceremony_id: str, headers: list[bytes], parts: list[SealedPart]) -> bytes:
+    async def deliver(
+        self, ceremony_id: str, headers: list[bytes], parts: list[SealedPart], unsigned: bool = False
+    ) -> bytes:
         """See :meth:`Making.deliver`."""
-        async with self._step(ceremony_id, MAKING, Step.DELIVER):
-            return await self._making.deliver(ceremony_id, headers, parts)
+        async with self._step(ceremony_id, MAKING, Step.DELIVER) as kind:
+            return await self._making(kind, unsigned).deliver(ceremony_id, headers, parts)
 
-    async def confirm(self, ceremony_id: str, commitments: list[bytes]) -> bytes:
+    async def confirm(self, ceremony_id: str, commitments: list[bytes], unsigned: bool = False) -> bytes:
         """See :meth:`Making.confirm`."""
-        async with self._step(ceremony_id, MAKING, Step.CONFIRM):
-            return await self._making.confirm(ceremony_id, commitments)
+        async with self._step(ceremony_id, MAKING, Step.CONFIRM) as kind:
+            return await self._making(kind, unsigned).confirm(ceremony_id, commitments)
 
     async def activate(self, ceremony_id: str, certificate: bytes) -> None:
         """See :meth:`Making.activate`. There are no other checks: a complete certificate is final."""
         async with self._step(ceremony_id, MAKING):
-            await self._making.activate(ceremony_id, certificate)
+            await Making(self._seat).activate(ceremony_id, certificate)
             self.scrub()
 
     async def give(self, ceremony_id: str, request: bytes) -> tuple[bytes, bytes]:
@@ -254,9 +264,9 @@ class Steps:
     @contextlib.asynccontextmanager
     async def _step(
         self, ceremony_id: str, kinds: Collection[Kind], step: Step | None = None, certificate: bytes = b""
-    ) -> AsyncIterator[None]:
+    ) -> AsyncIterator[Kind]:
         """Wait for the key's turn, and check that the ceremony may do this step now. A step with a stored answer is not
-        checked again.
+        checked again. Yields the ceremony's kind.
 
         Raises ``NOT_FOUND``, ``STATE``, and the errors of :meth:`propose`.
         """
@@ -272,7 +282,7 @@ class Steps:
         async with self._turn(row.key_id):
             if step is not None:
                 await self._check_step(self._seat.row(ceremony_id), step, certificate)
-            yield
+            yield row.kind
 
     async def _check_step(self, row: CeremonyRow, step: Step, certificate: bytes) -> None:
         # The step itself refuses cancelled and pending ceremonies, and finishes an erased one.

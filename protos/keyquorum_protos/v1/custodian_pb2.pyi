@@ -804,6 +804,7 @@ class ProposeRequest(_message.Message):
     CERTIFICATE_FIELD_NUMBER: _builtins.int
     ROSTERS_FIELD_NUMBER: _builtins.int
     CEREMONY_KEYS_FIELD_NUMBER: _builtins.int
+    UNSIGNED_FIELD_NUMBER: _builtins.int
     plan: _builtins.bytes
     """DSSE envelope of the ceremony plan, signed by operators. It has no signatures if the key's own policy orders the
     ceremony.
@@ -814,6 +815,8 @@ class ProposeRequest(_message.Message):
     """The coordinator supports Share, and passes on the keys that custodians create for a single ceremony. Otherwise,
     custodians refuse all ceremonies except destroy.
     """
+    unsigned: _builtins.bool
+    """The statements of this step have no signatures (docs/spec/ceremony.md, "Without signatures")."""
     @_builtins.property
     def rosters(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """DSSE envelopes of earlier rosters, back to the one that the certificate names, for custodians that do not have
@@ -827,10 +830,11 @@ class ProposeRequest(_message.Message):
         certificate: _builtins.bytes = ...,
         rosters: _abc.Iterable[_builtins.bytes] | None = ...,
         ceremony_keys: _builtins.bool = ...,
+        unsigned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_keys", b"ceremony_keys", "certificate", b"certificate", "plan", b"plan", "rosters", b"rosters"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_keys", b"ceremony_keys", "certificate", b"certificate", "plan", b"plan", "rosters", b"rosters", "unsigned", b"unsigned"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -907,9 +911,12 @@ class ShareRequest(_message.Message):
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     KEYS_FIELD_NUMBER: _builtins.int
     AHEAD_FIELD_NUMBER: _builtins.int
+    UNSIGNED_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
     ahead: _builtins.bool
     """The called custodian's key is left out, because its answer to Propose is still on the way. It adds the key itself."""
+    unsigned: _builtins.bool
+    """The statements of this step have no signatures (docs/spec/ceremony.md, "Without signatures")."""
     @_builtins.property
     def keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """DSSE envelopes with the ceremony keys of all participants."""
@@ -920,10 +927,11 @@ class ShareRequest(_message.Message):
         ceremony_id: _builtins.str = ...,
         keys: _abc.Iterable[_builtins.bytes] | None = ...,
         ahead: _builtins.bool = ...,
+        unsigned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "keys", b"keys"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "keys", b"keys", "unsigned", b"unsigned"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -962,7 +970,10 @@ class DeliverRequest(_message.Message):
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     HEADERS_FIELD_NUMBER: _builtins.int
     PARTS_FIELD_NUMBER: _builtins.int
+    UNSIGNED_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
+    unsigned: _builtins.bool
+    """The statements of this step have no signatures (docs/spec/ceremony.md, "Without signatures")."""
     @_builtins.property
     def headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The headers of all participants."""
@@ -977,10 +988,11 @@ class DeliverRequest(_message.Message):
         ceremony_id: _builtins.str = ...,
         headers: _abc.Iterable[_builtins.bytes] | None = ...,
         parts: _abc.Iterable[Global___SealedParts] | None = ...,
+        unsigned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "headers", b"headers", "parts", b"parts"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ceremony_id", b"ceremony_id", "headers", b"headers", "parts", b"parts", "unsigned", b"unsigned"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1013,9 +1025,12 @@ class ConfirmRequest(_message.Message):
     CEREMONY_ID_FIELD_NUMBER: _builtins.int
     COMMITMENTS_FIELD_NUMBER: _builtins.int
     AHEAD_FIELD_NUMBER: _builtins.int
+    UNSIGNED_FIELD_NUMBER: _builtins.int
     ceremony_id: _builtins.str
     ahead: _builtins.bool
     """The called custodian's commitments are left out, because they are still on the way. It adds them itself."""
+    unsigned: _builtins.bool
+    """The statements of this step have no signatures (docs/spec/ceremony.md, "Without signatures")."""
     @_builtins.property
     def commitments(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
         """The commitments of all participants."""
@@ -1026,10 +1041,11 @@ class ConfirmRequest(_message.Message):
         ceremony_id: _builtins.str = ...,
         commitments: _abc.Iterable[_builtins.bytes] | None = ...,
         ahead: _builtins.bool = ...,
+        unsigned: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "commitments", b"commitments"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "ceremony_id", b"ceremony_id", "commitments", b"commitments", "unsigned", b"unsigned"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

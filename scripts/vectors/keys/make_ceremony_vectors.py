@@ -47,6 +47,7 @@ def values() -> list[Vector]:
     seed = make.seed(ID, 3, parts)
     rotated = make.seed(ID, 3, parts, before)
     some = {name: parts[name] for name in ("ch-1", "fr-1")}
+    headers = {name: fixed(f"header of {name}").hex() for name in ("ch-1", "de-1", "fr-1", "is-1")}
     common = {"ceremony_id": ID, "index": 3}
     return [
         {"value": "seed", **common, "parts": shown, "before": "", "result": seed.hex()},
@@ -57,6 +58,14 @@ def values() -> list[Vector]:
             "parts": {name: part.hex() for name, part in some.items()},
             "before": before.hex(),
             "result": make.seed(ID, 3, some, before).hex(),
+        },
+        {
+            "value": "bound_seed",
+            **common,
+            "parts": shown,
+            "before": before.hex(),
+            "headers": headers,
+            "result": make.seed(ID, 3, parts, before, make.headers_digest(headers)).hex(),
         },
         {"value": "commitment", **common, "seed": seed.hex(), "result": make.commitment(ID, 3, seed).hex()},
         {

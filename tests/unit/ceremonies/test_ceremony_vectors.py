@@ -48,10 +48,11 @@ def test_the_file_is_what_its_script_makes() -> None:
 @pytest.mark.parametrize("vector", VECTORS["values"], ids=lambda vector: vector["value"])
 def test_values(vector: dict[str, Any]) -> None:
     name = vector["value"]
-    if name == "seed":
+    if name in ("seed", "bound_seed"):
         parts = {custodian: bytes.fromhex(part) for custodian, part in vector["parts"].items()}
         before = bytes.fromhex(vector["before"]) or None
-        made = make.seed(vector["ceremony_id"], vector["index"], parts, before)
+        bound = make.headers_digest(vector["headers"]) if name == "bound_seed" else b""
+        made = make.seed(vector["ceremony_id"], vector["index"], parts, before, bound)
     elif name == "commitment":
         made = make.commitment(vector["ceremony_id"], vector["index"], bytes.fromhex(vector["seed"]))
     else:

@@ -159,7 +159,7 @@ class CeremoniesService(rpc.CeremoniesServicer):
             await self._node.canary.hold(CeremonyPlan.parse(plan).key_id)
         if not request.ceremony_keys:
             _require_newer_coordinator(request.plan)
-        proposed = await self._steps.propose(request.plan, request.certificate, list(request.rosters))
+        proposed = await self._steps.propose(request.plan, request.certificate, list(request.rosters), request.unsigned)
         self._log.info("ceremony proposed", ceremony=proposed.ceremony_id)
         return pb.ProposeResponse(statement=proposed.statement, went_by=proposed.went_by, ceremony_keys=True)
 
@@ -174,21 +174,21 @@ class CeremoniesService(rpc.CeremoniesServicer):
     async def Share(self, request: pb.ShareRequest, context: _Context) -> pb.ShareResponse:
         await self._hold(request.ceremony_id)
         own = await self._own(request.ceremony_id, Step.PROPOSE) if request.ahead else []
-        shared = await self._steps.share(request.ceremony_id, [*request.keys, *own])
+        shared = await self._steps.share(request.ceremony_id, [*request.keys, *own], request.unsigned)
         self._log.info("ceremony parts shared", ceremony=request.ceremony_id)
         return pb.ShareResponse(header=shared.header, parts=[_part_out(part) for part in shared.parts])
 
     async def Deliver(self, request: pb.DeliverRequest, context: _Context) -> pb.DeliverResponse:
         await self._hold(request.ceremony_id)
         parts = [SealedPart(getattr(part, "from"), part.to, part.sealed) for part in request.parts]
-        commitments = await self._steps.deliver(request.ceremony_id, list(request.headers), parts)
+        commitments = await self._steps.deliver(request.ceremony_id, list(request.headers), parts, request.unsigned)
         self._log.info("ceremony delivered", ceremony=request.ceremony_id)
         return pb.DeliverResponse(commitments=commitments)
 
     async def Confirm(self, request: pb.ConfirmRequest, context: _Context) -> pb.ConfirmResponse:
         await self._hold(request.ceremony_id)
         own = await self._own(request.ceremony_id, Step.DELIVER) if request.ahead else []
-        certificate = await self._steps.confirm(request.ceremony_id, [*request.commitments, *own])
+        certificate = await self._steps.confirm(request.ceremony_id, [*request.commitments, *own], request.unsigned)
         self._log.info("ceremony confirmed", ceremony=request.ceremony_id)
         # The custodian now waits for the ledger. Otherwise the answer to *activate* would wait for this.
         asyncio.get_running_loop().call_later(_ANSWER_LEAVES, self._steps.scrub)

@@ -1,0 +1,210 @@
+"""A rotation without signatures on its statements gives a coordinator nothing, and a liar is still named."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_coordinator.ceremonies.manager import Ceremonies
+from keyquorum_core.ceremony import make as ceremony
+from keyquorum_core.ceremony.make import COMMITMENTS_TYPE, PARTS_TYPE, Commitments, PartsHeader
+from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, open_parts, parts_header, seal_parts
+from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
+from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.operators.roster import RELEASE
+from keyquorum_custodian.offload import at_once, on_the_spot
+from tests.support.ceremonies import Make, free_epoch, refused
+from tests.support.custodian import build_committee, new_roster
+from tests.support.direct import DirectFanout, end_of
+from tests.support.faults.ceremony_lies import cells
+from tests.support.faults.ceremony_twins import LIAR, Behaviour, Phase, Twin, links_with
+from tests.support.scenes.ceremony_kinds import coordinator_database
+
+ME, OTHER = "ch-1", "no-1"
+
+
+@pytest.fixture
+def older(tmp_path):
+    committee = build_committee(tmp_path / "committee")
+    committee.open_all()
+    committee.generate()
+    yield committee
+    committee.close()
+
+
+@pytest.fixture
+def committee(older):
+    older.close()
+    new_roster(older, oldest_release=RELEASE)
+    older.open_all()
+    return older
+
+
+class Unsigned(Make):
+    """Asks for every step without signatures."""
+
+    def take(self, name, step, *arguments, unsigned=True):
+        steps = self.committee.open(name).ceremonies.steps(on_the_spot)
+        return at_once(getattr(steps, step)(*arguments, unsigned=unsigned))
+
+    def propose_one(self, name):
+        self.keys[name] = self.take(name, "propose", self.envelope).statement
+
+    def share_one(self, name):
+        self.shared[name] = self.take(name, "share", self.id, list(self.keys.values()))
+
+    def deliver_one(self, name):
+        self.commitments[name] = self.take(name, "deliver", self.id, self.headers, self.parts(name))
+
+    def confirm_one(self, name):
+        self.signed[name] = self.take(name, "confirm", self.id, list(self.commitments.values()))
+
+
+def bare(payload_type, statement):
+    return sign_many((), payload_type, statement.to_payload())
+
+
+def header_in(envelope):
+    return PartsHeader.parse(peek_payload(envelope, PARTS_TYPE, "header"))
+
+
+def key_in(envelope):
+    return CeremonyKey.parse(peek_payload(envelope, CEREMONY_KEY_TYPE, "key"))
+
+
+def commitments_in(envelope):
+    return Commitments.parse(peek_payload(envelope, COMMITMENTS_TYPE, "commitments"))
+
+
+def needs_signatures(call, *arguments):
+    error = refused(Reason.SIGNATURE_MISSING, call, *arguments)
+    assert not any(name in str(error.as_dict()) for name in (ME, OTHER, LIAR))
+
+
+def test_only_the_certificate_is_signed_and_the_same_statements_are_signed_on_request(committee):
+    quick = Unsigned.rotate(committee, "key-1").confirm()
+    unsigned = [*quick.keys.values(), *quick.headers, *quick.commitments.values()]
+    assert [json.loads(each)["signatures"] for each in unsigned] == [[]] * 9
+    again = Make(committee, quick.plan).confirm()
+    for name in committee.ids:
+        identity = committee.roster.custodian(name).identity
+        for payload_type, first, second in (
+            (CEREMONY_KEY_TYPE, quick.keys[name], again.keys[name]),
+            (PARTS_TYPE, quick.shared[name].header, again.shared[name].header),
+            (COMMITMENTS_TYPE, quick.commitments[name], again.commitments[name]),
+        ):
+            assert open_envelope(second, payload_type, identity, "it") == peek_payload(first, payload_type, "it")
+    assert again.certificate == quick.certificate
+
+
+def test_two_coordinators_can_ask_with_and_without_signatures(committee):
+    signed = Make.rotate(committee, "key-1").share()
+    signed.deliver_one(ME)
+    assert Unsigned(committee, signed.plan).confirm().certificate == signed.confirm().certificate
+
+
+def test_a_coordinator_that_opens_all_parts_and_seals_them_again_gets_no_certificate(committee):
+    make = Unsigned.rotate(committee, "key-1").propose()
+    plan, real = make.plan, {name: key_in(each) for name, each in make.keys.items()}
+    mine = RecipientKey.generate(), RecipientKey.generate(), RecipientKey.generate()
+    secret = dict(zip(committee.ids, mine, strict=True))
+    views = {
+        name: {each: key if each == name else replace(key, hpke=secret[each].public) for each, key in real.items()}
+        for name in committee.ids
+    }
+    known: dict[str, dict[int, bytes]] = {}
+    for name, view in views.items():
+        shared = make.shared[name] = make.take(
+            name, "share", make.id, [bare(CEREMONY_KEY_TYPE, k) for k in view.values()]
+        )
+        known[name] = {}
+        for part in shared.parts:
+            known[name] |= open_parts(plan, header_in(shared.header), name, part.to, part, secret[part.to])
+    for name, view in views.items():
+        sealed = {each: seal_parts(plan, each, known[each], view) for each in committee.ids if each != name}
+        headers = [bare(PARTS_TYPE, parts_header(plan, each, view, blobs)) for each, blobs in sealed.items()]
+        parts = [part for blobs in sealed.values() for part in blobs if part.to == name]
+        make.commitments[name] = make.take(name, "deliver", make.id, [*headers, make.shared[name].header], parts)
+    # All holders of a seed got the same parts. They still have different seeds, so no certificate fits them all.
+    mine, theirs = (commitments_in(make.commitments[name]).commitments for name in (ME, OTHER))
+    (index,) = mine.keys() & theirs.keys()
+    assert mine[index] != theirs[index]
+    needs_signatures(make.confirm_one, ME)
+    # Nor does it get a signed header that would make this custodian look like a liar.
+    invented = [bare(CEREMONY_KEY_TYPE, each) for each in views[ME].values()]
+    refused(Reason.SIGNATURE_MISSING, committee.open(ME).ceremonies.share, make.id, invented)
+    refused(Reason.CEREMONY, Make(committee, plan).share)
+
+
+def test_commitments_to_unsigned_headers_are_not_signed(committee):
+    make = Unsigned.rotate(committee, "key-1").deliver()
+    refused(Reason.SIGNATURE_MISSING, committee.open(ME).ceremonies.deliver, make.id, make.headers, make.parts(ME))
+
+
+def test_a_custodian_s_own_statements_cannot_be_replaced(committee):
+    make = Unsigned.rotate(committee, "key-1").propose()
+    other_key = replace(key_in(make.keys[ME]), hpke=RecipientKey.generate().public)
+    keys = {**make.keys, ME: bare(CEREMONY_KEY_TYPE, other_key)}
+    needs_signatures(make.take, ME, "share", make.id, list(keys.values()))
+
+    make.share()
+    header = header_in(make.shared[ME].header)
+    changed = bare(PARTS_TYPE, replace(header, recipients=dict.fromkeys(header.recipients, "0" * 64)))
+    headers = [changed if name == ME else make.shared[name].header for name in make.present]
+    needs_signatures(make.take, ME, "deliver", make.id, headers, make.parts(ME))
+
+    stated = [commitments_in(each) for each in make.deliver().commitments.values()]
+    others = [bare(COMMITMENTS_TYPE, replace(each, headers=dict.fromkeys(each.headers, "0" * 64))) for each in stated]
+    needs_signatures(make.take, ME, "confirm", make.id, others)
+    assert make.confirm().certificate
+
+
+def test_a_request_without_signatures_has_one_form(committee):
+    make = Unsigned.rotate(committee, "key-1").propose()
+    needs_signatures(make.take, ME, "share", make.id, list({**make.keys, OTHER: make.keys[OTHER] + b" "}.values()))
+
+
+def test_a_plan_that_skips_a_number_needs_signatures(committee):
+    make = Unsigned.rotate(committee, "key-1", epoch=3).deliver()
+    needs_signatures(make.confirm_one, ME)
+    assert committee.open(ME).keystore.signed_epoch("key-1") == 1
+    assert Make(committee, make.plan).confirm().certificate
+
+
+@pytest.mark.parametrize("roster", ["older", "committee"])
+def test_seeds_that_do_not_depend_on_the_headers_always_need_signatures(request, roster):
+    committee = request.getfixturevalue(roster)
+    make = Unsigned.rotate(committee, "key-1") if roster == "older" else Unsigned(committee, committee.plan("key-2"))
+    keys = [bare(CEREMONY_KEY_TYPE, key_in(each)) for each in make.propose().keys.values()]
+    refused(Reason.SIGNATURE_MISSING, make.take, ME, "share", make.id, keys)
+    assert make.confirm().certificate
+
+
+def test_all_seeds_are_derived_as_one_is(committee):
+    quorum, identifier, bound = committee.quorum, "00" * 16, ceremony.headers_digest({ME: "01" * 32})
+    before, parts = ceremony.new_parts(quorum, ME), ceremony.new_parts(quorum, ME)
+    assert ceremony.derive_seeds(quorum, identifier, ME, {ME: parts}, [ME], before, bound) == {
+        index: ceremony.seed(identifier, index, {ME: part}, before[index], bound) for index, part in parts.items()
+    }
+
+
+@pytest.mark.parametrize("step", [Step.PROPOSE, Step.SHARE, Step.DELIVER, Step.CONFIRM])
+async def test_a_custodian_that_lies_is_named(committee, tmp_path, step):
+    phase, database = Phase(Kind.ROTATE, step), coordinator_database(committee, tmp_path / "coordinator.db")
+    try:
+        for name, (behaviour, lie) in cells(phase).items():
+            if behaviour in (Behaviour.SILENT, Behaviour.LATE):
+                continue
+            make = Make.rotate(committee, "key-1", epoch=free_epoch(committee, "key-1"))
+            fanout = DirectFanout(committee, links_with(Twin(committee, make.plan, phase, lie)))
+            with pytest.raises(KeyquorumError) as caught:
+                await end_of(Ceremonies(database, fanout), make.envelope)
+            error = caught.value
+            assert LIAR in error.message, (name, error)
+            assert "needs the signatures" not in error.message, name
+    finally:
+        database.close()
