@@ -68,6 +68,7 @@ from keyquorum_custodian.release.tpm_counters import Tpms
 from keyquorum_custodian.release.windows import Windows
 from keyquorum_custodian.renewal import prefix_for, prepared, take_over
 from keyquorum_custodian.tls_files import load_tls, make_offer, tls_warnings
+from keyquorum_custodian.transitions.confirmations import Confirmations
 from keyquorum_custodian.transitions.continuation import NewLog
 from keyquorum_custodian.transitions.decisions import Decisions
 from keyquorum_custodian.transitions.rosters import Rosters, keep_handover
@@ -329,6 +330,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
             approvals=approvals,
             clock=clock,
         )
+        reader.changes.offers.append(Confirmations(roster, reader.changes, identity, clock).offers)
     signers = Signers.of(roster, config.bulletin_threshold)
     collateral = KeptCollateral(config.path(config.bulletins) / "collateral.json", signers, bulletins, clock)
     appraisals = Appraisals(bulletins, config.id, windows, store, Tpms(store), config.attestation_services, collateral)

@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.owners import KINDS
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import STATEMENT_TYPE, Statement
@@ -46,7 +47,13 @@ def _transfer(data):
     return {"waited": Waited, "acceptance": Acceptance}.get(change.kind, Transfer).read(change)
 
 
+def _decisions():
+    payloads = (each["envelope"] for each in load("change-rules")["vectors"] if "says" in each["name"])
+    return [peek_payload(each, CHANGE_TYPE, "vector") for each in payloads]
+
+
 CHANGES = (
+    Target("decided", lambda data: Decided.read(Bulletin.parse(data)), _decisions, 1 << 13),
     Target("transfer", _transfer, lambda: _of_transfers(CHANGE_TYPE), 1 << 15),
     Target("deletion", Deletion.parse, lambda: _of_transfers(DELETION_TYPE), 1 << 13),
     Target("change", name_of, lambda: _envelopes(CHANGE_TYPE), 1 << 15),

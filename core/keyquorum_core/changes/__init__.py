@@ -14,6 +14,7 @@
 - ``waiting``: changes that take effect only after a waiting period
 - ``transfers``: how an owner's name passes to an heir
 - ``voters``: who decides the next roster
+- ``decided``: a custodian's word that a roster is decided
 - ``statement``: what a custodian signs about its state
 - ``agreement``: what follows from the statements of several custodians
 - ``real_epochs``: whether an epoch's certificate is real

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
-from keyquorum_core.changes import cancellations, epochs, handover, owners, standing, transfers, waiting
+from keyquorum_core.changes import cancellations, decided, epochs, handover, owners, standing, transfers, waiting
 from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor, roster_in_force
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import peek_type
@@ -138,6 +138,8 @@ def _name_bulletin(content: bytes) -> Named:
         return Named(transfers.Acceptance.read(change).topic, change.digest)
     if change.kind == waiting.KIND:
         return Named(waiting.Waited.read(change).topic, change.digest)
+    if change.kind == decided.KIND:
+        return Named(decided.Decided.read(change).topic, change.digest)
     return Named(operators_topic(change), change.digest)
 
 
@@ -164,6 +166,8 @@ def _judge_bulletin(content: bytes, state: State) -> Effect:
         return transfers.judge_acceptance(content, state)
     if change.kind == waiting.KIND:
         return waiting.judge_waited(content, state, WHEN_OVER)
+    if change.kind == decided.KIND:
+        return decided.judge_decided(content, state)
     return _judge_operators(content, change, state)
 
 

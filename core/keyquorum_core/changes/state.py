@@ -4,15 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Final, Protocol
 
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.bulletin import Bulletin
+from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.operators.bulletin import Bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.times import moment
 
-__all__ = ["Effect", "InForce", "State", "require_in_time", "require_predecessor", "roster_in_force"]
+__all__ = [
+    "Effect",
+    "InForce",
+    "State",
+    "require_in_time",
+    "require_predecessor",
+    "roster_in_force",
+    "verify_custodians_word",
+]
+
+_MAX_WORD: Final = 16 << 10
+"""A custodian's word needs only one signature."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +78,20 @@ def roster_in_force(state: State) -> Roster:
     if state.roster is None:
         raise RefusedError(Reason.ROSTER, "the ledger has no roster yet")
     return state.roster
+
+
+def verify_custodians_word(content: bytes, kind: str, fingerprint: str, state: State) -> Bulletin:
+    """A small change that this custodian of the ledger's newest roster has signed. Raises ``TOO_LARGE``, ``ROSTER``,
+    and as :func:`verify_bulletin`."""
+    if len(content) > _MAX_WORD:
+        raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"{_MAX_WORD} bytes")
+    roster = roster_in_force(state)
+    named = {each.id: each.identity for each in roster.custodians if each.identity.fingerprint == fingerprint}
+    # The keys of a custodian that has left may be stolen.
+    if not named:
+        raise StateError(Reason.ROSTER, "the ledger's newest roster has no such custodian", actual=fingerprint)
+    # One custodian could speak for all others.
+    return verify_bulletin(content, kind, named, 1, cluster=roster.cluster)
 
 
 def require_predecessor(change: Bulletin, before: InForce | None) -> None:

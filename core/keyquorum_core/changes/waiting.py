@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from keyquorum_core.changes.standing import revoked
-from keyquorum_core.changes.state import Effect, InForce, State, roster_in_force
+from keyquorum_core.changes.state import Effect, InForce, State, roster_in_force, verify_custodians_word
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import Sha256, check_members, read_members, write_members
 from keyquorum_core.encoding.strict_json import Fields
-from keyquorum_core.errors import MalformedError, Reason, StateError
-from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin, verify_bulletin
+from keyquorum_core.errors import Reason, StateError
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Roster
 
 __all__ = [
@@ -39,8 +39,6 @@ KIND: Final = "waited"
 OVER: Final = "over"
 CANCELLED: Final = "cancelled"
 _WAITING: Final = "waiting"
-_MAX_ENVELOPE: Final = 16 << 10
-"""It needs only one signature."""
 
 Ending = Callable[[Bulletin, State], Mapping[Topic, str] | None]
 """Returns the marks that a change sets when its period is over, or None if it can no longer take effect. Raises
@@ -107,22 +105,16 @@ class Waited:
 
 def judge_waited(content: bytes, state: State, endings: Mapping[str, Ending]) -> Effect:
     """The rule for these changes. ``endings`` has an entry for each kind that sets marks at the end of its period."""
-    if len(content) > _MAX_ENVELOPE:
-        raise MalformedError(Reason.TOO_LARGE, "the change is too large", expected=f"{_MAX_ENVELOPE} bytes")
     roster, said = roster_in_force(state), Waited.read(peek_bulletin(content))
-    named = {each.id: each.identity for each in roster.custodians if each.identity.fingerprint == said.custodian}
-    # The keys of a custodian that has left may be stolen.
-    if not named:
-        raise StateError(Reason.ROSTER, "the ledger's newest roster has no such custodian", actual=said.custodian)
-    # One custodian could speak for all others.
-    change = verify_bulletin(content, KIND, named, 1, cluster=roster.cluster)
+    change = verify_custodians_word(content, KIND, said.custodian, state)
     mark = waiting(said.change, state)
     # The coordinator could keep what custodians have signed, and enter it after a cancellation.
     if mark is None:
         raise StateError(Reason.STATE, "this change does not wait", actual=said.change)
-    others = (each for each in roster.custodians if state.newest(Waited(said.change, each.identity.fingerprint).topic))
+    words = {each.id: Waited(said.change, each.identity.fingerprint) for each in roster.custodians}
+    counted = {name for name, word in words.items() if word == said or state.newest(word.topic)}
     # Custodians that are no quorum could lie about their clocks.
-    if not roster.quorum_of().is_qualified({*named, *(each.id for each in others)}):  # check
+    if not roster.quorum_of().is_qualified(counted):  # check
         return Effect(said.topic, change.digest)
     waited = peek_bulletin(mark.content)
     marks = endings[waited.kind](waited, state) if waited.kind in endings else {}

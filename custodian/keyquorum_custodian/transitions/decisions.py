@@ -20,6 +20,7 @@ from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.ledger.vouchers import DECIDED, Vouchers
 from keyquorum_custodian.legacy.upgrade import roster_before, served_before
+from keyquorum_custodian.transitions.confirmations import is_confirmed
 from keyquorum_custodian.transitions.continuation import NewLog
 from keyquorum_custodian.transitions.requests import Requests
 from keyquorum_custodian.trust.approvals import Approvals
@@ -61,7 +62,8 @@ class Decisions:
         """The same, if an earlier log has decided their roster. That roster can name this log."""
         self._inherited = 0
         """Its decision time under them."""
-        self._blank = True
+        self._upgraded: Roster | None = None
+        """The last roster without an oldest release, if this custodian knows it."""
         if changes.decided(ROSTER) is None:
             self._remember(keystore, int(clock()))
 
@@ -69,16 +71,15 @@ class Decisions:
         earlier = self._new_log.earlier
         stored = LedgerStore(keystore).vouchers((earlier or self._changes).log)
         if (found := self._new_log.earlier_roster()) is not None:
-            self._before, self._blank = Voters(peek_roster(found.content)), False
+            self._before = Voters(peek_roster(found.content))
             self._in_earlier_log, self._inherited = self._before, stored.get(DECIDED, 0)
             return
-        # An upgraded custodian goes on from its last roster without an oldest release. A new or restored one only if
-        # that is the roster before this one: it can have any number of old rosters, from a ceremony or its backup.
-        older = roster_before(keystore, self._roster)
-        blank = self._restore_state.mark is not None or not served_before(keystore, self._roster, self._me)
-        if older is None or older.log_key is None or (blank and self._roster.first_roster):
+        older = self._upgraded = roster_before(keystore, self._roster)
+        # A new or restored custodian can have that roster too, from a ceremony or its backup.
+        has_served = self._restore_state.mark is None and served_before(keystore, self._roster, self._me)
+        if older is None or older.log_key is None or not has_served:  # check
             return
-        self._before, self._blank = Voters(older), blank
+        self._before = Voters(older)
         self._inherited = self._before.trust.decided_at({**stored, self._me: now})
 
     def begins_with(self, leaf: bytes) -> None:
@@ -100,7 +101,7 @@ class Decisions:
             return size
         while (following := self._changes.after(ROSTER.tag, in_force.index)) is not None:
             before = self._voters(in_force.digest)
-            if not self._hand_over([before], following, sizes, ask=True):
+            if not self._hand_over([before], following, sizes):
                 # A further roster must not let witnesses decide a log that this one has ended.
                 is_ended = before.roster.log_key != self._roster.log_key
                 reached = 0 if is_ended else before.reached(sizes, self._remaining(before))
@@ -135,92 +136,110 @@ class Decisions:
         if own is None:
             return None
         cosigned = _beyond(own, sizes)
+        is_blank = self._before is None
         # A custodian without a memory could be led into a fork that the others have left.
-        if self._blank and not self._present.introduce(cosigned, self._me, self._restore_state.unheard):  # check
+        if is_blank and not self._present.introduce(cosigned, self._me, self._restore_state.unheard):  # check
             self._waits = f"this custodian is new or restored, and needs the cosignatures of {self._missing(cosigned)}"
             return None
         if not self._present.trust.decides(cosigned):  # check
             self._waits = f"it needs the cosignatures of {self._present.trust.deciders()}"
             return None
-        if not self._hand_over(self._earlier(own), own, sizes, ask=self._before is not None):  # check
-            return None
-        # The operators could have signed further rosters while the coordinator kept an earlier one undecided.
-        if self._before is None and (silent := self._silent(own, cosigned)):  # check
-            self._waits = f"this custodian is new or restored, and needs the cosignatures of {', '.join(silent)}"
+        earlier, is_whole = self._unconfirmed(own) if self._before is None else (self._since(self._before, own), True)
+        if not self._hand_over(earlier, own, sizes, is_blank=is_blank, is_whole=is_whole):  # check
             return None
         return own
 
-    def _silent(self, own: InForce, cosigned: Collection[str]) -> list[str]:
-        """The remaining voters that could still go on under a roster before the last two."""
-        heard, silent = {*cosigned, *self._restore_state.unheard}, set[str]()
-        found = self._changes.at(ROSTER.tag, own.index)
-        while found is not None and (found := self._changes.at(ROSTER.tag, found.index)) is not None:
-            voters = self._voters(found.digest)
-            remaining = self._remaining(voters)
-            # Witnesses cosign both logs, so their word does not end the old one.
-            if voters.roster.log_key != self._roster.log_key:  # check
-                remaining &= voters.custodians
-            if not voters.introduce(heard & remaining, self._me, ()):
-                silent |= remaining - heard
-        return sorted(silent)
-
-    def _earlier(self, own: InForce) -> list[Voters]:
-        """The voters that must hand over to the roster at which this custodian starts, the oldest first."""
-        found = self._changes.at(ROSTER.tag, own.index)
-        if self._before is None:
-            return [] if found is None else [self._voters(found.digest)]
-        between = []
+    def _since(self, before: Voters, own: InForce) -> list[Voters]:
+        """The voters that this custodian required ``before``, and those of every roster up to its ``own``."""
+        found, earlier = self._changes.at(ROSTER.tag, own.index), [before]
         # The coordinator could show the decision of a roster in between only to others, who then go on under it.
-        while found is not None and int(found.means) > self._before.roster.version:
-            between.append(self._voters(found.digest))
+        while found is not None and int(found.means) > before.roster.version:
+            earlier.append(self._voters(found.digest))
             found = self._changes.at(ROSTER.tag, found.index)
-        return [self._before, *reversed(between)]
+        return earlier
 
-    def _hand_over(self, earlier: Sequence[Voters], leaf: InForce, sizes: Mapping[str, int], *, ask: bool) -> bool:
-        """Whether the voters of each of these rosters have decided a later roster's ``leaf``."""
-        left = {name for each in earlier for name in each.custodians - self._remaining(each)}
-        return all(self._hands_over(each, leaf, sizes, left, ask=ask) for each in earlier)
+    def _unconfirmed(self, own: InForce) -> tuple[list[Voters], bool]:
+        """For a custodian without a memory: the voters of the newest confirmed roster, and of all up to its ``own``.
+        Also whether that list is whole. The ledger lacks the rosters from before an upgrade."""
+        leaf, earlier = own, list[Voters]()
+        # The operators could have signed further rosters while the coordinator kept an earlier one undecided.
+        while not is_confirmed(leaf, self._changes, self._roster):
+            if (found := self._changes.at(ROSTER.tag, leaf.index)) is None:
+                return self._with_upgrade(earlier) if leaf.means != "1" else (earlier, True)
+            earlier.append(self._voters(found.digest))
+            leaf = found
+        return earlier, True
 
-    def _hands_over(
-        self, before: Voters, leaf: InForce, sizes: Mapping[str, int], left: Collection[str], *, ask: bool
+    def _with_upgrade(self, earlier: list[Voters]) -> tuple[list[Voters], bool]:
+        if self._upgraded is None:
+            return earlier, False
+        # Without a log, nobody released anything.
+        return earlier if self._upgraded.log_key is None else [*earlier, Voters(self._upgraded)], True
+
+    def _hand_over(
+        self,
+        earlier: Sequence[Voters],
+        leaf: InForce,
+        sizes: Mapping[str, int],
+        *,
+        is_blank: bool = False,
+        is_whole: bool = True,
     ) -> bool:
-        """The same for one roster. One approval covers all custodians that have ``left``."""
-        remaining = self._remaining(before)
-        cosigned, custodians = _beyond(leaf, sizes) & remaining, remaining & before.custodians
-        same_log = before.roster.log_key == self._roster.log_key and before is not self._in_earlier_log
-        # Witnesses cosign both logs, so they cannot decide a continuation.
-        if same_log and before.trust.decides(cosigned):
-            return True
-        # The old witnesses could go on deciding another history for the custodians that left.
-        if same_log and (before.trust.decides(remaining) or (ask and before.roster.independent)):  # check
-            self._waits = f"it needs, with their keys of version {before.roster.version}, {before.trust.deciders()}"
-            return False
-        # A running custodian that a continuation leaves out could go on deciding the old log, with witnesses that only
-        # it knows to be decided.
-        left_behind = not same_log and custodians != before.custodians
-        # The coordinator could only claim that a custodian is lost. This custodian's admin can find out.
-        must_ask = ask and self._me in custodians and (left_behind or not before.could_decide(custodians))
-        # The others cosign without their approvals. So a newcomer could serve beside one that the witnesses keep going.
-        must_ask = must_ask or (bool(before.roster.independent) and custodians != before.custodians)
-        # Those that have left could also go on with corrupt custodians. A restore's admin knows that one has stopped.
-        stopped = () if self._restore_state.mark is None else (self._me,)
-        must_ask = must_ask or (self._me not in custodians and before.could_go_on(custodians, stopped))
-        if must_ask and not self._approved(left):  # check
-            self._waits = f"custodians have left, so run: keyquorum-custodian approve {self._requests.open} --dir DIR"
+        """Whether nobody can go on under any of these rosters, without a later roster's ``leaf``."""
+        cosigned, needed, left, must_ask = _beyond(leaf, sizes), set[str](), set[str](), False
+        for before in earlier:
+            remaining = self._remaining(before)
+            left |= before.custodians - remaining
+            # Witnesses cosign both logs, so they cannot decide a continuation.
+            same_log = before.roster.log_key == self._roster.log_key and before is not self._in_earlier_log
+            if same_log and before.trust.decides(cosigned & remaining):
+                continue
+            # The old witnesses could go on deciding another history for the custodians that left.
+            if same_log and (before.trust.decides(remaining) or (before.roster.independent and not is_blank)):  # check
+                self._waits = f"it needs, with their keys of version {before.roster.version}, {before.trust.deciders()}"
+                return False
+            staying = remaining & before.custodians
+            needed |= staying
+            must_ask = must_ask or self._must_ask(before, staying, same_log=same_log, is_blank=is_blank)
+        if (must_ask or not is_whole) and not self._approved(left if must_ask else (), is_whole=is_whole):  # check
+            why = "custodians have left" if must_ask else "no quorum has confirmed a roster since the upgrade"
+            self._waits = f"{why}, so run: keyquorum-custodian approve {self._requests.open} --dir DIR"
             return False
         # One of them may be the only one that knows of a decision.
-        if not custodians <= cosigned:  # check
-            self._waits = f"it needs the cosignatures of {', '.join(sorted(custodians - cosigned))}"
+        if not needed <= cosigned:  # check
+            self._waits = f"it needs the cosignatures of {', '.join(sorted(needed - cosigned))}"
             return False
         return True
 
-    def _approved(self, names: Collection[str]) -> bool:
-        left = ", ".join(sorted(names))
-        lines = (
-            f"roster {self._roster.version} no longer has the keys of {left}, so the old voters cannot decide it",
-            "Approve only if their operators confirm that these custodians are lost, or stopped for good.",
-        )
-        return self._requests.approved((self._digest, left), lines)
+    def _must_ask(self, before: Voters, staying: set[str], *, same_log: bool, is_blank: bool) -> bool:
+        """Whether only this custodian's admin can know that the custodians that are not ``staying`` have stopped."""
+        if before.custodians == staying:
+            return False
+        # The witnesses could keep one of them going. The others cosign without their approvals.
+        if before.roster.independent:  # check
+            return True
+        # The coordinator could only claim that a custodian is lost. One that a continuation leaves out could go on
+        # deciding the old log, with witnesses that only it knows to be decided.
+        if not is_blank and self._me in staying and not (same_log and before.could_decide(staying)):  # check
+            return True
+        # They could also go on with corrupt custodians. A restore's admin knows that one has stopped.
+        return before.could_go_on(staying, () if self._restore_state.mark is None else (self._me,))
+
+    def _approved(self, names: Collection[str], *, is_whole: bool) -> bool:
+        """One approval covers all rosters, and all custodians that have left them."""
+        left, lines = ", ".join(sorted(names)), list[str]()
+        if left:
+            lines += (
+                f"roster {self._roster.version} no longer has the keys of {left}, so the old voters cannot decide it",
+                "Approve only if their operators confirm that these custodians are lost, or stopped for good.",
+            )
+        if not is_whole:
+            lines += (
+                "no quorum has confirmed a roster since the upgrade, and this custodian does not know who voted before",
+                "This request ends by itself when a quorum has. Approve only if the operators confirm that no custodian"
+                " still runs with a roster that names no oldest release.",
+            )
+        return self._requests.approved((self._digest, *lines), lines)
 
     def _remaining(self, voters: Voters) -> set[str]:
         """Those of these voters whose cosignatures this custodian can verify with the installed roster."""

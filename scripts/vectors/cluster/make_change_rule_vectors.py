@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from keyquorum_core.changes import handover, owners, waiting
+from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegated, sealer
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
@@ -87,6 +88,15 @@ def small_ciphertexts() -> list[Row]:
     ]
 
 
+def decisions() -> list[Row]:
+    said, stranger = (Decided("66" * 32, identity(name).public.fingerprint) for name in ("ch-1", "bob"))
+    return [
+        ("a stranger says that a roster is decided", stranger.sign(identity("bob"), FIRST, NOW), "ROSTER", {}),
+        ("one custodian says it for another", said.sign(identity("is-1"), FIRST, NOW), "SIGNATURE", {}),
+        ("a custodian says it", said.sign(identity("ch-1"), FIRST, NOW), "ok", {said.topic: ""}),
+    ]
+
+
 def main() -> None:
     vectors = [
         {
@@ -96,7 +106,7 @@ def main() -> None:
             "envelope": b64(content),
             "means": {topic.tag: means for topic, means in marks.items()},
         }
-        for name, content, expect, marks in (*documents(), *teams(), *small_ciphertexts())
+        for name, content, expect, marks in (*documents(), *teams(), *small_ciphertexts(), *decisions())
     ]
     write("change-rules", ABOUT, vectors, cluster_id=FIRST.digest)
 

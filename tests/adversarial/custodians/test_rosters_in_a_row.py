@@ -4,10 +4,12 @@ from dataclasses import replace
 
 import pytest
 
+from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.rules import next_history
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.ledger.log_keys import LogSigner
-from keyquorum_core.operators.roster import Operator, operators_file, sign_roster
+from keyquorum_core.operators.roster import RELEASE, Operator, operators_file, sign_roster
 from keyquorum_custodian.ledger.witness import CheckpointUpdate
 from keyquorum_custodian.server import serve
 from keyquorum_custodian.trust.roster_files import read_next
@@ -37,6 +39,7 @@ from tests.support.scenes.transitions import (
     continue_log,
     enter_offers,
     knowing_decided,
+    next_roster,
     serving,
     vouch,
 )
@@ -62,12 +65,7 @@ def sign_one_roster_for_all_changes(committee, before):
 
 
 def test_new_custodians_need_their_admins_if_those_that_they_replace_can_decide_with_corrupt_ones(five):
-    before = five.roster
-    five.close()
-    for name in DECEIVED:
-        five.directory(name).rename(five.folder / f"{name} still runs")
-        new_roster(five, replace=name)
-    sign_one_roster_for_all_changes(five, before)
+    replace_the_deceived(five)
     vouch(five, (*DECEIVED, "no-1"), CORRUPT)
     assert not serving(five, DECEIVED)
     for name in DECEIVED:
@@ -103,9 +101,75 @@ def test_a_new_custodian_needs_the_voters_of_every_earlier_roster(five):
         five.open(name, shown=False)
     vouch(five, added, ("no-1", *CORRUPT, "w1"))
     assert not serving(five, added)
-    assert any("ch-1, ch-2" in each for each in five.nodes["se-3"].ledger_warnings())
+    assert any("any 4 of ch-1, ch-2" in each for each in five.nodes["se-3"].ledger_warnings())
     vouch(five, added, ("ch-1", "no-1", *CORRUPT, "w1"))
     assert serving(five, added) == set(added)
+
+
+def replace_the_deceived(committee):
+    """One roster replaces two custodians that still run, and never see it."""
+    before = committee.roster
+    committee.close()
+    for name in DECEIVED:
+        committee.directory(name).rename(committee.folder / f"{name} still runs")
+        new_roster(committee, replace=name)
+    sign_one_roster_for_all_changes(committee, before)
+
+
+def test_a_second_roster_does_not_spare_a_newcomer_the_question_about_those_that_the_first_replaced(five):
+    replace_the_deceived(five)
+    next_roster(five, add=("se-1", "SE"))
+    vouch(five)
+    assert not serving(five, ["se-1", *DECEIVED])
+    for name in ("se-1", *DECEIVED):
+        assert "ch-1, ch-2" in approve(five.nodes[name], "lost-custodian").difference[0]
+    vouch(five)
+    assert serving(five, ["se-1", *DECEIVED]) == {"se-1", *DECEIVED}
+
+
+def test_a_newcomer_is_not_asked_about_rosters_that_a_quorum_has_confirmed(five):
+    for name in ("ch-1", "ch-2", "no-1"):
+        five.close()
+        five.directory(name).rename(five.folder / f"{name} has stopped")
+        next_roster(five, replace=name)
+        vouch(five)
+        assert serving(five) == set(five.ids)
+        enter_offers(five, *five.ids)
+    assert not any(asked(node, "lost-custodian") for node in five.nodes.values())
+
+
+@pytest.mark.parametrize("lie", ["too few", "another history", "keys that have left"])
+def test_only_a_quorum_of_its_own_roster_confirms_this_history_to_a_newcomer(five, lie):
+    keys = {name: node.keystore.identity() for name, node in five.nodes.items()}
+    history = five.nodes["no-1"].changes.history
+    signers = {"too few": CORRUPT, "another history": (*CORRUPT, "no-1"), "keys that have left": (*CORRUPT, "ch-1")}
+    replace_the_deceived(five)
+    vouch(five, ["no-1"])
+    if lie != "another history":
+        history = five.nodes["no-1"].changes.history
+    else:
+        history = next_history(history, b"another change")
+    for name in signers[lie]:
+        five.ledger.enter(Decided(history, keys[name].public.fingerprint).sign(keys[name], five.roster, five.clock.now))
+    vouch(five)
+    assert not serving(five, DECEIVED)
+
+
+def test_a_newcomer_waits_for_a_quorums_word_about_the_voters_before_an_upgrade(older_five):
+    """The first roster with an oldest release could have replaced custodians that go on under the one before."""
+    committee = older_five
+    committee.open_all()
+    next_roster(committee, oldest_release=RELEASE, add=("se-1", "SE"))
+    vouch(committee)
+    assert serving(committee) == set(committee.ids) - {"se-1"}
+    assert "since the upgrade" in asked(committee.nodes["se-1"], "lost-custodian")[0].difference[0]
+    enter_offers(committee, *CORRUPT)
+    vouch(committee)
+    assert not serving(committee, ["se-1"])
+    enter_offers(committee, "no-1")
+    vouch(committee)
+    assert serving(committee, ["se-1"])
+    assert not asked(committee.nodes["se-1"], "lost-custodian")
 
 
 def test_a_further_roster_does_not_let_the_witness_decide_the_old_log_after_its_continuation(three):

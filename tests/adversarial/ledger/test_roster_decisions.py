@@ -164,6 +164,7 @@ def test_a_new_custodian_that_has_learnt_the_earlier_rosters_still_needs_the_oth
         three.directory(name).rename(three.folder / f"lost-{name}")
         next_roster(three, witnesses=witnesses, replace=name)
         vouch(three, keys=["w1"])
+        enter_offers(three, *three.ids)
     next_roster(three, witnesses=witnesses, add=("se-1", "SE"))
     for row in three.nodes["ch-1"].keystore.select("SELECT * FROM rosters"):  # as before a ceremony
         three.nodes["se-1"].keystore.keep_roster(*row)

@@ -2,6 +2,7 @@
 
 import secrets
 
+from keyquorum_core.changes import decided
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.statement import Question
@@ -14,13 +15,15 @@ from tests.support.custodian import new_roster
 
 
 def let_ledger_decide(committee):
-    """Upgrade a committee: its next roster names an oldest release, and is decided in the ledger."""
+    """Upgrade a committee: its next roster names an oldest release, and is decided and confirmed in the ledger."""
     committee.open_all()
     committee.close()
     new_roster(committee, oldest_release=RELEASE)
     committee.ledger.enter(committee.roster_envelope)
     committee.open_all()
     show(committee)
+    offers = (each for node in committee.nodes.values() for offer in node.changes.offers for each in offer())
+    enter(committee, *(each for each in offers if name_of(each).topic.kind == decided.KIND))
 
 
 def show(committee, names=None, cosigners=None, log=None):

@@ -1,11 +1,20 @@
 // Changes that operators and custodians sign (bulletin.md, revocations.md, changes.md, ledger.md).
 import * as is from "../encoding/shapes.js";
-import { parseIdentity, signedBy, signers } from "../encoding/signatures.js";
+import { KiB, parseIdentity, signedBy, signers } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
 import { mark } from "./state.js";
 
 export function signedByOperators(change, { roster }) {
   signers(change.envelope, roster.operators, roster.fields.operator_threshold);
+}
+
+/** Returns the custodian of the newest roster with this fingerprint, which must have signed this small change. */
+export function signedByCustodian(change, fingerprint, { roster }) {
+  need(change.size <= 16 * KiB, "TOO_LARGE", `a change of kind ${change.kind} is too large`);
+  const signer = [...roster.custodians.values()].find((each) => each.fingerprint === fingerprint);
+  need(signer, "ROSTER", "the signer is no custodian of the roster");
+  signedBy(change.envelope, signer);
+  return signer;
 }
 
 /** The rule for every kind that has no other. The ledger does not judge the body. */
@@ -65,6 +74,12 @@ function handover(change) {
   return { free: true, timeless: true, marks: [mark("handover", parseIdentity(body.new).fingerprint, old)] };
 }
 
+function decided(change, state) {
+  const body = is.members("a change of kind decided", change.body, { history: is.digest, custodian: is.digest });
+  signedByCustodian(change, body.custodian, state);
+  return { free: true, timeless: true, marks: [mark("decided", `${body.history}/${body.custodian}`)] };
+}
+
 function oldRevocations(change, state) {
   const required = { custodian: is.custodianId, since: is.count, revoked: is.sorted(is.text, 0, 50_000) };
   const body = is.members("a custodian's list", change.body, required, { operators_covered: is.oneOf(true) });
@@ -95,5 +110,6 @@ export const CLUSTER_RULES = {
   revocations,
   members,
   handover,
+  decided,
   "old-revocations": oldRevocations,
 };

@@ -1,18 +1,15 @@
 // A custodian's word that a waiting period is over (changes.md, "Waiting periods").
 import * as is from "../encoding/shapes.js";
-import { KiB, signedBy } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
+import { signedByCustodian } from "./cluster.js";
 import { keptMarks } from "./keys.js";
 import { mark } from "./state.js";
 import { endOfTransfer } from "./transfers.js";
 
 export function waited(change, state) {
-  need(change.size <= 16 * KiB, "TOO_LARGE", "a change of kind waited is too large");
   const body = is.members("a change of kind waited", change.body, { change: is.digest, custodian: is.digest });
   const { custodians, quorum } = state.roster;
-  const signer = [...custodians.values()].find((each) => each.fingerprint === body.custodian);
-  need(signer, "ROSTER", "the signer is no custodian of the roster");
-  signedBy(change.envelope, signer);
+  const signer = signedByCustodian(change, body.custodian, state);
   need(state.waits(body.change), "STATE", "the change does not wait");
   const marks = [mark("waited", `${body.change}/${body.custodian}`)];
   const hasCounted = (each) => each === signer || state.get("waited", `${body.change}/${each.fingerprint}`);

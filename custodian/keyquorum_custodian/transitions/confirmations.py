@@ -1,0 +1,54 @@
+"""Custodians' word in the ledger that a roster is decided (docs/spec/ledger.md, "New rosters")."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from keyquorum_core.changes.decided import Decided
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.crypto.signing import Identity, PublicIdentity
+from keyquorum_core.operators.roster import Roster, peek_roster
+from keyquorum_custodian.ledger.changes import Changes
+
+__all__ = ["Confirmations", "is_confirmed"]
+
+
+def is_confirmed(leaf: InForce, changes: Changes, installed: Roster) -> bool:
+    """Whether a quorum of the ``installed`` roster has said that a roster's ``leaf`` is decided. Raises ``STORAGE``."""
+    # The keys of earlier rosters may be stolen, and fewer than a quorum may all be corrupt.
+    said = {each.id for each in installed.custodians if changes.newest(_word(leaf, changes, each.identity).topic)}
+    return installed.quorum_of().is_qualified(said)
+
+
+def _word(leaf: InForce, changes: Changes, custodian: PublicIdentity) -> Decided:
+    # A fork can have the same roster after other changes, so its digest would not be enough.
+    return Decided(changes.before(leaf.index + 1)[0], custodian.fingerprint)
+
+
+class Confirmations:
+    """Offers this custodian's word. ``roster`` is the installed one. Used from the keystore's thread."""
+
+    def __init__(self, roster: Roster, changes: Changes, identity: Identity, clock: Callable[[], float]) -> None:
+        self._roster = roster
+        self._changes = changes
+        self._identity = identity
+        self._clock = clock
+        self._signed: tuple[Decided, bytes] | None = None
+
+    def offers(self) -> list[bytes]:
+        """The word for the newest decided roster, until the ledger has it. Raises ``STORAGE``."""
+        leaf, newest, me = self._changes.decided(ROSTER), self._changes.roster, self._identity.public
+        # Version 1 has no earlier voters.
+        if leaf is None or newest is None or leaf.means == "1":
+            return []
+        said = _word(leaf, self._changes, me)
+        # Each content enters only once, so it must not come while the ledger's roster lacks these keys.
+        if self._changes.newest(said.topic) or all(each.identity != me for each in newest.custodians):
+            return []
+        if self._signed is None or self._signed[0] != said:
+            # Witnesses can decide a continuation's leaf in the old log. Only the new log shows who has followed it.
+            if peek_roster(leaf.content).log_key != self._roster.log_key:  # check
+                return []
+            self._signed = said, said.sign(self._identity, newest, int(self._clock()))
+        return [self._signed[1]]
