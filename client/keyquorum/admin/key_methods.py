@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from typing import TYPE_CHECKING
 
+from keyquorum.cluster import held_epochs
 from keyquorum.cluster import keys as keyring
-from keyquorum.cluster.held_epochs import all_epochs, held_epochs
-from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.session import Session
+
+if TYPE_CHECKING:
+    from keyquorum.cluster.keys import KeyRecord
 
 __all__ = ["KeyMethods"]
 
@@ -21,9 +24,10 @@ class KeyMethods:
     async def keys(self) -> tuple[KeyRecord, ...]:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
         connection, profile = self._session.connection(), self._session.profile
+        connection.begin()
         if not profile.roster.cluster_id:
             return await keyring.list_keys(connection, profile)
-        asking = asyncio.create_task(held_epochs(connection, profile))
+        asking = asyncio.create_task(held_epochs.held_epochs(connection, profile))
         try:
             listed, held = await keyring.list_keys(connection, profile), await asking
         finally:
@@ -41,4 +45,4 @@ class KeyMethods:
 
     async def key_epochs(self, key_id: str) -> tuple[KeyRecord, ...]:
         """Return all epochs of a key, the newest first. Their certificates are verified."""
-        return await all_epochs(self._session.connection(), self._session.profile, key_id)
+        return await held_epochs.all_epochs(self._session.connection(), self._session.profile, key_id)

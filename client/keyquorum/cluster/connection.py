@@ -17,6 +17,7 @@ import time
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from contextvars import ContextVar
+from functools import cached_property
 from typing import TYPE_CHECKING, TypeVar
 
 import grpc
@@ -134,11 +135,17 @@ class Connection(CoordinatorConnection):
             channel.metadata = ((ACTS_FOR_KEY, profile.owner.name),)
         self.cluster = rpc.ClusterStub(channel)
         self.keys = rpc.KeysStub(channel)
-        self.sealing = sealing_rpc.SealingStub(channel)
         self.revocations = rpc.RevocationsStub(channel)
-        self.drills = drills_rpc.DrillsStub(channel)
         self.certificates = certificates_rpc.CertificatesStub(channel)
         self.jobs = rpc.JobsStub(channel)
+
+    @cached_property
+    def sealing(self) -> sealing_rpc.SealingAsyncStub:
+        return sealing_rpc.SealingStub(self.channel)
+
+    @cached_property
+    def drills(self) -> drills_rpc.DrillsAsyncStub:
+        return drills_rpc.DrillsStub(self.channel)
 
     @property
     def _peer(self) -> str:
@@ -150,6 +157,11 @@ class Connection(CoordinatorConnection):
                 self._renewing.cancel()
                 await asyncio.gather(self._renewing, return_exceptions=True)
             await super().close()
+
+    def begin(self) -> None:
+        """Start to connect in gRPC's own threads, so that a command can load its next modules meanwhile."""
+        if self._workload is None:  # a workload first needs a certificate
+            self.channel.get_state(try_to_connect=True)
 
     async def ready(self, *, patient: bool = True) -> None:
         """A workload gets a token and logs in, unless it has done so. It then renews both in the background."""

@@ -287,10 +287,10 @@ def _replaced(profile: str, member: str, value: str) -> str:
 
 def _earlier(roster: Roster, folder: Path) -> Mapping[str, Roster]:
     """The rosters in ``folder`` that came before ``roster``. Each must have the digest that the next one names."""
-    from keyquorum_core.operators.succession import earlier_rosters
-
     if not roster.previous or not folder.is_dir():
         return {}
+    from keyquorum_core.operators.succession import earlier_rosters
+
     paths = sorted(folder.glob("*.json"))
     return earlier_rosters(roster, [read_bytes(path, "earlier roster", 2 * MAX_ROSTER) for path in paths])
 

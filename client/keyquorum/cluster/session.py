@@ -15,16 +15,16 @@ from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection, WaitForApprovals
 from keyquorum.cluster.files.keyfiles import PassphraseSource, unlock
-from keyquorum.cluster.keys import KeyRecord, MadeFor
 from keyquorum.cluster.profile import Principal, Profile
 from keyquorum.cluster.recipients import Recipients
 from keyquorum.cluster.team import KnownDelegates, team_identity
-from keyquorum_core.changes.real_epochs import same_committee
+from keyquorum_core.changes import real_epochs
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError
 
 if TYPE_CHECKING:
+    from keyquorum.cluster.keys import KeyRecord, MadeFor
     from keyquorum_core.crypto.keywrap import LoadedKeys
     from keyquorum_core.job.candidates import Candidate
     from keyquorum_core.release.answers import Answers
@@ -193,10 +193,10 @@ class Session:
         if record is None and self.profile.roster.cluster_id:  # a result can be verified while custodians are away
             claimed = await keyring.fetch_key(connection, self.profile, key_id, epoch)
             # A quorum of an earlier roster could invent a certificate, so that its own receipts count.
-            if same_committee(self.profile.roster_of(claimed.roster_digest), self.profile.roster):
+            if real_epochs.same_committee(self.profile.roster_of(claimed.roster_digest), self.profile.roster):
                 record = claimed
         record = record or await self.certified(connection, key_id, epoch)
-        return MadeFor(record.quorum, self.profile.roster_of(record.roster_digest))
+        return keyring.MadeFor(record.quorum, self.profile.roster_of(record.roster_digest))
 
     def answers(
         self,

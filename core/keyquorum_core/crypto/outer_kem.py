@@ -7,8 +7,6 @@ library that users install themselves. If it is missing, the error says what to 
 
 from __future__ import annotations
 
-import ctypes
-import ctypes.util
 import importlib
 import logging
 from collections.abc import Callable
@@ -80,6 +78,8 @@ class _LibOQS:
 def _load_oqs() -> Any:
     """The ``oqs`` module, or None if it is missing. The result is cached, so requests cannot trigger repeated
     searches."""
+    import ctypes.util
+
     # `import oqs` downloads and compiles the C library if it is missing. So check first that the library is installed.
     path = ctypes.util.find_library("oqs")
     if not path:

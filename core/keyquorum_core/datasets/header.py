@@ -103,6 +103,8 @@ class Description(JsonRecord):
 
 @dataclass(frozen=True, slots=True)
 class _Signed(JsonRecord, SignedRecord):
+    """The part of a header that its signature covers."""
+
     NAME: ClassVar[str] = "header of a data set"
     PAYLOAD_TYPES: ClassVar[tuple[str, ...]] = (HEADER_TYPE,)
     MAX_ENVELOPE: ClassVar[int] = _MAX_ENVELOPE

@@ -9,12 +9,14 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.job.manifest import Manifest
+
+if TYPE_CHECKING:
+    from keyquorum_core.job.manifest import Manifest
 
 __all__ = ["DataInput", "Parts", "encode_parts", "inputs_digest", "job_inputs"]
 

@@ -10,7 +10,6 @@ import binascii
 import json
 import re
 from collections.abc import Iterable, Iterator
-from difflib import get_close_matches
 from functools import lru_cache
 from itertools import islice
 from typing import Any, NoReturn
@@ -104,6 +103,8 @@ def _has_controls(text: str) -> bool:
 
 def _similar(name: str, names: Iterable[str]) -> str | None:
     """The one of the first ``names`` that differs from ``name`` only by a typing mistake."""
+    from difflib import get_close_matches
+
     short = {each[:64].lower(): each[:64] for each in islice(names, 64)}
     return next((short[each] for each in get_close_matches(name[:64].lower(), short, 1, 0.8)), None)
 

@@ -23,7 +23,7 @@ _MARKS: Final = (
     (rb"(?:[^\0]\0){2}", "utf-16-le"),
     (rb"(?:\0[^\0]){2}", "utf-16-be"),
 )
-_LOOKALIKE: Final = re.compile("[\t\u00a0\u2000-\u200b\u2018-\u201f\u202f\u3000\ufeff]")
+_LOOKALIKE: Final = "[\t\u00a0\u2000-\u200b\u2018-\u201f\u202f\u3000\ufeff]"
 
 
 def evident_encoding(start: bytes) -> str | None:
@@ -49,7 +49,7 @@ def decode_text(data: bytes, what: str) -> str:
 
 def lookalike_advice(character: str) -> str:
     """Advice for a syntax error at a character that looks like a space or a quotation mark, but is neither."""
-    if not _LOOKALIKE.fullmatch(character):
+    if not re.fullmatch(_LOOKALIKE, character):
         return ""
     return f"Replace the {unicodedata.name(character, 'tab').lower()} with a plain space or quotation mark."
 

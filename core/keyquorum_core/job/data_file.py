@@ -28,7 +28,7 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job.artifact import KEY_BYTES
-from keyquorum_core.job.manifest import DATA_PURPOSE
+from keyquorum_core.job.basics import DATA_PURPOSE
 
 __all__ = [
     "MAGIC",

@@ -9,8 +9,6 @@ the SHA-256 of the signed payload. The constructor of :class:`Manifest` checks a
 
 from __future__ import annotations
 
-import base64
-import hashlib
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Annotated, Final, Protocol
@@ -52,6 +50,7 @@ from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.evidence_types import EVIDENCE_TYPES
 from keyquorum_core.job.attachments import SOFTWARE, ZSTD_SUFFIX
+from keyquorum_core.job.basics import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
 from keyquorum_core.job.file_hash import BLAKE3
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.provenance import MAX_PROVENANCE, Provenance
@@ -103,10 +102,6 @@ __all__ = [
 MANIFEST_TYPE: Final = "application/vnd.in-toto+json"
 STATEMENT_TYPE: Final = "https://in-toto.io/Statement/v1"
 PREDICATE_TYPE: Final = "urn:keyquorum:job-manifest:v1"
-
-DATA_PURPOSE: Final = "data"
-KEY_PURPOSES: Final = frozenset({DATA_PURPOSE, "tokenize"})
-"""Purposes for key requests only (:mod:`keyquorum_core.release.key_request`), so that a job cannot imitate one."""
 
 MAX_LIFETIME: Final = 30 * 24 * 3600
 """The longest time from ``not_before`` to ``not_after``, in seconds, so that a forgotten manifest expires."""
@@ -364,16 +359,6 @@ def _parse(data: bytes) -> Manifest:
 
 # Each role reads a job's manifest at several steps.
 _parse_cached = lru_cache(maxsize=32)(_parse)
-
-
-def subject(data: bytes) -> bytes:
-    """SHA-256 of a manifest payload, 32 bytes. It is the subject of the job's derivation context."""
-    return hashlib.sha256(data).digest()
-
-
-def job_id(data: bytes) -> str:
-    """The first 26 characters (130 bits) of base32(SHA-256(payload)), lower case."""
-    return base64.b32encode(subject(data)).decode()[:26].lower()
 
 
 def peek_manifest(envelope: bytes) -> Manifest:

@@ -14,7 +14,8 @@ from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.encoding.members import Bool, Kind, binary, check_members, integer, table, text, texts, write_given
 from keyquorum_core.encoding.names import JOB_ID, SHA256_HEX
 from keyquorum_core.errors import MalformedError, Reason
-from keyquorum_core.job.service import ANYWHERE, SERVICE, Service
+from keyquorum_core.job.basics import ANYWHERE, DESTINATION, EGRESS, MAX_DATA_SETS, MAX_NODES
+from keyquorum_core.job.service import SERVICE, Service
 
 __all__ = ["DESTINATION", "EGRESS", "MANIFEST_FORMATS", "MAX_DATA_SETS", "MAX_NODES", "JobOptions"]
 
@@ -28,14 +29,6 @@ _VARIABLE: Final = _described(
     "names of letters, digits and _ that do not begin with KEYQUORUM_",
 )
 _VALUE: Final = _described(r"[^\x00\ud800-\udfff]{0,4096}", "texts of at most 4096 characters")
-_HOST: Final = text(r"(?=.{1,253}:)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}:[1-9][0-9]{0,4}")
-DESTINATION: Final = Kind(
-    "names with a port, such as api.example.com:443",
-    lambda value: value == ANYWHERE or (_HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16),
-)
-EGRESS: Final = texts(DESTINATION, 16)
-MAX_DATA_SETS: Final = 8
-MAX_NODES: Final = 64
 _LEAF_ROOM: Final = 6800  # the bytes of a release's leaf that are left for its ranks and its egress
 _OF_SERVICES: Final = {"architecture", "data", "egress", "env", "packages", "sealed_key", "service", "stream"}
 _ONLY_READ: Final = {"delegate": "manifest-0.3", "pins": "manifest-0.3", "worker_images": "manifest-0.3"}

@@ -20,11 +20,10 @@ from keyquorum_core.encoding.members import (
 )
 from keyquorum_core.encoding.names import PRINCIPAL
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.job.basics import ANYWHERE
 
 __all__ = ["ANYWHERE", "MAX_BUNDLE", "MAX_SERVICE_LIFETIME", "PACKAGES_MOUNT", "SERVICE", "Service", "revocation_id"]
 
-ANYWHERE: Final = "*"
-"""The ``egress`` of every service: it has its machine's network. Policies, grants and the ledger see this."""
 MAX_SERVICE_LIFETIME: Final = 366 * 86400
 MAX_BUNDLE: Final = 2 << 20
 PACKAGES_MOUNT: Final = "/keyquorum-packages"

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import base64
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.ledger.checkpoints import Checkpoint, decode_hash, parse_decimal
@@ -22,7 +22,9 @@ from keyquorum_core.ledger.log_keys import LogKeys, SignedCheckpoint, open_check
 from keyquorum_core.ledger.merkle import MAX_PROOF, MAX_SIZE, check_hash, inclusion_length, verify_inclusion
 from keyquorum_core.ledger.notes import MAX_NOTE, parse_note
 from keyquorum_core.ledger.verifier_keys import decode_base64
-from keyquorum_core.ledger.witness_policy import WitnessedCheckpoint, WitnessPolicy
+
+if TYPE_CHECKING:
+    from keyquorum_core.ledger.witness_policy import WitnessedCheckpoint, WitnessPolicy
 
 __all__ = ["MAX_EXTRA", "MAX_TLOG_PROOF", "TlogProof"]
 

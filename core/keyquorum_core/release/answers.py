@@ -21,8 +21,8 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.parts import Parts
 from keyquorum_core.derivation import CONTRIBUTION_SIZE, Combination, Combiner, DerivedKey, decode_contributions
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.candidates import Candidate, job_key
-from keyquorum_core.job.ranks import attempt_context, attempt_key
+from keyquorum_core.job import candidates as job_candidates
+from keyquorum_core.job import ranks as job_ranks
 from keyquorum_core.ledger.tlog_proof import TlogProof
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
@@ -116,14 +116,16 @@ class Answers:
         key_check: bytes | None = None,
         check_confirmed: bool = False,
         other_checks: Iterable[bytes] = (),
-        candidates: Sequence[Candidate] = (),
+        candidates: Sequence[job_candidates.Candidate] = (),
         terms: LeaseTerms | None = None,
         parts: Parts | None = None,
         ranks: tuple[str, ...] = (),
     ) -> None:
         self.parts = parts
         self._ranks = ranks
-        self._attempt = Combiner(quorum, attempt_context(job.key_id, job.epoch, job.subject, ranks)) if ranks else None
+        self._attempt = (
+            Combiner(quorum, job_ranks.attempt_context(job.key_id, job.epoch, job.subject, ranks)) if ranks else None
+        )
         self._job = job
         self._roster = roster
         self._quorum = quorum
@@ -246,7 +248,7 @@ class Answers:
         opened = [job.key.root]
         if self.parts is not None:
             opened += map(self.parts.key, range(len(self.parts.headers)))
-        return tuple(attempt_key(each, opened) for each in (found.key, *found.others))
+        return tuple(job_ranks.attempt_key(each, opened) for each in (found.key, *found.others))
 
     def _compare_terms(self, latest: LeaseTerms) -> None:
         """Blames custodians whose shares have wrong terms. Without a certificate, the terms of a quorum are right."""
@@ -312,7 +314,7 @@ class Answers:
         found = self._combiner.result(require_confirmed=confirmed)
         if found is None:
             return None
-        return self._with_attempt(job_key(found, self._candidates) if self._candidates else found)
+        return self._with_attempt(job_candidates.job_key(found, self._candidates) if self._candidates else found)
 
     def _with_attempt(self, found: Combination) -> Combination:
         """Adds what the contributions to the attempt's key prove. A custodian could lie only about those."""

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import lru_cache
-from typing import Annotated, ClassVar, Final
+from typing import TYPE_CHECKING, Annotated, ClassVar, Final
 
 from keyquorum_core.crypto.delegate import DELEGATE, Delegate
 from keyquorum_core.crypto.hpke import check_public, suite_of
@@ -32,10 +32,13 @@ from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
-from keyquorum_core.job.manifest import DATA_PURPOSE, KEY_PURPOSES, Manifest
+from keyquorum_core.job.basics import DATA_PURPOSE, KEY_PURPOSES, job_id, subject
 from keyquorum_core.release.job_binding import JobBinding
 from keyquorum_core.release.slots import MAX_SLOTS, SLOT_BYTES, Scope, new_slots, split
 from keyquorum_core.times import between, duration, moment
+
+if TYPE_CHECKING:
+    from keyquorum_core.job.manifest import Manifest
 
 __all__ = [
     "KEY_PURPOSES",
@@ -203,8 +206,8 @@ class SignedRequest:
 
     def binding(self) -> JobBinding:
         """The values that the leaf and the answers must name. Id and digest are those of the payload."""
-        document, digest = self.document, manifests.subject(self.payload)
-        job = manifests.job_id(self.payload)
+        document, digest = self.document, subject(self.payload)
+        job = job_id(self.payload)
         if isinstance(document, KeyRequest):
             # No key is derived in the context of a request for slots. It only names their contributions.
             about = digest if document.slots else key_subject(document.owner, document.name)

@@ -30,8 +30,8 @@ from keyquorum_core.encoding.names import JOB_ID, KEY_ID, SHA256_HEX, check, wit
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import H, transcript, u64be
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
-from keyquorum_core.job.options import EGRESS, MAX_DATA_SETS, MAX_NODES
-from keyquorum_core.job.ranks import attempt_digest
+from keyquorum_core.job import ranks as job_ranks
+from keyquorum_core.job.basics import EGRESS, MAX_DATA_SETS, MAX_NODES
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.clocks import AHEAD, compared
 from keyquorum_core.release.slots import MAX_SLOTS
@@ -161,7 +161,7 @@ class Leaf:
     @property
     def run(self) -> str:
         """What a grant counts as one run of the job: the worker's key, or the keys of all ranks together."""
-        return attempt_digest(self.ranks) if self.ranks else self.recipient_sha256
+        return job_ranks.attempt_digest(self.ranks) if self.ranks else self.recipient_sha256
 
     def to_bytes(self) -> bytes:
         """RFC 8785 JSON. Written by hand because this is on the release path. No value needs escaping."""

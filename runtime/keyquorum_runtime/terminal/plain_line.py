@@ -16,9 +16,9 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Final, NamedTuple, get_args, get_origin, get_type_hints
 
 import typer
-from typer.models import ArgumentInfo, OptionInfo
 
 from keyquorum_runtime.terminal.commands import Command, CommandGroup, Program
+from keyquorum_runtime.terminal.late_typer import Declared
 
 __all__ = ["PlainLine", "read"]
 
@@ -48,11 +48,14 @@ class _Parameter(NamedTuple):
     """The type of one value."""
     many: bool
     default: object
-    info: Any
+    is_option: bool
+    settings: Mapping[str, Any]
+    """What was given to ``typer.Option`` or ``typer.Argument``."""
 
     @property
     def flags(self) -> list[str]:
-        declared = [each for each in (self.info.default, *(self.info.param_decls or ())) if isinstance(each, str)]
+        given = self.settings.get("default"), *self.settings.get("param_decls", ())
+        declared = [each for each in given if isinstance(each, str)]
         return declared or [f"--{self.name.replace('_', '-')}"]
 
 
@@ -75,7 +78,7 @@ def read(program: Program, arguments: Sequence[str]) -> PlainLine | None:
         params = {each.name: _value(each, typed.get(each.name)) for each in parameters}
     except _NotPlainError:
         return None
-    params |= {each.name: each.info.callback(params[each.name]) for each in parameters if each.info.callback}
+    params |= {each.name: call(params[each.name]) for each in parameters if (call := each.settings.get("callback"))}
     paths = {each.name: typed.get(each.name) for each in parameters if each.kind is Path}
     path = " ".join([program.name, *arguments[: len(arguments) - len(rest)]])
     return PlainLine(path, function, params, paths)
@@ -83,14 +86,14 @@ def read(program: Program, arguments: Sequence[str]) -> PlainLine | None:
 
 def _parameters(function: Callable[..., object]) -> list[_Parameter]:
     hints, found = get_type_hints(function, include_extras=True), []
-    usual = {OptionInfo: vars(typer.Option()), ArgumentInfo: vars(typer.Argument())}
     for name, parameter in inspect.signature(function).parameters.items():
         kind, *notes = get_args(hints[name]) if get_origin(hints[name]) is Annotated else (None,)
-        if len(notes) != 1 or type(info := notes[0]) not in usual:
+        if len(notes) != 1:
             raise _NotPlainError
-        if any(value != usual[type(info)][setting] for setting, value in vars(info).items() if setting not in _KNOWN):
+        is_option, settings = _declaration(notes[0])
+        if not settings.keys() <= _KNOWN:
             raise _NotPlainError
-        if info.callback and len(inspect.signature(info.callback).parameters) != 1:
+        if (callback := settings.get("callback")) and len(inspect.signature(callback).parameters) != 1:
             raise _NotPlainError
         if get_origin(kind) is UnionType and get_args(kind)[1:] == (NoneType,):
             kind = get_args(kind)[0]
@@ -98,13 +101,24 @@ def _parameters(function: Callable[..., object]) -> list[_Parameter]:
         kind = get_args(kind)[0] if many else kind
         if kind not in (str, Path, bool, int, float):
             raise _NotPlainError
-        found.append(_Parameter(name, kind, many, parameter.default, info))
+        found.append(_Parameter(name, kind, many, parameter.default, is_option, settings))
     return found
+
+
+def _declaration(note: object) -> tuple[bool, Mapping[str, Any]]:
+    """Whether the parameter is an option, and its settings that are not the usual ones."""
+    if isinstance(note, Declared):
+        given = {"default": note.given[0], "param_decls": note.given[1:]} if note.given else {}
+        return note.function == "Option", given | note.settings
+    for is_option, usual in ((True, typer.Option()), (False, typer.Argument())):
+        if type(note) is type(usual):
+            return is_option, {name: value for name, value in vars(note).items() if value != vars(usual)[name]}
+    raise _NotPlainError
 
 
 def _split(parameters: Sequence[_Parameter], words: Sequence[str]) -> Mapping[str, Any]:
     """What the user typed for each parameter: a text, a list of texts, or True for a flag."""
-    options = {flag: each for each in parameters if isinstance(each.info, OptionInfo) for flag in each.flags}
+    options = {flag: each for each in parameters if each.is_option for flag in each.flags}
     typed: dict[str, Any] = {}
     loose, rest = [], iter(words)
     for word in rest:
@@ -119,7 +133,7 @@ def _split(parameters: Sequence[_Parameter], words: Sequence[str]) -> Mapping[st
         if value is None:
             raise _NotPlainError
         typed[option.name] = [*typed.get(option.name, ()), value] if option.many else value
-    arguments = [each for each in parameters if isinstance(each.info, ArgumentInfo)]
+    arguments = [each for each in parameters if not each.is_option]
     if any(each.many for each in arguments[:-1]):
         raise _NotPlainError
     for each in arguments:
@@ -131,7 +145,7 @@ def _split(parameters: Sequence[_Parameter], words: Sequence[str]) -> Mapping[st
 
 
 def _value(parameter: _Parameter, typed: Any) -> object:
-    variable = parameter.info.envvar
+    variable = parameter.settings.get("envvar")
     if typed is None and variable is not None:
         if not isinstance(variable, str) or (variable in os.environ and (parameter.many or parameter.kind is bool)):
             raise _NotPlainError
@@ -146,7 +160,7 @@ def _value(parameter: _Parameter, typed: Any) -> object:
 
 
 def _one(parameter: _Parameter, text: Any) -> object:
-    kind, info = parameter.kind, parameter.info
+    kind, least, most = parameter.kind, parameter.settings.get("min"), parameter.settings.get("max")
     if kind is bool:
         return True
     if not text or not text.isprintable():
@@ -156,6 +170,6 @@ def _one(parameter: _Parameter, text: Any) -> object:
     if kind in _NUMBERS:
         if not re.fullmatch(_NUMBERS[kind], text):
             raise _NotPlainError
-        if (info.min is not None and kind(text) < info.min) or (info.max is not None and kind(text) > info.max):
+        if (least is not None and kind(text) < least) or (most is not None and kind(text) > most):
             raise _NotPlainError
     return kind(text)

@@ -62,12 +62,16 @@ class TlsIdentity:
 
 @asn1.sequence
 class _Validity:
+    """Validity of RFC 5280."""
+
     begins: asn1.UTCTime
     ends: asn1.UTCTime
 
 
 @asn1.sequence
 class _Signed:
+    """TBSCertificate of RFC 5280, without the members that keyquorum never writes."""
+
     version: Annotated[int, asn1.Explicit(0)]
     serial_number: int
     algorithm: asn1.TLV
@@ -80,6 +84,8 @@ class _Signed:
 
 @asn1.sequence
 class _Certificate:
+    """Certificate of RFC 5280."""
+
     signed: _Signed
     algorithm: asn1.TLV
     signature: asn1.BitString

@@ -25,6 +25,8 @@ _SPARE: Final = 7 * DAY
 
 @dataclass(frozen=True, slots=True)
 class _Pair:
+    """A certificate and its key, which were found to belong together."""
+
     identity: TlsIdentity
     ends: int
     authority: bool

@@ -23,6 +23,9 @@ HEAVY = (
     *("keyquorum.jobs", "keyquorum.admin.inbox", "keyquorum.admin.operators", "keyquorum.admin.methods"),
     *("keyquorum_core.attestation", "keyquorum_core.policy", "keyquorum_core.offline", "keyquorum_runtime.joining"),
 )
+QUICK = ("list", "decrypt", "seal")
+MOST_MODULES = 400
+"""A module costs a quick command about a quarter of a percent of its time."""
 LOADED = """
 import atexit, json, sys
 atexit.register(lambda: print(json.dumps(sorted(sys.modules)), file=sys.stderr))
@@ -81,13 +84,89 @@ import sys
 from keyquorum_runtime.terminal import late_typer
 late_typer.install()
 import typer
-option = typer.Option(help="early")
-assert "typer.main" not in sys.modules
+early = typer.Option
+option, argument = typer.Option("--flag", "-f", help="early"), typer.Argument(metavar="A")
+assert [name for name in sys.modules if name.startswith("typer.")] == []
 typer.echo("late")
-assert "typer.main" in sys.modules and type(typer.Option()) is type(option) and typer.Typer is typer.main.Typer
+assert "typer.main" in sys.modules and typer.Typer is typer.main.Typer
+real = typer.Option("--flag", "-f", help="early"), typer.Argument(metavar="A"), typer.Option()
+assert [(type(each), vars(each)) for each in (option, argument, early())] == [(type(each), vars(each)) for each in real]
 assert not hasattr(typer, "no_such_name")
 """
     assert subprocess.check_output([sys.executable, "-c", script]) == b"late\n"
+
+
+DECLARATIONS = """
+import json, sys
+from keyquorum import cli
+if sys.argv[1] == "late":
+    cli._load_late()
+from keyquorum.cli.table import PROGRAM
+from keyquorum_runtime.terminal import plain_line
+for words in json.load(sys.stdin):
+    line = plain_line.read(PROGRAM, words)
+    print(words, line and (line.command_path, line.params, line.paths))
+assert ("typer.params" in sys.modules) == (sys.argv[1] != "late")
+"""
+
+
+def test_a_plain_line_means_the_same_before_typer_is_loaded():
+    quick = [(words, entry) for words, entry in commands() if words[0] in ("key", "data", "seal")]
+    lines = [[*words, *rest] for words, entry in quick if words[-1] in QUICK for rest in lines_for(entry)]
+    usual, late = (
+        subprocess.check_output([sys.executable, "-c", DECLARATIONS, way], text=True, input=json.dumps(lines))
+        for way in ("-", "late")
+    )
+    assert late == usual
+    assert all(f"{name}', {{" in usual for name in QUICK)
+
+
+@pytest.mark.parametrize(
+    ("modules", "unused"),
+    [
+        ("cli.operators.key sync admin.key_methods cluster.held_epochs", ("tempfile", "keyquorum_core.job")),
+        ("cli.owners.data sync data.methods data.sealed.opening", ("keyquorum_core.job.options",)),
+    ],
+    ids=["key list", "data decrypt"],
+)
+def test_quick_commands_leave_the_late_modules_unloaded(modules, unused):
+    """If this fails, write ``from PACKAGE import MODULE``, and use its members only inside functions."""
+    script = f"""
+import importlib, json, sys
+from keyquorum import cli
+cli._load_late()
+import keyquorum.cli.ui.pipes, keyquorum_runtime.terminal.plain_line
+def loaded():
+    return [name for name, module in sys.modules.items() if "__builtins__" in vars(module)]
+*first, last = (importlib.import_module("keyquorum." + each) for each in {modules.split()})
+early = loaded()
+last.__all__
+print(json.dumps([early, loaded()]))
+"""
+    early, loaded = json.loads(subprocess.check_output([sys.executable, "-c", script]))
+    assert among(early, set(cli._LATE_MODULES) - {"tempfile"}) == []
+    never = "ssl", "pickle", "difflib", "lzma", "typer", "google.protobuf.text_format", "keyquorum_core.job.manifest"
+    assert among(loaded, (*HEAVY, *never, *unused)) == []
+    assert len(loaded) <= MOST_MODULES
+
+
+def test_a_late_module_is_the_real_one_for_every_thread():
+    script = """
+import importlib, sys
+from concurrent.futures import ThreadPoolExecutor
+from keyquorum import cli
+cli._load_late()
+for name in cli._LATE_MODULES:
+    taken = importlib.import_module(name)
+    with ThreadPoolExecutor(4) as pool:
+        files = set(pool.map(lambda _: taken.__file__, range(4)))
+    real = sys.modules[name]
+    assert files == {vars(real)["__file__"]} and not hasattr(taken, "no_such_name"), name
+    assert all(getattr(taken, each) is getattr(real, each) for each in vars(real) if not each.startswith("__")), name
+    package, _, last = name.rpartition(".")
+    assert not package or getattr(sys.modules[package], last) is real, name
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)
 
 
 def test_a_command_ends_only_after_its_threads_handlers_and_output():
@@ -122,8 +201,8 @@ def lines_for(entry):
         return
     least, most = [], []
     for each in parameters:
-        value = {int: str(each.info.min or 1), float: "1.5", Path: "./some/file"}.get(each.kind, "a b")
-        if isinstance(each.info, typer.models.ArgumentInfo):
+        value = {int: str(each.settings.get("min") or 1), float: "1.5", Path: "./some/file"}.get(each.kind, "a b")
+        if not each.is_option:
             words = [value]
         else:
             words = each.flags[-1:] if each.kind is bool else [each.flags[0], "-/", f"{each.flags[-1]}={value}"]

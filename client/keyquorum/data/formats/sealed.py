@@ -12,8 +12,8 @@ from keyquorum.cluster.session import Session
 from keyquorum.data.file import DataFile
 from keyquorum.data.formats.epochs import kept_epoch, rewrap_before
 from keyquorum.data.formats.threads import in_thread
+from keyquorum.data.sealed import opening
 from keyquorum.data.sealed.file import decrypt_sealed, read_sealed, replace_header
-from keyquorum.data.sealed.opening import fetch_sealing_key, open_header, rewrap_header
 from keyquorum_core.datasets.body import CommittedBody
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.sealing_key import SealingKey, require_sealable
@@ -49,7 +49,7 @@ async def encrypt(
     about = describe(to, owner, name, classification, export_control)
     # The caller may delete the original, so first prove that custodians open such data for this owner.
     trial = await asyncio.to_thread(make_header, about, bytes(32), to, owner.identity)
-    await open_header(session, trial, progress, new_data=True)
+    await opening.open_header(session, trial, progress, new_data=True)
     header = await in_thread(lambda report: Sealer(about, to, owner.identity, report).seal(source, sink), progress)
     return DataFile.of(header)
 
@@ -59,8 +59,11 @@ async def decrypt(
 ) -> DataFile:
     """Ask the custodians to open the header, then decrypt the file."""
     header = _header_of(found)
-    epoch = await kept_epoch(session, found.key_id, found.epoch)
-    body_key = await open_header(session, header, progress, granted=True)
+    session.connection().begin()
+    # A command loads the code for releases only now, while it connects and asks for the epoch.
+    loading = asyncio.to_thread(getattr, opening, "open_header")
+    epoch, _ = await asyncio.gather(kept_epoch(session, found.key_id, found.epoch), loading)
+    body_key = await opening.open_header(session, header, progress, granted=True)
     await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report, digest=header.digest), progress)
     return DataFile.of(header, rewrap_before(epoch))
 
@@ -77,7 +80,7 @@ async def rewrap(
             read_sealed(opened)
             CommittedBody(key, opened)
 
-    moved = await rewrap_header(session, _header_of(found), target.epoch, progress, check_key)
+    moved = await opening.rewrap_header(session, _header_of(found), target.epoch, progress, check_key)
     await asyncio.to_thread(replace_header, path, moved)
     return DataFile.of(moved, rewrap_before(target))
 
@@ -93,7 +96,7 @@ async def sealing_key(session: Session, epoch: KeyRecord) -> SealingKey | None:
     except RefusedError:
         return None
     try:
-        to = await fetch_sealing_key(session, epoch.key_id, epoch.epoch)
+        to = await opening.fetch_sealing_key(session, epoch.key_id, epoch.epoch)
         if not to.confirmed:
             raise UnavailableError(
                 Reason.NO_QUORUM,

@@ -19,7 +19,7 @@ from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
-from keyquorum_core.job.manifest import DATA_PURPOSE
+from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
 from keyquorum_protos.v1 import sealing_pb2 as pb

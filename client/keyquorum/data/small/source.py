@@ -22,7 +22,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.derivation import Combination
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
-from keyquorum_core.job.manifest import DATA_PURPOSE
+from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.ciphertext import Header, SlotKey
 from keyquorum_core.release.key_request import KeyRequest, sign_key_request
 from keyquorum_core.release.slot_answers import SlotAnswers

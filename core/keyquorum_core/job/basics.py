@@ -1,0 +1,47 @@
+"""What key requests and the leaves of releases share with manifests. It needs none of the manifest's other modules."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from typing import Final
+
+from keyquorum_core.encoding.members import Kind, text, texts
+
+__all__ = [
+    "ANYWHERE",
+    "DATA_PURPOSE",
+    "DESTINATION",
+    "EGRESS",
+    "KEY_PURPOSES",
+    "MAX_DATA_SETS",
+    "MAX_NODES",
+    "job_id",
+    "subject",
+]
+
+DATA_PURPOSE: Final = "data"
+KEY_PURPOSES: Final = frozenset({DATA_PURPOSE, "tokenize"})
+"""Purposes for key requests only (:mod:`keyquorum_core.release.key_request`), so that a job cannot imitate one."""
+
+MAX_DATA_SETS: Final = 8
+MAX_NODES: Final = 64
+
+ANYWHERE: Final = "*"
+"""The ``egress`` of every service: it has its machine's network. Policies, grants and the ledger see this."""
+_HOST: Final = text(r"(?=.{1,253}:)([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z][a-z0-9-]{0,62}:[1-9][0-9]{0,4}")
+DESTINATION: Final = Kind(
+    "names with a port, such as api.example.com:443",
+    lambda value: value == ANYWHERE or (_HOST.fits(value) and int(value.rpartition(":")[2]) < 1 << 16),
+)
+EGRESS: Final = texts(DESTINATION, 16)
+
+
+def subject(data: bytes) -> bytes:
+    """SHA-256 of a manifest payload, 32 bytes. It is the subject of the job's derivation context."""
+    return hashlib.sha256(data).digest()
+
+
+def job_id(data: bytes) -> str:
+    """The first 26 characters (130 bits) of base32(SHA-256(payload)), lower case."""
+    return base64.b32encode(subject(data)).decode()[:26].lower()
