@@ -106,6 +106,7 @@ from keyquorum_protos.v1.data_store_pb2_grpc import add_DataStoreServicer_to_ser
 from keyquorum_protos.v1.reviews_pb2_grpc import add_ReviewsServicer_to_server
 from keyquorum_protos.v1.services_pb2_grpc import add_ServicesServicer_to_server
 from keyquorum_protos.v1.tunnels_pb2_grpc import add_TunnelsServicer_to_server
+from keyquorum_runtime.rpc.dispatch import one_queue
 from keyquorum_runtime.rpc.guard import Guard, Peer
 from keyquorum_runtime.system.logs import logger, report
 from keyquorum_runtime.system.supervisor import ConfigWatch, notify_ready
@@ -374,7 +375,7 @@ class CoordinatorServer:
             acting=Acting(self.withdrawals.heirs, delegates),
             admit=admit,
         )
-        server = grpc.aio.server(interceptors=[guard, self._limits], options=_server_options())
+        server = one_queue(grpc.aio.server(interceptors=[guard, self._limits], options=_server_options()))
         cluster = ClusterService(self.job_requests, self.status_reporter, self.confirmation, self.collateral)
         rpc.add_ClusterServicer_to_server(cluster, server)
         add_ChangesServicer_to_server(

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 
 from keyquorum_core.quorum import Quorum
 
@@ -19,6 +20,11 @@ __all__ = ["Decisions", "decisions", "is_deciding", "meets_deciding_sets"]
 
 def is_deciding(quorum: Quorum, custodians: Iterable[str]) -> bool:
     """Whether these custodians can decide for everyone. Ids outside the committee are ignored."""
+    return _is_deciding(quorum, frozenset(custodians))
+
+
+@lru_cache(maxsize=256)  # each cosigned checkpoint asks about the same few sets
+def _is_deciding(quorum: Quorum, custodians: frozenset[str]) -> bool:
     return all(2 * present > holders for present, holders in _counts(quorum, custodians))
 
 

@@ -39,6 +39,7 @@ from keyquorum_coordinator.ceremonies.driver import (
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_coordinator.storage.plain import within
+from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.checks import check_certificate, check_commitments, check_present, check_signed
 from keyquorum_core.ceremony.make import (
     CERTIFICATE_TYPE,
@@ -94,22 +95,22 @@ class _Carried:
 
 @dataclass(frozen=True, slots=True)
 class _Pass:
-    """One way through the steps up to the certificate. ``earlier`` is what the one without signatures has carried."""
+    """One way through the steps up to the certificate. ``earlier`` is what the one without signatures has carried.
+
+    Without signatures, only custodians check keys, headers and commitments. The next pass finds the cause of a refusal.
+    """
 
     unsigned: bool
     earlier: Sequence[_Carried] = ()
     carried: list[_Carried] = field(default_factory=list)
 
-    def carry(self, said: _Carried) -> bytes:
-        """Note a statement. Returns its payload, NOT VERIFIED."""
+    def carry(self, said: _Carried) -> None:
         self.carried.append(said)
-        payload = said.payload()
         for each in self.earlier:
             same_step = (each.step, each.custodian) == (said.step, said.custodian)
             # The others would refuse it as another request, and the liar would not be named.
-            if same_step and (each.payload(), each.blobs) != (payload, said.blobs):
+            if same_step and (each.payload(), each.blobs) != (said.payload(), said.blobs):
                 raise RefusedError(Reason.CEREMONY, f"the custodian changed its {said.what} when it had to sign")
-        return payload
 
 
 class Making(Driver):
@@ -218,7 +219,7 @@ class Making(Driver):
         shared, keys = await self._propose_and_share(way)
         deliveries = await self._compute(self._deliveries, shared, keys, way)
         expected, confirmed = await self._deliver_and_confirm(deliveries, way)
-        return await self._compute(self._whole_certificate, expected, confirmed), expected
+        return await self._compute(self._whole_certificate, expected, confirmed)
 
     def _distant(self, names: Collection[str]) -> Link | None:
         """Custodians of releases 0.1 and 0.2 take no calls ahead."""
@@ -248,7 +249,7 @@ class Making(Driver):
 
     async def _deliver_and_confirm(
         self, deliveries: Mapping[str, pb.DeliverRequest], way: _Pass
-    ) -> tuple[EpochCertificate, dict[str, pb.ConfirmResponse]]:
+    ) -> tuple[EpochCertificate | None, dict[str, pb.ConfirmResponse]]:
         """The certificate that follows from the commitments, and the answers to *confirm*."""
 
         async def delivered_by(link: Link) -> Message:
@@ -357,9 +358,11 @@ class Making(Driver):
         for name, response in sorted(proposed.items()):
             said = _Carried(Step.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key")
             with blaming(Step.PROPOSE, name):
-                keys[name] = CeremonyKey.parse(way.carry(said))
-                # Only an equal key is at fault together with this one.
-                check_keys(self.plan, {each: key for each, key in keys.items() if key.hpke == keys[name].hpke})
+                way.carry(said)
+                if not way.unsigned:
+                    keys[name] = CeremonyKey.parse(said.payload())
+                    # Only an equal key is at fault together with this one.
+                    check_keys(self.plan, {each: key for each, key in keys.items() if key.hpke == keys[name].hpke})
         return {name: key.digest for name, key in keys.items()}
 
     def _deliveries(
@@ -372,47 +375,55 @@ class Making(Driver):
             blobs = tuple(each.SerializeToString() for each in response.parts)
             said = _Carried(Step.SHARE, name, response.header, PARTS_TYPE, "parts header", blobs)
             with blaming(Step.SHARE, name):
-                header = PartsHeader.parse(way.carry(said))
-                check_header(self.plan, header, name)
-                if header.keys != keys:
-                    raise RefusedError(Reason.CEREMONY, "the custodian sealed its parts to the wrong ceremony keys")
-                recipients = sorted(parts.to for parts in response.parts)
-                if recipients != sorted(header.recipients) or any(
-                    getattr(each, "from") != name for each in response.parts
-                ):
-                    raise RefusedError(
-                        Reason.CEREMONY,
-                        "the sealed parts do not match their header",
-                        expected=f"one each for {', '.join(sorted(header.recipients))[:200]}, from {name}",
-                        actual=", ".join(recipients)[:200],
-                    )
+                way.carry(said)
+                if not way.unsigned:
+                    self._check_shared(name, PartsHeader.parse(said.payload()), response, keys)
             for parts in response.parts:
-                out[parts.to].parts.append(parts)
+                if parts.to in out:
+                    out[parts.to].parts.append(parts)
         return out
 
-    def _expected_certificate(self, delivered: Mapping[str, pb.DeliverResponse], way: _Pass) -> EpochCertificate:
+    def _check_shared(self, name: str, header: PartsHeader, response: pb.ShareResponse, keys: dict[str, str]) -> None:
+        check_header(self.plan, header, name)
+        if header.keys != keys:
+            raise RefusedError(Reason.CEREMONY, "the custodian sealed its parts to the wrong ceremony keys")
+        recipients = sorted(parts.to for parts in response.parts)
+        if recipients != sorted(header.recipients) or any(getattr(each, "from") != name for each in response.parts):
+            raise RefusedError(
+                Reason.CEREMONY,
+                "the sealed parts do not match their header",
+                expected=f"one each for {', '.join(sorted(header.recipients))[:200]}, from {name}",
+                actual=", ".join(recipients)[:200],
+            )
+
+    def _expected_certificate(self, delivered: Mapping[str, pb.DeliverResponse], way: _Pass) -> EpochCertificate | None:
         stated = {}
         for name, response in delivered.items():
             said = _Carried(Step.DELIVER, name, response.commitments, COMMITMENTS_TYPE, "commitments")
             with blaming(Step.DELIVER, name):
-                stated[name] = Commitments.parse(way.carry(said))
+                way.carry(said)
+                if not way.unsigned:
+                    stated[name] = Commitments.parse(said.payload())
         try:
-            return check_commitments(self.plan, self.plan.quorum, stated)
+            return None if way.unsigned else check_commitments(self.plan, self.plan.quorum, stated)
         except KeyquorumError as error:
             raise stopped(Step.DELIVER, {error.details.get("custodians", "the custodians"): error}) from None
 
-    def _whole_certificate(self, expected: EpochCertificate, confirmed: Mapping[str, pb.ConfirmResponse]) -> bytes:
+    def _whole_certificate(
+        self, expected: EpochCertificate | None, confirmed: Mapping[str, pb.ConfirmResponse]
+    ) -> tuple[bytes, EpochCertificate]:
         for name, response in confirmed.items():
             with blaming(Step.CONFIRM, name):
                 payload = self.signed(response.certificate, CERTIFICATE_TYPE, name, "epoch certificate")
-                if payload != expected.to_payload():
+                if expected is not None and payload != expected.to_payload():
                     raise RefusedError(
                         Reason.CEREMONY, "the custodian signed a certificate that does not match the commitments"
                     )
         certificates = [confirmed[name].certificate for name in sorted(confirmed)]
-        whole = merge(certificates, "epoch certificate", max_bytes=MAX_CERTIFICATE)
-        check_signed(expected, self.plan, self.plan.quorum, confirmed)  # each signature was verified above
-        return whole
+        whole = merge(certificates, "epoch certificate", max_bytes=MAX_CERTIFICATE)  # refuses different payloads
+        found = expected or peek_certificate(whole)
+        check_signed(found, self.plan, self.plan.quorum, confirmed)  # each signature was verified above
+        return whole, found
 
     def _opened(self, certificate: bytes) -> EpochCertificate:
         payload, signers = open_multi(

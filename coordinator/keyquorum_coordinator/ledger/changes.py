@@ -39,6 +39,7 @@ __all__ = ["Changes"]
 
 _ANSWER_SECONDS: Final = 5.0
 _MAX_ATTACHED: Final = 30 << 20
+_SMALL: Final = 1 << 16
 _LOOK_UP_SECONDS: Final = 0.25
 _STATUS_SECONDS: Final = 2.0
 _SETTLE_PAUSES: Final = (0.0, 0.1, 0.5, 1.5)
@@ -88,7 +89,8 @@ class Changes:
         self.require_deciding()
         if not stored:
             await self.contents.keep(content)
-        leaf = await asyncio.to_thread(leaf_of, content, int(self._clock()))
+        now, known = int(self._clock()), stored and len(content) <= _SMALL  # it was read a moment ago
+        leaf = leaf_of(content, now) if known else await asyncio.to_thread(leaf_of, content, now)
         try:
             await self._sequencer.append(leaf.to_bytes(), request_id(leaf.TYPE, leaf.content_sha256))
         except StateError as error:

@@ -192,10 +192,10 @@ def _derive(
     bound: bytes,
 ) -> dict[int, bytes]:
     """Does the same as :func:`seed` for many seeds at once. ``parts`` are in order of custodian id."""
-    kept = {index: value for index, value in (before or {}).items() if isinstance(value, KeptSeed)}
+    kept = {index: value for index, value in (before or {}).items() if not isinstance(value, bytes)}
     inputs = {index: bytearray() for index in indices}
     for index, value in (before or {}).items():
-        inputs[index] += bytes(SEED_SIZE) if isinstance(value, KeptSeed) else value
+        inputs[index] += value if isinstance(value, bytes) else bytes(SEED_SIZE)
     for given in parts:
         for index, part in given.items():
             inputs[index] += part

@@ -8,6 +8,7 @@ coordinator cannot start a ceremony that neither of them ordered. Exact bytes: d
 from __future__ import annotations
 
 import hashlib
+import json
 import re
 import secrets
 from collections.abc import Callable, Mapping
@@ -84,7 +85,12 @@ def new_ceremony_id(rng: Rng = secrets.token_bytes) -> str:
 
 
 def _read_quorum(fields: Fields, _: str) -> Quorum:
-    return load_quorum_document({"custodians": fields.raw("custodians"), "quorum": fields.raw("quorum")})
+    return _load_quorum(json.dumps({"custodians": fields.raw("custodians"), "quorum": fields.raw("quorum")}))
+
+
+@lru_cache(maxsize=8)  # almost all plans have the same one
+def _load_quorum(document: str) -> Quorum:
+    return load_quorum_document(json.loads(document))
 
 
 def _write_quorum(quorum: Quorum) -> dict[str, object]:

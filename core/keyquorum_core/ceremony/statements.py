@@ -9,7 +9,7 @@ from typing import Annotated, TypeAlias
 
 from keyquorum_core.crypto.hpke import MAX_PUBLIC
 from keyquorum_core.encoding.members import CustodianId, JsonRecord, Kind, Sha256, binary, integer
-from keyquorum_core.encoding.names import CUSTODIAN_ID, check
+from keyquorum_core.encoding.names import CUSTODIAN_ID, SHA256_HEX
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.quorum import MAX_CUSTODIANS, MAX_SEEDS_EACH
@@ -18,13 +18,17 @@ __all__ = ["Digests", "PublicKey", "SeedCount", "Statement"]
 
 
 def _read_digests(payload: Fields, name: str) -> dict[str, str]:
-    entries = payload.object(name)
-    custodians = entries.names()
-    if len(custodians) > MAX_CUSTODIANS:
+    entries = payload.object(name).rest()
+    if len(entries) > MAX_CUSTODIANS:
         raise MalformedError(Reason.TOO_LARGE, f"a statement has too many {name}", expected=MAX_CUSTODIANS)
-    for each in custodians:
-        check(CUSTODIAN_ID, each, f"custodian id among {name}")
-    return {each: entries.hex(each, 32).hex() for each in custodians}
+    digests = {each: value for each, value in entries.items() if isinstance(value, str) and SHA256_HEX.fullmatch(value)}
+    if len(digests) != len(entries) or not all(map(CUSTODIAN_ID.fullmatch, entries)):
+        raise MalformedError(
+            Reason.MALFORMED,
+            f"{payload.what}: bad member {name!r}",
+            expected="custodian ids with 32 bytes as lower-case hex",
+        )
+    return digests
 
 
 _DIGESTS = Kind("digests by custodian", lambda value: isinstance(value, Mapping), _read_digests, dict)

@@ -160,6 +160,7 @@ class Roster:
     first_roster: Annotated[str, optional(text("[0-9a-f]{64}"), "")] = ""
     """Digest of the first roster that named an oldest release. It is empty in that roster, and before it."""
     _digest: str = field(default="", init=False, compare=False, repr=False)
+    _quorum: Quorum | None = field(default=None, init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "custodians", tuple(sorted(self.custodians, key=lambda c: c.id)))
@@ -237,7 +238,9 @@ class Roster:
 
     def quorum_of(self) -> Quorum:
         """The committee and its rule. Raises the errors of :class:`Quorum`."""
-        return Quorum(self.quorum, (Custodian(c.id, c.jurisdiction) for c in self.custodians))
+        made = self._quorum or Quorum(self.quorum, (Custodian(c.id, c.jurisdiction) for c in self.custodians))
+        object.__setattr__(self, "_quorum", made)
+        return made
 
     def custodian(self, custodian_id: str) -> RosterCustodian:
         """Raises :class:`RefusedError` (``UNKNOWN_CUSTODIAN``)."""

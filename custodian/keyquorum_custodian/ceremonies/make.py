@@ -135,8 +135,7 @@ class Making:
             return replace(answer, header=header)
         plan = seat.plan(row, State.SHARED)
         self._require_own(row, Step.PROPOSE, CEREMONY_KEY_TYPE, keys)
-        parts, answer = await self._compute(plan, self._draw, plan, keys)
-        absent = sorted(set(plan.quorum.ids) - set(_header(answer.header).keys))
+        parts, answer, absent = await self._compute(plan, self._draw, plan, keys)
         if absent and plan.ordered_by is OrderedBy.POLICY:
             # A rotation retires the stock of confirmed slots. Without these custodians, there would be no new one.
             require_no_slots(seat.keystore, plan, absent)
@@ -156,18 +155,19 @@ class Making:
             keys[key.custodian] = key
         return keys
 
-    def _draw(self, plan: CeremonyPlan, envelopes: list[bytes]) -> tuple[dict[int, bytes], Shared]:
+    def _draw(self, plan: CeremonyPlan, envelopes: list[bytes]) -> tuple[dict[int, bytes], Shared, list[str]]:
+        """This custodian's parts, its answer, and the absent custodians."""
         seat, keys = self._seat, self._open_keys(envelopes)
         check_keys(plan, keys)
         # A coordinator could leave honest custodians out.
-        check_present(plan, keys)
+        absent = check_present(plan, keys)
         # This custodian must not give parts to an epoch in which it has no say.
         if seat.me not in keys:
             raise make.refused(f"the ceremony key of {seat.me} is missing", [seat.me])
         parts = make.new_parts(plan.quorum, seat.me, os.urandom)
         sealed = seal_parts(plan, seat.me, parts, keys)
         header = self._say(make.PARTS_TYPE, parts_header(plan, seat.me, keys, sealed))
-        return parts, Shared(header, sealed)
+        return parts, Shared(header, sealed), list(absent)
 
     # -- deliver, confirm, activate --------------------------------------------------------------------------------
 
@@ -195,12 +195,11 @@ class Making:
         said = _decode_shared(shared[1]).header
         if self._unsigned:
             require_own(said, make.PARTS_TYPE, headers)
-        mine = _header(said)
         before = await self._before(plan)
         falsify = seat.canary.in_ceremony(plan.key_id, plan.policy)
         own, recipient = seat.keystore.parts(row), seat.keystore.ceremony_key(ceremony_id)
         seeds, answer = await self._compute(
-            plan, self._derive, plan, mine, headers, parts, own, recipient, before, falsify
+            plan, self._derive, plan, said, headers, parts, own, recipient, before, falsify
         )
         with seat.keystore.transaction():
             seat.keystore.replace_parts_by_seeds(row, seeds)
@@ -211,7 +210,7 @@ class Making:
     def _derive(
         self,
         plan: CeremonyPlan,
-        mine: PartsHeader,
+        said: bytes,
         headers: list[bytes],
         parts: list[SealedPart],
         own: dict[int, bytes],
@@ -221,7 +220,7 @@ class Making:
     ) -> tuple[dict[int, bytes], bytes]:
         """This custodian's seeds, and its signed commitments to them. Only a drill sets ``falsify``."""
         seat = self._seat
-        opened = self._open_headers(plan, mine, headers)
+        opened = self._open_headers(plan, said, headers)
         given = {seat.me: own}
         for sender, part in self._parts_by_sender(plan, set(opened), parts).items():
             given[sender] = open_parts(plan, opened[sender], sender, seat.me, part, recipient)
@@ -295,6 +294,9 @@ class Making:
         """
         seat, store = self._seat, self._seat.keystore
         row = seat.row(ceremony_id)
+        held = store.epoch(row.key_id, row.epoch) if row.state is State.ACTIVE else None
+        if held is not None and held.certificate == certificate:  # the ledger has brought it first
+            return
         confirmed = store.answer(ceremony_id, Step.CONFIRM)
         # A coordinator could activate an epoch whose seeds this custodian never confirmed.
         if confirmed is None:
@@ -399,12 +401,13 @@ class Making:
 
     # -- helpers of the steps --------------------------------------------------------------------------------------
 
-    def _open_headers(self, plan: CeremonyPlan, mine: PartsHeader, envelopes: list[bytes]) -> dict[str, PartsHeader]:
+    def _open_headers(self, plan: CeremonyPlan, said: bytes, envelopes: list[bytes]) -> dict[str, PartsHeader]:
         """The headers of all custodians that take part, by name. Checks that all sealed to the same keys as this
-        one."""
+        one, whose stored header is ``said``."""
+        mine = _header(said)
         opened: dict[str, PartsHeader] = {}
         for envelope in envelopes:
-            header = self._open(envelope, make.PARTS_TYPE, PartsHeader)
+            header = mine if self._unsigned and envelope == said else self._open(envelope, make.PARTS_TYPE, PartsHeader)
             name = header.custodian
             # A custodian could sign two headers, and let the order decide.
             if name in opened:

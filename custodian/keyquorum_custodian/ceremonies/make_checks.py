@@ -40,24 +40,25 @@ async def check_making(seat: CeremonySeat, plan: CeremonyPlan, signers: Sequence
             "a recoverable key needs a roster that names an oldest release",
             next_step="Raise the oldest release first; see docs/guides/operator/rosters.md.",
         )
-    _check_number(seat, plan)
     newest = seat.keystore.newest_epoch(plan.key_id)
+    _check_number(seat, plan, newest)
     entered = seat.changes.newest(key_topic(plan.key_id))
-    if entered is not None:
-        await _check_follows(seat, plan, await seat.read(peek_certificate, entered.content), signers)
-    elif newest is not None:
-        await _check_follows(seat, plan, await seat.certificate_of(newest), signers)
+    before = None if newest is None else await seat.certificate_of(newest)
+    if entered is not None and (before is None or before.digest != entered.digest):
+        before = await seat.read(peek_certificate, entered.content)
+    if before is not None:
+        _check_follows(seat, plan, before, newest, signers)
     elif plan.kind is Kind.ROTATE:
         raise stale(seat, plan)
     elif plan.is_first:
         _check_skipped(seat, plan)
 
 
-def _check_number(seat: CeremonySeat, plan: CeremonyPlan) -> None:
+def _check_number(seat: CeremonySeat, plan: CeremonyPlan, newest: EpochRow | None) -> None:
     """Raise ``EXISTS`` if another ceremony is using this epoch number, or if this custodian signed a certificate for
     this or a later number."""
     store = seat.keystore
-    signed, newest = store.signed_epoch(plan.key_id), store.newest_epoch(plan.key_id)
+    signed = store.signed_epoch(plan.key_id)
     # One operator could replace a key by a new one with a weaker policy.
     if plan.is_first and newest is not None:
         raise StateError(
@@ -101,10 +102,11 @@ def _check_skipped(seat: CeremonySeat, plan: CeremonyPlan) -> None:
         )
 
 
-async def _check_follows(
-    seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate, signers: Sequence[str]
+def _check_follows(
+    seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate, newest: EpochRow | None, signers: Sequence[str]
 ) -> None:
-    """Check that the plan names ``before``, the key's newest epoch, and that the new epoch may follow it."""
+    """Check that the plan names ``before``, the key's newest epoch, and that the new epoch may follow it.
+    ``newest`` is the newest one that this custodian has."""
     # A plan could follow an older epoch, and so return to that epoch's weaker policy.
     if before.digest != plan.certificate:
         older = {held.certificate_digest for held in seat.epochs.of(plan.key_id)}
@@ -116,7 +118,8 @@ async def _check_follows(
             expected=before.digest,
             actual=plan.certificate,
         )
-    _check_skipped(seat, plan)
+    if newest is None or plan.epoch != newest.epoch + 1:
+        _check_skipped(seat, plan)
     # The coordinator may use canary keys, and may order faults on them.
     if before.plan.policy.canary != plan.policy.canary:
         raise RefusedError(
@@ -128,7 +131,8 @@ async def _check_follows(
         )
     _check_signers(seat, plan, before.plan, signers)
     if plan.kind is Kind.ROTATE:
-        held = seat.keystore.epoch(plan.key_id, before.plan.epoch)
+        is_newest = newest is not None and newest.epoch == before.plan.epoch
+        held = newest if is_newest else seat.keystore.epoch(plan.key_id, before.plan.epoch)
         if held is None:
             raise stale(seat, plan)
         _check_rotates(seat, plan, before.plan, held)

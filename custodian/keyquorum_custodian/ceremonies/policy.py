@@ -15,11 +15,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Protocol
 
+from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.states import MAKING, Kind
 from keyquorum_core.operators.roster import RosterCustodian
 from keyquorum_core.policy.facts import Entity, custodian_entity
 from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.keystore.records import EpochRow
 
 __all__ = ["CeremonyPolicy", "OwnPolicy"]
 
@@ -54,19 +56,30 @@ class OwnPolicy:
         """Raises the errors of :meth:`PolicySeat.decide`: ``POLICY`` with the policy that denied, or because no policy
         permits the plan."""
         operators = tuple(signers)
-        for each in self._newcomers(plan):
+        before = self._seat.keystore.epoch_before(plan.key_id, plan.epoch) if plan.kind in MAKING else None
+        certified = self._certificate(before)
+        for each in self._newcomers(plan, certified):
             self._policy.check_enrolment(custodian_entity(each.id, each.jurisdiction), plan.cluster, operators)
         if plan.kind in MAKING and not plan.is_first:
-            before = self._seat.keystore.epoch_before(plan.key_id, plan.epoch)
-            self._check_end("rotate", plan, plan.epoch - 1 if before is None else before.epoch, operators)
+            self._check_end("rotate", plan, plan.epoch - 1 if before is None else before.epoch, certified, operators)
         elif plan.kind is Kind.DESTROY:
-            self._check_end("destroy", plan, plan.epoch, operators)
+            certified = self._certificate(self._seat.keystore.epoch(plan.key_id, plan.epoch))
+            self._check_end("destroy", plan, plan.epoch, certified, operators)
 
-    def _check_end(self, action: str, plan: CeremonyPlan, epoch: int, operators: tuple[str, ...]) -> None:
+    def _certificate(self, row: EpochRow | None) -> EpochCertificate | None:
+        return None if row is None else self._seat.certificates.open_now(row.certificate)
+
+    def _check_end(
+        self,
+        action: str,
+        plan: CeremonyPlan,
+        epoch: int,
+        certified: EpochCertificate | None,
+        operators: tuple[str, ...],
+    ) -> None:
         seat = self._seat
-        row = seat.keystore.epoch(plan.key_id, epoch)
         # The age of an epoch that this custodian does not have is unknown. Its policies see age 0.
-        born = seat.certificates.open_now(row.certificate).plan.created_at if row is not None else seat.now()
+        born = certified.plan.created_at if certified is not None else seat.now()
         self._policy.check_ceremony(
             action,
             plan.key_id,
@@ -76,8 +89,8 @@ class OwnPolicy:
             scheduled=plan.ordered_by is OrderedBy.POLICY,
         )
 
-    def _newcomers(self, plan: CeremonyPlan) -> list[RosterCustodian]:
-        """The custodians that would hold the key and did not hold the newest earlier epoch known here.
+    def _newcomers(self, plan: CeremonyPlan, before: EpochCertificate | None) -> list[RosterCustodian]:
+        """The custodians that would hold the key and did not hold ``before``, the newest earlier epoch known here.
 
         A custodian with a new name, other keys or another jurisdiction counts as a new one. If this custodian knows no
         earlier epoch, the result is empty: it then has no seeds of the key to protect.
@@ -85,15 +98,11 @@ class OwnPolicy:
         seat = self._seat
         if plan.kind is Kind.REPLACE:
             return [seat.roster.custodian(plan.target)]
-        if plan.kind not in MAKING:
+        if before is None or before.plan.roster_digest == seat.roster_digest:
             return []
-        before = seat.keystore.epoch_before(plan.key_id, plan.epoch)
-        if before is None:
-            return []
-        certificate = seat.certificates.open_now(before.certificate)
         joining = []
         for name in plan.quorum.ids:
-            now, then = seat.roster.custodian(name), seat.certificates.certified(certificate, name)
+            now, then = seat.roster.custodian(name), seat.certificates.certified(before, name)
             if then is None or not now.has_keys_of(then) or now.jurisdiction != then.jurisdiction:
                 joining.append(now)
         return joining

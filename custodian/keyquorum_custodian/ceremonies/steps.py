@@ -73,13 +73,11 @@ class Steps:
         self._destroying = Destroying(seat)
         self._turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    @contextlib.asynccontextmanager
-    async def _turn(self, key_id: str) -> AsyncIterator[None]:
+    def _turn(self, key_id: str) -> asyncio.Lock:
         lock = self._turns.get(key_id)
         if lock is None:
             lock = self._turns[key_id] = asyncio.Lock()
-        async with lock:
-            yield
+        return lock
 
     def _making(self, kind: Kind, unsigned: bool) -> Making:
         return Making(self._seat, bound=is_bound(kind, self._seat.roster), unsigned=unsigned)

@@ -12,6 +12,7 @@ from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection
 
 from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum_runtime.rpc.dispatch import one_queue
 from keyquorum_runtime.rpc.guard import ANY_ROLE, Guard
 from keyquorum_runtime.system.logs import report
 from keyquorum_runtime.tls import connections as tls
@@ -92,7 +93,7 @@ async def listen(
     roles = {f"/{name}/": frozenset({role}) for name, role in services.items()}
     guard = Guard(cluster, {**roles, **_OPEN_ROLES}, observe=observe, report=report)
     server = grpc.aio.server(interceptors=[guard], options=tls.server_options(), maximum_concurrent_rpcs=_MAX_CALLS)
-    add(server)
+    add(one_queue(server))
     state = health.aio.HealthServicer()
     status = health_pb2.HealthCheckResponse.SERVING if serving else health_pb2.HealthCheckResponse.NOT_SERVING
     for name in services:

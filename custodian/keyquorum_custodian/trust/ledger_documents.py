@@ -185,9 +185,10 @@ class LedgerDocuments:
     def _show(self, followed: _Followed) -> None:
         """Keep the newest change in a file while it is not accepted. The review runs in another process."""
         upcoming = self._bulletins.upcoming(followed.kind)
-        digest, path = "" if upcoming is None else upcoming.digest, self._review.file(followed.kind.name, LEDGER)
+        digest = "" if upcoming is None else upcoming.digest
         if digest == followed.shown:
             return
+        path = self._review.file(followed.kind.name, LEDGER)
         if digest:
             replace_file(path, self._changes.content(digest))
         else:

@@ -2,6 +2,7 @@
 
 - ``errors``: sends errors over gRPC, and reads them
 - ``guard``: checks which roles may call each RPC
+- ``dispatch``: makes a server accept calls with less work
 - ``claimed``: the type of what only the coordinator says
 - ``retry``: waits between attempts to reach a peer
 - ``ahead``: reads a stream ahead of its consumer

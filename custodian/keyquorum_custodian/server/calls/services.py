@@ -218,7 +218,7 @@ class CeremoniesService(rpc.CeremoniesServicer):
             statement = state(self._node, Question(request.nonce, changes=(digest,), history=request.history))
         except KeyquorumError:
             return b""
-        return await self._work(statement.sign, self._node.identity)
+        return statement.sign(self._node.identity)
 
     async def Give(self, request: pb.GiveRequest, context: _Context) -> pb.GiveResponse:
         await self._hold(request.ceremony_id)
