@@ -140,6 +140,7 @@ class Link:
         self._timer: asyncio.TimerHandle | None = None
         self._tasks: set[asyncio.Task[Any]] = set()
         self._channel: grpc.aio.Channel | None = None
+        self._ceremonies: CeremoniesAsyncStub | None = None
         self._probing: asyncio.Task[None] | None = None
         self._heard = asyncio.Event()
         self.first_probe = asyncio.Event()
@@ -203,7 +204,8 @@ class Link:
 
     @property
     def ceremonies(self) -> CeremoniesAsyncStub:
-        return CeremoniesStub(self.channel)
+        self._ceremonies = self._ceremonies or CeremoniesStub(self.channel)  # each step of a ceremony needs it
+        return self._ceremonies
 
     @property
     def canary(self) -> CanaryFaultsAsyncStub:
