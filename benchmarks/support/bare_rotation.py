@@ -36,9 +36,7 @@ REASONS = {
     "order": "only an operator may start a rotation",
     "ceremony keys": "keys that are stolen before or after a rotation must not open its parts",
     "sealed parts": "each seed needs secret randomness of all its holders",
-    "headers": "the coordinator must not put in parts that it knows, or make an honest custodian look like a liar",
-    "commitments": "all holders of a seed must have the same value, and a liar is named",
-    "certificate": "all custodians and the client must know that every participant holds the epoch",
+    "certificate": "all must know that every participant holds the same seeds, from the same keys and parts",
     "decision": "the ledger must allow only one next epoch, also if the coordinator shows two histories",
     "statements": "the client must know that the old epoch is retired everywhere",
     "commits": "each process may be killed after any answer, and the rotation then continues",
@@ -150,23 +148,21 @@ async def _custodian(directory: Path) -> None:
             (plan,) = _verify("order", [order])
             with _item("ceremony keys"):
                 recipient = RecipientKey.generate()
-            yield (own := disk.commit(_sign("ceremony keys", recipient.public)))
+            yield (own := disk.commit(recipient.public))
 
-            keys = _verify("ceremony keys", _unpack(await anext(requests)), own)
+            keys = [each for each in _unpack(await anext(requests)) if each != own]
             with _item("sealed parts"):
                 blobs = [seal(key, _PARTS, INFO) for key in keys]
-            own = _sign("headers", hashlib.sha256(b"".join(blobs)).digest())
-            yield disk.commit(_pack(own, *blobs))
+            yield disk.commit(_pack(hashlib.sha256(b"".join(blobs)).digest(), *blobs))
 
             delivered = _unpack(await anext(requests))
-            headers = _verify("headers", delivered[:_CUSTODIANS], own)
             with _item("sealed parts"):
                 for blob in delivered[_CUSTODIANS:]:
                     recipient.open(blob, INFO)
-            yield (own := disk.commit(_sign("commitments", b"".join(headers))))
+            yield disk.commit(b"".join(delivered[:_CUSTODIANS]))
             disk.scrub()
 
-            _verify("commitments", _unpack(await anext(requests)), own)
+            await anext(requests)  # the commitments
             yield (own := disk.commit(_sign("certificate", plan)))
 
             checkpoint, *certificate = _unpack(await anext(requests))

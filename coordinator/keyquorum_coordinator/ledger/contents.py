@@ -58,8 +58,8 @@ class Contents:
         self._database = database
         self._fanout = fanout
         self._clock = clock
-        self._recent: Cache[str, bytes] = Cache(2)
-        """The last contents that came to be stored. The next messages to the custodians need them."""
+        self._recent: Cache[str, bytes] = Cache(8)
+        """The last contents that came to be stored. The next checkpoints and copies for the custodians need them."""
         self._offered: dict[str, tuple[int, int]] = {}
         """For each custodian: a day, and the bytes that it has offered on that day."""
 

@@ -137,7 +137,7 @@ def test_a_certificate_over_a_mebibyte_is_made_whole() -> None:
         name: custodian_pb.ConfirmResponse(certificate=sign(identity, CERTIFICATE_TYPE, certificate.to_payload()))
         for name, identity in identities.items()
     }
-    whole = generate._whole_certificate(certificate, confirmed)
+    whole, _ = generate._whole_certificate(certificate, confirmed)
     assert len(whole) > 1 << 20
     assert generate._opened(whole) == certificate
 
