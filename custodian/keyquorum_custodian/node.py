@@ -53,6 +53,7 @@ from keyquorum_custodian.ledger.reader import Reader
 from keyquorum_custodian.ledger.store import Alarm, LedgerStore
 from keyquorum_custodian.ledger.waiting import WaitingPeriods
 from keyquorum_custodian.ledger.witness import Witness
+from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.legacy.upgrade import served_before
 from keyquorum_custodian.release.appraisals import Appraisals
@@ -107,6 +108,7 @@ class Node:
     policy: CustodianPolicy
     windows: Windows
     epochs: Epochs
+    older_epochs: OlderEpochs
     witness: Witness
     reader: Reader
     changes: Changes
@@ -369,6 +371,8 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     reader.changes.offers.append(
         lambda: gate.revoked_grants.offers(reader.changes, config.id, identity, int(clock()), older_list.covered)
     )
+    older_epochs = OlderEpochs(store, epochs, reader.changes)
+    reader.changes.offers.append(lambda: older_epochs.offers(config.id, identity, clock))
     ceremony_seat = CeremonySeat(
         config.id,
         identity,
@@ -425,6 +429,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         collateral=collateral,
         windows=windows,
         epochs=epochs,
+        older_epochs=older_epochs,
         witness=witness,
         reader=reader,
         changes=reader.changes,

@@ -11,6 +11,7 @@ from keyquorum_core.changes.transfers import Acceptance, Transfer
 from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.signing import peek_payload, peek_type
 from keyquorum_core.datasets.deletion import DELETION_TYPE, Deletion
+from keyquorum_core.legacy.epoch_lists import OldEpochs
 from keyquorum_core.legacy.revocation_lists import RevocationList
 from keyquorum_core.operators.bulletin import CHANGE_TYPE, Bulletin
 from keyquorum_runtime.outlook.prospects import Outlook
@@ -33,6 +34,11 @@ def _outlooks():
 def _body(data):
     change = Bulletin.parse(data)
     return KINDS.get(change.kind, RevocationList).read(change)
+
+
+def _epoch_lists():
+    envelopes = (each["envelope"] for each in load("epochs")["vectors"] if "list" in each["name"])
+    return [peek_payload(each, CHANGE_TYPE, "vector") for each in envelopes]
 
 
 def _of_transfers(payload_type):
@@ -60,6 +66,7 @@ CHANGES = (
     Target(
         "change-body", _body, lambda: [each for each in _payloads(CHANGE_TYPE) if b'"body":{}' not in each], 1 << 15
     ),
+    Target("old-epochs", lambda data: OldEpochs.read(Bulletin.parse(data)), _epoch_lists, 1 << 15),
     Target("statement", Statement.parse, lambda: _payloads(STATEMENT_TYPE)),
     Target("outlook", Outlook.parse, lambda: [bytes.fromhex(each["outlook_hex"]) for each in _outlooks()]),
 )

@@ -24,6 +24,7 @@ TARGETS = (
     "keyquorum_custodian.ceremonies",
     # the acceptance of changes
     "keyquorum_core.changes",
+    "keyquorum_core.legacy.epoch_lists",
     "keyquorum_core.legacy.revocation_lists",
     "keyquorum_custodian.transitions",
     "keyquorum_custodian.trust",

@@ -247,7 +247,7 @@ def _epochs(epochs: Sequence[KeyRecord], profile: Profile, custodian: str) -> It
         if each.state == "destroyed" or not uses_old_keys(each, profile, custodian):
             continue
         what = f"a copy may contain the seeds of {each.key_id} epoch {each.epoch}, which"
-        if each.state == "active":
+        if each.state != "retired":
             renew = " --fresh" if each.quorum != profile.quorum else ""
             yield Task(f"{what} is in use.", f"keyquorum key rotate {each.key_id}{renew}")
         else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
@@ -21,7 +22,7 @@ from keyquorum.cluster.keys import KeyRecord, list_epochs
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.agreement import Statements
-from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS
+from keyquorum_core.encoding.names import KEY_ID, MAX_EPOCHS, MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.quorum import Quorum, load_quorum_document
@@ -31,6 +32,7 @@ __all__ = ["HeldEpochs", "Listed", "StatedEpoch", "all_epochs", "held_epochs"]
 
 _MAX_TERMS: Final = 4096
 _MAX_DOCUMENT: Final = 1 << 17
+_NAME: Final = re.compile(f"({KEY_ID.pattern})/([0-9]{{1,16}})")
 _Where = tuple[str, int]
 _Facts = tuple[str, str, int, bytes]
 """An epoch's certificate digest, ceremony id, date and encoded terms."""
@@ -42,13 +44,15 @@ class Listed:
 
     epochs: Mapping[_Where, tuple[_Facts, int]]
     holds: Mapping[_Where, str]
+    known: frozenset[_Where]
+    """These, and the other epochs that exist by its ledger."""
 
     @staticmethod
     def parse(data: bytes) -> Listed:
         """Raises :class:`DecodeError` and :class:`KeyquorumError`."""
         message = changes_pb2.EpochList.FromString(data)
         terms = list(message.terms)
-        if len(message.epochs) > MAX_EPOCHS or len(terms) > _MAX_TERMS:
+        if max(len(message.epochs), len(message.lacking)) > MAX_EPOCHS or len(terms) > _MAX_TERMS:
             raise MalformedError(Reason.TOO_LARGE, "the list of epochs is too long")
         epochs = {}
         for each in message.epochs:
@@ -56,7 +60,12 @@ class Listed:
                 raise MalformedError(Reason.MALFORMED, "the list of epochs has a bad entry")
             facts = each.certificate_digest[:64], each.ceremony_id[:32], each.created_at, terms[each.terms]
             epochs[each.key_id, each.epoch] = facts, each.retired_at
-        return Listed(epochs, {where: facts[0] for where, (facts, _) in epochs.items()})
+        known = set(epochs)
+        for name in message.lacking:
+            if (lacking := _NAME.fullmatch(name)) is None:
+                raise MalformedError(Reason.MALFORMED, "the list of epochs has a bad name")
+            known.add((lacking[1], int(lacking[2])))
+        return Listed(epochs, {where: facts[0] for where, (facts, _) in epochs.items()}, frozenset(known))
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,20 +133,24 @@ class HeldEpochs:
     def with_hidden(self, listed: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
         """The coordinator's list of each key's newest epoch, with the keys and later epochs that it left out.
 
-        Raises ``NO_QUORUM`` for a key that it left out, if no quorum either lists that key or lacks it.
+        Raises ``NO_QUORUM`` for a key that it left out, if no quorum either holds that key or is unaware of it.
         """
         newest = {each.key_id: each for each in listed}
         for (key_id, epoch), each in sorted(self.epochs().items()):
             if each.verified and (key_id not in newest or newest[key_id].epoch < epoch):
                 newest[key_id] = each.record
-        held = {name: {key_id for key_id, _ in self.lists[digest].holds} for name, digest in self.list_of.items()}
+        shown = {key_id: each.epoch if each.state == "retired" else MAX_INTEGER for key_id, each in newest.items()}
+        held = {
+            name: {key_id for key_id, epoch in self.lists[digest].known if epoch > shown.get(key_id, 0)}
+            for name, digest in self.list_of.items()
+        }
         # `renew` rotates the keys in this list. One that is left out would keep its stolen seeds.
-        for key_id in ["", *sorted(set().union(*held.values()) - newest.keys())]:
+        for key_id in ["", *sorted(set[str]().union(*held.values()))]:
             if not self._is_quorum(tuple(name for name in held if key_id not in held[name])):
                 raise UnavailableError(
                     Reason.NO_QUORUM,
                     "no quorum of custodians confirms that the list of keys is complete",
-                    actual=f"some of them also hold key {key_id}" if key_id else None,
+                    actual=f"some of them know key {key_id}, or a later epoch of it" if key_id else None,
                     next_step="Try again. `keyquorum cluster status` shows which custodians are missing.",
                     details=self._problems,
                 )
@@ -146,7 +159,7 @@ class HeldEpochs:
     def with_hidden_epochs(self, key_id: str, listed: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
         """The coordinator's list of one key's epochs, with the earlier ones that it left out. The newest is first.
 
-        Raises ``NO_QUORUM`` for an epoch that it left out, if no quorum either lists that epoch or lacks it.
+        Raises ``NO_QUORUM`` for an epoch that it left out, if no quorum either holds that epoch or is unaware of it.
         """
         found = {each.epoch: each for each in listed}
         newest = max(found)
@@ -154,7 +167,7 @@ class HeldEpochs:
             if name == key_id and each.verified and epoch < newest:
                 found.setdefault(epoch, each.record)
         held = {
-            name: {epoch for key, epoch in self.lists[digest].holds if key == key_id and 0 < epoch < newest}
+            name: {epoch for key, epoch in self.lists[digest].known if key == key_id and 0 < epoch < newest}
             for name, digest in self.list_of.items()
         }
         for epoch in [0, *sorted(set[int]().union(*held.values()) - found.keys())]:
@@ -162,7 +175,7 @@ class HeldEpochs:
                 raise UnavailableError(
                     Reason.NO_QUORUM,
                     f"no quorum of custodians confirms that the list of the epochs of key {key_id} is complete",
-                    actual=f"some of them also hold epoch {epoch}" if epoch else None,
+                    actual=f"some of them also know epoch {epoch}" if epoch else None,
                     next_step="Try again. `keyquorum cluster status` shows which custodians are missing.",
                     details=self._problems,
                 )

@@ -22,6 +22,7 @@ from keyquorum_core.changes.statement import MAX_ASKED, Statement
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
@@ -31,12 +32,16 @@ if TYPE_CHECKING:
     from keyquorum_core.crypto.keywrap import LoadedKeys
 
 __all__ = [
+    "UNCONFIRMED",
     "KeyRecord",
     "MadeFor",
+    "all_as_stated",
     "fetch_epochs",
     "fetch_key",
+    "get_confirmed",
     "get_key",
     "if_still_newest",
+    "imported_newest",
     "list_epochs",
     "list_keys",
     "may_be_older",
@@ -47,6 +52,10 @@ __all__ = [
 _KEPT = 64
 _PAUSES = (0.05, 0.2, 0.5, 1.0)
 """Seconds between attempts while coordinator and custodians disagree: a ceremony may be ending."""
+_IMPORT_PAUSES = (0.25, 0.5, 1.0, *[2.0] * 9)
+"""The same just after an upgrade. The coordinator asks for the custodians' lists of epochs every ten seconds."""
+UNCONFIRMED = "unconfirmed"
+"""The state of an epoch from before the upgrade that seems to be the newest, unless the ledger has imported it so."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +89,7 @@ class KeyRecord:
     certificate_sha256: str
     policy: KeyPolicy
     state: str
-    """Active, retired or destroyed."""
+    """Active, retired or destroyed. After an upgrade also unconfirmed: it may be the newest, but takes no new work."""
     retired_at: int = 0
     ended_at: int = 0
     stale: tuple[str, ...] = ()
@@ -112,10 +121,8 @@ class KeyRecord:
             "roster_sha256": self.roster_digest,
         }
 
-    def check_usable_by(self, owner: LoadedKeys, profile: Profile) -> None:
-        """Raise :class:`RefusedError` unless this owner can start new jobs with this key."""
-        if self.suite not in set(Suite):
-            owner.recipient_for(self.suite)
+    def require_rule_of(self, profile: Profile) -> None:
+        """Raise :class:`RefusedError` (``QUORUM_RULE``) unless the epoch has the roster's committee and rule."""
         if self.quorum != profile.quorum:
             raise RefusedError(
                 Reason.QUORUM_RULE,
@@ -124,6 +131,25 @@ class KeyRecord:
                 actual=self.quorum.words(),
                 next_step=f"Ask an operator to renew the key: keyquorum key rotate {self.key_id} --fresh",
             )
+
+    def require_confirmed(self) -> None:
+        """Raise :class:`UnavailableError` (``NO_QUORUM``) if the state is unconfirmed."""
+        # Custodians that missed a rotation and corrupt ones could show a retired epoch, whose seeds were stolen.
+        if self.state == UNCONFIRMED:
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"key {self.key_id} is from before the upgrade, and epoch {self.epoch} is not confirmed as its newest",
+                expected="a list of epochs from every custodian, and no later epoch in any",
+                next_step="All custodians must run with the newest roster; see `keyquorum cluster status`. If they do,"
+                f" an operator runs: keyquorum key rotate {self.key_id}",
+            )
+
+    def check_usable_by(self, owner: LoadedKeys, profile: Profile) -> None:
+        """Raise :class:`RefusedError` unless this owner can start new jobs with this key."""
+        if self.suite not in set(Suite):
+            owner.recipient_for(self.suite)
+        self.require_rule_of(profile)
+        self.require_confirmed()
         if self.state == "destroyed":
             raise RefusedError(
                 Reason.KEY_STATE,
@@ -218,21 +244,38 @@ async def get_key(connection: Connection, profile: Profile, key_id: str, epoch: 
             return found
 
 
+async def get_confirmed(connection: Connection, profile: Profile, key_id: str) -> KeyRecord:
+    """The newest epoch, for new data. Raises as :func:`get_key` and :meth:`KeyRecord.require_confirmed`."""
+    found = await get_key(connection, profile, key_id)
+    for pause in _IMPORT_PAUSES:
+        if found.state != UNCONFIRMED:
+            break
+        found.require_rule_of(profile)
+        await asyncio.sleep(pause)
+        found = await get_key(connection, profile, key_id)
+    found.require_confirmed()
+    return found
+
+
 async def _ask(
     connection: Connection, profile: Profile, records: Sequence[KeyRecord], *, quorum_only: bool = False
 ) -> Statements:
     topics = [topic for each in records for topic in (key_topic(each.key_id), epoch_topic(each.key_id, each.epoch))]
     digests, keys = (each.certificate_sha256 for each in records), [each.key_id for each in records]
-    keys += [_claimed(each).name for each in records if may_be_older(each, profile)]
+    for each in records:
+        if may_be_older(each, profile):
+            keys.append(_claimed(each).name)
+            topics.append(old_key(each.key_id))
     return await Changes(connection, profile).about_keys(topics, digests, keys, quorum_only=quorum_only)
 
 
-async def _all_as_stated(connection: Connection, profile: Profile, found: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
+async def all_as_stated(connection: Connection, profile: Profile, found: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
+    """The records with the states that a quorum states. Raises as :func:`get_key`."""
     if not profile.roster.cluster_id:
         return tuple(found)
-    stated = []
-    for first in range(0, len(found), MAX_ASKED // 2):
-        some = found[first : first + MAX_ASKED // 2]
+    stated, step = [], MAX_ASKED // (3 if any(may_be_older(each, profile) for each in found) else 2)
+    for first in range(0, len(found), step):
+        some = found[first : first + step]
         statements = await _ask(connection, profile, some)
         for each in some:
             try:
@@ -251,12 +294,16 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     span = Span.parse(statements.newest(key_topic(found.key_id)).means)
     claimed, current = _claimed(found), statements.current
     real = in_ledger = claimed.is_decided(current, profile.quorum)
+    imported = ""
     if not in_ledger and may_be_older(found, profile):
+        imported = imported_newest(statements, found.key_id)
         # A quorum of an earlier roster could invent a whole key.
-        has_key = span.first > 0 or any(each.keys.get(found.key_id) for each in current.values())
+        has_key = span.first > 0 or bool(imported) or any(each.keys.get(found.key_id) for each in current.values())
         real = has_key and claimed.is_uncontested(current, profile.quorum)
     if span.first:
         is_newest = span.last == found.epoch
+    elif imported:
+        is_newest = imported == claimed.held
     else:
         is_newest = quorum_says(lambda each: each.keys.get(found.key_id) in ("", claimed.held))
     # A quorum of an earlier roster could invent a certificate, and a coordinator could keep one out of the ledger.
@@ -273,7 +320,17 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     has_seeds = any(claimed.name in each.holds for each in statements.valid.values())
     if erased or (not in_ledger and found.state == "destroyed" and not has_seeds):
         return replace(found, state="destroyed"), is_newest
-    return replace(found, state="active" if is_newest else "retired"), is_newest
+    newest = "active" if span.first or imported else UNCONFIRMED
+    return replace(found, state=newest if is_newest else "retired"), is_newest
+
+
+def imported_newest(statements: Statements, key_id: str) -> str:
+    """``NUMBER/DIGEST`` of the epoch that the ledger has imported as the key's newest, if a quorum states one."""
+    try:
+        means = statements.newest(old_key(key_id)).means
+    except KeyquorumError:
+        return ""
+    return means if "/" in means else ""
 
 
 def _claimed(found: KeyRecord) -> ClaimedEpoch:
@@ -309,7 +366,7 @@ async def if_still_newest(connection: Connection, profile: Profile, known: KeyRe
         found, is_newest = _as_stated(known, statements, profile)
     except KeyquorumError:
         return None
-    return found if is_newest else None
+    return found if is_newest and found.state != UNCONFIRMED else None
 
 
 async def fetch_key(connection: Connection, profile: Profile, key_id: str, epoch: int | None = None) -> KeyRecord:
@@ -331,9 +388,9 @@ async def fetch_key(connection: Connection, profile: Profile, key_id: str, epoch
 
 async def list_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
     """All epochs of a key, the newest first. Raises an error if any is invalid, or if no quorum confirms it."""
-    found = await _all_as_stated(connection, profile, await fetch_epochs(connection, profile, key_id))
+    found = await all_as_stated(connection, profile, await fetch_epochs(connection, profile, key_id))
     # The coordinator could answer with the list from before a rotation.
-    if profile.roster.cluster_id and not any(each.state == "active" for each in found):
+    if profile.roster.cluster_id and not any(each.state in ("active", UNCONFIRMED) for each in found):
         newest = await get_key(connection, profile, key_id)
         return newest, *(each for each in found if each.epoch != newest.epoch)
     return found
@@ -361,7 +418,7 @@ async def list_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord
         request = pb.ListKeysRequest(after=last.key_id if last else "")
         return to_verify(await connection.unary(connection.keys.List, request))
 
-    return await _all_as_stated(connection, profile, await _all_pages(page, profile))
+    return await all_as_stated(connection, profile, await _all_pages(page, profile))
 
 
 async def _all_pages(

@@ -141,10 +141,11 @@ class Session:
         self.certificates[record.certificate_sha256] = record
         return record
 
-    async def newest(self, connection: Connection, key_id: str) -> KeyRecord:
-        """The newest epoch of a key. Raises :class:`RefusedError` (``EPOCH``) if this session has seen a later one."""
+    async def newest(self, connection: Connection, key_id: str, *, confirmed: bool = True) -> KeyRecord:
+        """The newest epoch of a key. Raises :class:`RefusedError` (``EPOCH``) if this session has seen a later one,
+        and as :func:`~keyquorum.cluster.keys.get_confirmed` if it must be ``confirmed``."""
         known = [each.epoch for each in self.certificates.values() if each.key_id == key_id]
-        record = await keyring.get_key(connection, self.profile, key_id)
+        record = await (keyring.get_confirmed if confirmed else keyring.get_key)(connection, self.profile, key_id)
         # With an older roster, this memory is all that speaks against a coordinator that goes back to a stolen epoch.
         if record.epoch < max(known, default=0):
             raise RefusedError(

@@ -106,7 +106,10 @@ def _keys(
     from keyquorum.prepare.running import PrepareKeys
 
     with Client(profile, passphrase=passphrase) as client:
-        epoch = client.key(settings.key).epoch if settings.epoch is None else settings.epoch
+        if (epoch := settings.epoch) is None:
+            newest = client.key(settings.key)
+            newest.require_confirmed()
+            epoch = newest.epoch
         derived = client.derive_key(
             "tokenize",
             name,

@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from keyquorum_core.job.data_notice import DataNotice
 
 __all__ = [
+    "CATALOGUE",
     "EPOCH",
     "ERASED",
     "ERASURE",
@@ -57,6 +58,8 @@ EPOCH: Final = "epoch"
 ERASURE: Final = "erasure"
 ERASED: Final = "erased"
 """What an erasure means in statements."""
+CATALOGUE: Final = Topic("catalogue", "epochs")
+"""The mark whose history names all epochs: a certificate means ``KEY/EPOCH`` there, an erasure ``KEY/EPOCH erased``."""
 
 
 def key_topic(key_id: str) -> Topic:
@@ -106,7 +109,8 @@ def judge_certificate(content: bytes, state: State) -> Effect:
     # Two sets that are not deciding could each certify this number.
     check_present(plan, certificate.signers)
     require_not_cancelled(ceremony_topic(plan.ceremony_id), state)
-    before, marks = state.newest(topic), {ceremony_topic(plan.ceremony_id): COMPLETED}
+    before = state.newest(topic)
+    marks = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
     if before is None:
         # The key is new, or older than the ledger's say. The signers have checked that it follows their newest epoch.
         return Effect(topic, certificate.digest, str(Span(plan.epoch, plan.epoch)), marks)
@@ -182,7 +186,8 @@ def judge_erasure(content: bytes, state: State) -> Effect:
     require_in_time(change, state)
     require_not_cancelled(ceremony_topic(erasure.ceremony_id), state)
     require_not_cancelled(consent_topic(erasure.ceremony_id), state)
-    return Effect(erasure.topic, change.digest, ERASED, {ceremony_topic(erasure.ceremony_id): COMPLETED})
+    marks = {ceremony_topic(erasure.ceremony_id): COMPLETED, CATALOGUE: f"{erasure.topic.name} {ERASED}"}
+    return Effect(erasure.topic, change.digest, ERASED, marks)
 
 
 def too_late(notice: DataNotice) -> StateError:

@@ -18,7 +18,7 @@ from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.transcript import H
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.leaves.types import Change
-from keyquorum_core.legacy import revocation_lists
+from keyquorum_core.legacy import epoch_lists, revocation_lists
 from keyquorum_core.operators.bulletin import (
     CHANGE_TYPE,
     MAX_BULLETIN_ENVELOPE,
@@ -126,6 +126,8 @@ def _name_bulletin(content: bytes) -> Named:
         return Named(owners.KINDS[change.kind].read(change).topic, change.digest)
     if change.kind == revocation_lists.KIND:
         return Named(revocation_lists.RevocationList.read(change).topic, change.digest)
+    if change.kind == epoch_lists.KIND:
+        return Named(epoch_lists.OldEpochs.read(change).topic, change.digest)
     if change.kind == epochs.ERASURE:
         return Named(epochs.Erasure.read(change).topic, change.digest)
     if change.kind == cancellations.KIND:
@@ -154,6 +156,8 @@ def _judge_bulletin(content: bytes, state: State) -> Effect:
         return owners.judge_owners(content, state)
     if change.kind == revocation_lists.KIND:
         return revocation_lists.judge_list(content, state)
+    if change.kind == epoch_lists.KIND:
+        return epoch_lists.judge_list(content, state)
     if change.kind == epochs.ERASURE:
         return epochs.judge_erasure(content, state)
     if change.kind == cancellations.KIND:

@@ -131,6 +131,16 @@ class Changes:
         ((found,),) = self._keystore.select(query, self._log, tag, index)
         return None if found is None else self.at(tag, number(found) + 1)
 
+    def meanings(self, topic: Topic, size: int) -> list[str]:
+        """All that the topic has meant in the first ``size`` leaves."""
+        query = "SELECT means FROM change_topics WHERE log = ? AND tag = ? AND leaf_index < ?"
+        return [str(means) for (means,) in self._keystore.select(query, self._log, topic.tag, size)]
+
+    def meanings_at(self, index: int) -> list[str]:
+        """What the change in this leaf means, in its topic and in its marks."""
+        query = "SELECT means FROM change_topics WHERE log = ? AND leaf_index = ?"
+        return [str(means) for (means,) in self._keystore.select(query, self._log, index)]
+
     def log_began_at(self) -> int:
         """The date of the first roster that named this log in place of another. 0 if there is none."""
         size, later = MAX_INTEGER, None
@@ -147,9 +157,14 @@ class Changes:
         return [blob(leaf) for (leaf,) in self._keystore.select(query, log, first)]
 
     def states_of(self, tags: Iterable[str]) -> tuple[TopicState, ...]:
-        # Until a continuation is decided, callers would be told that no topic has a decided change.
-        size = self.decided_size or self._carried()
+        size = self.stated_size
         return tuple(TopicState(tag, *_stated(self.at(tag, MAX_INTEGER)), *_stated(self.at(tag, size))) for tag in tags)
+
+    @property
+    def stated_size(self) -> int:
+        """The number of leaves whose changes a statement calls decided."""
+        # Until a continuation is decided, callers would be told that no topic has a decided change.
+        return self.decided_size or self._carried()
 
     def _carried(self) -> int:
         """How many of this log's first leaves have only changes that an earlier log has decided, in the same order."""

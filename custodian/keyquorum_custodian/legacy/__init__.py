@@ -2,6 +2,7 @@
 
 - ``revoked_grants``: the revocations of release 0.2
 - ``older_list``: whether the operators have revocations from before the ledger decided
+- ``old_epochs``: the epochs from before the ledger decided
 - ``upgrade``: what this custodian knows of the time before the ledger decided
 - ``moved``: where the modules and names of release 0.2 are now
 """

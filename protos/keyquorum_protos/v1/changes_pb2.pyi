@@ -88,6 +88,7 @@ class EpochList(_message.Message):
 
     EPOCHS_FIELD_NUMBER: _builtins.int
     TERMS_FIELD_NUMBER: _builtins.int
+    LACKING_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def epochs(self) -> _containers.RepeatedCompositeFieldContainer[Global___ListedEpoch]: ...
     @_builtins.property
@@ -96,15 +97,20 @@ class EpochList(_message.Message):
         the certificate and its plan.
         """
 
+    @_builtins.property
+    def lacking(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """KEY/EPOCH of each other epoch that the ledger has decided or imported, and has not erased."""
+
     def __init__(
         self,
         *,
         epochs: _abc.Iterable[Global___ListedEpoch] | None = ...,
         terms: _abc.Iterable[_builtins.bytes] | None = ...,
+        lacking: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "terms", b"terms"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["epochs", b"epochs", "lacking", b"lacking", "terms", b"terms"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -1,4 +1,4 @@
-"""Writes docs/spec/vectors/epochs.json: one ledger of certificates, notices, erasures and cancellations."""
+"""Writes docs/spec/vectors/epochs.json: a ledger of certificates, notices, erasures, cancellations and older epochs."""
 
 from __future__ import annotations
 
@@ -9,13 +9,14 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.cancellations import CANCELLED, COMPLETED, Cancellation, ceremony_topic, consent_topic
-from keyquorum_core.changes.epochs import ERASED, ERASURE, Erasure, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure, epoch_topic, key_topic
 from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.encoding.members import write_members
 from keyquorum_core.job.data_notice import REGISTER, DataNotice
+from keyquorum_core.legacy.epoch_lists import IMPORTED, KIND, OldEpochs, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, FIRST, owned
@@ -63,6 +64,38 @@ def erasure(epoch: int, by: OrderedBy, signers: tuple[str, ...] = EVERYONE, **me
     return sign_bulletin(Bulletin("demo", ERASURE, 1, NOW, end, body, **members), map(identity, signers))
 
 
+def listed(custodian: str, *entries: str, roster: str = FIRST.digest, signer: str = "") -> bytes:
+    body = write_members(OldEpochs(custodian, roster, tuple(sorted(entries))))
+    change = Bulletin("demo", KIND, 1, NOW, NOW + 1, body, cluster_id=FIRST.digest)
+    return sign_bulletin(change, [identity(signer or custodian)])
+
+
+def lists() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
+    a, b, c = EVERYONE
+    real, false = "ab" * 32, "cd" * 32
+    gone, kept, newest = f"old/2/{real}", f"old/9/{real}/held", f"old/10/{real}/held"
+    missed, later = f"other/1/{real}/held", f"other/2/{real}/held"
+    imported = {
+        IMPORTED: "",
+        old_epoch("old/2"): gone,
+        old_epoch("old/9"): kept,
+        old_epoch("old/10"): newest,
+        old_key("old"): f"10/{real}",
+        old_epoch("other/1"): missed,
+        old_key("other"): "2",
+        old_key("invented"): "1",
+    }
+    last = listed(c, f"{gone}/held", f"old/9/{false}/held", missed, f"invented/1/{false}/held")
+    return [
+        ("a list that another custodian signed", listed(a, signer=b), "SIGNATURE", {}),
+        ("a list for another roster", listed(a, roster=FIRST.previous), "ROSTER", {}),
+        ("one list", listed(a, gone, kept, newest, missed, later), "ok", {Topic(KIND, a): FIRST.digest}),
+        ("the lists of a quorum", listed(b, kept, newest, missed), "ok", {Topic(KIND, b): FIRST.digest}),
+        ("the last list", last, "ok", {Topic(KIND, c): FIRST.digest, **imported}),
+        ("a list after the import", listed(b, later), "STATE", {}),
+    ]
+
+
 def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     key, epoch, older = key_topic("demo"), epoch_topic("demo", 4), "cd" * 32
     fourth, registered, policy = certificate(4, older), notice(1), OrderedBy.POLICY
@@ -72,10 +105,10 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ("the first roster", sign_roster(FIRST, [identity("ann")]), "ok", {ROSTER: "2", UPGRADED: ""}),
         ("a certificate of an earlier roster", certificate(4, older, roster_digest=FIRST.previous), "CEREMONY", {}),
         ("signers that cannot decide", certificate(4, older, EVERYONE[:1]), "CEREMONY", {}),
-        ("the first certificate of an older key", fourth, "ok", {key: "4-4", **completed(4)}),
+        ("the first certificate of an older key", fourth, "ok", {key: "4-4", **completed(4), CATALOGUE: "demo/4"}),
         ("another one after the same epoch", certificate(5, older), "ROLLBACK", {}),
         ("a lower number", certificate(3, after), "ROLLBACK", {}),
-        ("the next epoch, with a gap", sixth, "ok", {key: "4-6", **completed(6)}),
+        ("the next epoch, with a gap", sixth, "ok", {key: "4-6", **completed(6), CATALOGUE: "demo/6"}),
         ("a notice", registered, "ok", {epoch: ""}),
         ("consents from before the notice", erasure(4, policy), "ROLLBACK", {}),
         ("a consent is missing", erasure(4, policy, EVERYONE[1:], replaces=noticed), "SIGNATURE_MISSING", {}),
@@ -84,14 +117,14 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
             "an erasure that operators ordered",
             erasure(4, OrderedBy.OPERATORS),
             "ok",
-            {epoch: ERASED, **completed("erase 4")},
+            {epoch: ERASED, **completed("erase 4"), CATALOGUE: "demo/4 erased"},
         ),
         ("a notice after the erasure", notice(2), "KEY_STATE", {}),
         (
             "an erasure that the policy ordered",
             erasure(3, policy),
             "ok",
-            {epoch_topic("demo", 3): ERASED, **completed("erase 3")},
+            {epoch_topic("demo", 3): ERASED, **completed("erase 3"), CATALOGUE: "demo/3 erased"},
         ),
         ("a cancellation after the outcome", cancel(6, "ann"), "STATE", {}),
         ("a custodian cancels as an operator", cancel(7, member), "SIGNATURE", {}),
@@ -104,6 +137,7 @@ def ledger() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
             {consent_topic(ceremony("erase 2")): CANCELLED},
         ),
         ("an erasure without that consent", erasure(2, policy), "STATE", {}),
+        *lists(),
     ]
 
 

@@ -37,6 +37,7 @@ from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.datasets.grantee import identity_of
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import Key
 from keyquorum_runtime.rpc.claimed import to_verify
@@ -62,6 +63,7 @@ async def next_roster(scene, **changes):
     scene.running = await Running.again(config, committee)
     scene.operator = scene.running.caller("operator", "olga")
     await scene.running.server.changes.enter(config.path(config.roster).read_bytes())
+    await scene.running.server.changes.take_offers(decide=True)
 
 
 def connect(scene):
@@ -89,6 +91,7 @@ async def older(tmp_path, monkeypatch):
 
     monkeypatch.setattr(Tending, "forever", never)
     monkeypatch.setattr("keyquorum.cluster.keys._PAUSES", ())
+    monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
     async with open_scene(build_committee(tmp_path / "custodians"), tmp_path / "coordinator") as scene:
         await scene.generate()
         async with connect(scene) as client:  # an upgrade keeps only the policies that nodes have used
@@ -473,7 +476,10 @@ async def test_one_custodian_neither_hides_a_certificate_nor_fills_the_database(
     assert (learned == real, 0 < stored < 1 << 20) == (True, True)
 
 
-async def test_the_status_lists_a_key_from_before_the_upgrade_until_it_is_rotated(scene):
+async def test_the_status_lists_a_key_that_was_not_imported_until_it_is_rotated(older, monkeypatch):
+    monkeypatch.setattr(OlderEpochs, "offers", lambda *_: [])
+    scene = older
+    await next_roster(scene, oldest_release=RELEASE)
     await scene.generate("today")
     await next_roster(scene)
     async with connect(scene) as client:

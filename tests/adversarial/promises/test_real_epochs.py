@@ -18,7 +18,7 @@ from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_core.quorum import Custodian, Quorum
-from keyquorum_custodian.server.calls import statements
+from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_gpu_worker.coordinator.epochs import _is_real, confirm, rules_of
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
@@ -79,12 +79,12 @@ async def test_an_earlier_quorum_cannot_choose_the_rule_or_the_lease(older, monk
     behind = await take((await ceremonies.key("key-1", 3)).certificate, rosters[1], [])
     assert behind.terms.seconds == KeyPolicy().lease_seconds
 
-    held, false = statements._held, f"2/{peek_certificate(invented[-1]).digest}"
+    held, false = OlderEpochs.stated, f"2/{peek_certificate(invented[-1]).digest}"
 
-    def lying(node, name):  # its signers say that they have it, and the third custodian has no such key yet
-        return false if name == "next-key/2" and node.config.id != "ch-1" else held(node, name)
+    def lying(own, name):  # its signers say that they have it, and the third custodian has no such key yet
+        return false if name == "next-key/2" and own is not committee.nodes["ch-1"].older_epochs else held(own, name)
 
-    monkeypatch.setattr(statements, "_held", lying)
+    monkeypatch.setattr(OlderEpochs, "stated", lying)
     for certificate in invented:
         error = await fails(Reason.NO_QUORUM, take(certificate))
         assert not error.details, "no custodian is blamed"

@@ -2,7 +2,7 @@
 import { sha256 } from "../encoding/bytes.js";
 import { canonical, canonicalJson } from "../encoding/json.js";
 import * as is from "../encoding/shapes.js";
-import { KiB, MiB, signers } from "../encoding/signatures.js";
+import { KiB, MiB, signedBy, signers } from "../encoding/signatures.js";
 import { need } from "../refusal.js";
 import { checkStorer, delegation, ownerOf } from "./owners.js";
 import { mark } from "./state.js";
@@ -15,6 +15,8 @@ const PLAN = {
   ordered_by: orderedBy, policy: (policy) => is.count(policy?.absent_at_most), quorum: is.isObject,
   roster_digest: is.digest, suite: is.text, target: is.oneOf(""),
 };
+
+const catalogue = (means) => mark("catalogue", "epochs", null, means);
 
 function completion(state, id) {
   need(state.get("cancellation", id)?.means !== "cancelled", "STATE", "the ceremony was cancelled");
@@ -48,7 +50,8 @@ export function certificate(envelope, state) {
   const [first, last] = before ? before.means.split("-").map(Number) : [plan.epoch, 0];
   need(!before || plan.certificate === before.digest, "ROLLBACK", "the plan does not name the newest certificate");
   need(plan.epoch > last, "ROLLBACK", "the epoch's number does not rise");
-  return { marks: [mark("key", plan.key_id, null, `${first}-${plan.epoch}`), completion(state, plan.ceremony_id)] };
+  const own = mark("key", plan.key_id, null, `${first}-${plan.epoch}`);
+  return { marks: [own, completion(state, plan.ceremony_id), catalogue(`${plan.key_id}/${plan.epoch}`)] };
 }
 
 function erasure(change, state) {
@@ -58,11 +61,52 @@ function erasure(change, state) {
   const { custodians } = state.roster;
   signers(change.envelope, custodians, custodians.size);
   need(!state.get("cancellation", `${body.ceremony_id}/consent`), "STATE", "a custodian took its consent back");
+  const name = `${body.key_id}/${body.epoch}`;
   return {
     // A data notice after the consents stops the key's policy, but not the operators.
     free: body.ordered_by === "operators",
-    marks: [mark("epoch", `${body.key_id}/${body.epoch}`, null, "erased"), completion(state, body.ceremony_id)],
+    marks: [mark("epoch", name, null, "erased"), completion(state, body.ceremony_id), catalogue(`${name} erased`)],
   };
+}
+
+function oldEpochs(change, state) {
+  const isEntry = (entry) => {
+    const found = is.text(entry) && /^([^/]+)\/[1-9][0-9]{0,15}\/[0-9a-f]{64}(\/held)?$/.exec(entry);
+    return Boolean(found) && is.keyId(found[1]);
+  };
+  const body = is.members("a list of epochs", change.body, {
+    custodian: is.custodianId, roster: is.digest, epochs: is.sorted(isEntry, 0, 50_000),
+  });
+  const { custodians, quorum, digest } = state.roster;
+  need(custodians.has(body.custodian), "UNKNOWN_CUSTODIAN", "the list is of no custodian of the roster");
+  signedBy(change.envelope, custodians.get(body.custodian));
+  need(body.roster === digest, "ROSTER", "the list is for another roster");
+  need(state.get("upgraded", "roster") && !state.get("covered", change.kind), "STATE", "there is nothing to import");
+  const own = mark(change.kind, body.custodian, null, digest, body);
+  const lists = quorum.ids.map((id) => (id === body.custodian ? body : state.get(change.kind, id)?.kept));
+  const complete = lists.every((list) => list?.roster === digest);
+  return { free: true, timeless: true, marks: [own, ...(complete ? importMarks(lists, quorum) : [])] };
+}
+
+function importMarks(lists, quorum) {
+  const listing = new Map();
+  for (const { custodian, epochs } of lists) {
+    for (const entry of epochs.flatMap((each) => [each, each.replace(/\/held$/, "")])) {
+      listing.set(entry, (listing.get(entry) ?? new Set()).add(custodian));
+    }
+  }
+  const [epochs, highest] = [new Map(), new Map()];
+  for (const entry of [...listing.keys()].sort()) {
+    const [key, number] = entry.split("/");
+    if (BigInt(number) > (highest.get(key) ?? 0n)) highest.set(key, BigInt(number));
+    if (quorum.qualifies([...listing.get(entry)])) epochs.set(`${key}/${number}`, entry);
+  }
+  const newest = (key, number) => epochs.get(`${key}/${number}`)?.split("/").slice(1, 3).join("/") ?? number;
+  return [
+    mark("covered", "old-epochs"),
+    ...[...epochs].map(([name, entry]) => mark("old-epoch", name, null, entry)),
+    ...[...highest].map(([key, number]) => mark("old-key", key, null, newest(key, number))),
+  ];
 }
 
 function cancellation(change, state) {
@@ -129,4 +173,4 @@ export function keptMarks(state, { notice, owner, delegate }) {
   });
 }
 
-export const KEY_RULES = { erasure, cancellation, "data-notice": dataNotice };
+export const KEY_RULES = { erasure, cancellation, "data-notice": dataNotice, "old-epochs": oldEpochs };

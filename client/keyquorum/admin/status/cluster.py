@@ -45,8 +45,8 @@ _NOT_PROMISED = (
 )
 _RAISE = "When every node runs release 0.3, operators run: keyquorum roster change --oldest-release 0.3"
 _ROTATE = (
-    "Key {key_id} is not in the ledger, so a retired epoch can look active. An operator runs:"
-    " keyquorum key rotate {key_id}"
+    "Key {key_id} takes no new work until every custodian has confirmed its newest epoch. If all of them run with this"
+    " roster, an operator runs: keyquorum key rotate {key_id}"
 )
 
 
@@ -93,7 +93,7 @@ class ClusterStatus:
     """Whether each key, classification, stored data set, grant and service would be released. An operator gets those of
     all owners. Empty with a roster that names no oldest release."""
     older_keys: tuple[str, ...] = ()
-    """The keys that were not rotated since the roster named an oldest release, so that the ledger lacks them."""
+    """The keys from before the upgrade whose newest epoch the ledger does not know. They take no new work."""
 
     @property
     def headline(self) -> str:

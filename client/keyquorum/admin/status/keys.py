@@ -14,12 +14,13 @@ from keyquorum.admin.status.stated import Stated
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.held_epochs import Listed, StatedEpoch
-from keyquorum.cluster.keys import KeyRecord, fetch_epochs, may_be_older
+from keyquorum.cluster.keys import KeyRecord, fetch_epochs, imported_newest, may_be_older
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
+from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
@@ -108,18 +109,22 @@ class KeysStatus:
 
 
 async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealth], *, ask: bool) -> tuple[str, ...]:
-    """The keys whose active epoch may be from before the upgrade, unless a quorum states that the ledger has the key.
+    """The keys whose active epoch may be from before the upgrade, unless a quorum states that the ledger has the key,
+    or has imported this epoch as its newest.
 
     A profile can lack the roster of an epoch, so only custodians can tell. Without ``ask``, they are not asked."""
     records = (each.record for each in keys if each.active and not each.canary)
-    names = sorted({each.key_id for each in records if each is not None and may_be_older(each, profile)})
-    entered = set[str]()
-    for first in range(0, len(names) if ask else 0, MAX_ASKED):
-        some = names[first : first + MAX_ASKED]
+    older = [each for each in records if each is not None and may_be_older(each, profile)]
+    confirmed = set[str]()
+    for first in range(0, len(older) if ask else 0, MAX_ASKED // 2):
+        some = older[first : first + MAX_ASKED // 2]
         with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
-            statements = (await changes.ask(map(key_topic, some))).statements
-            entered.update(each for each in some if statements.decided(key_topic(each)).digest)
-    return tuple(each for each in names if each not in entered)
+            stated = (await changes.ask(of(each.key_id) for each in some for of in (key_topic, old_key))).statements
+            for each in some:
+                imported = imported_newest(stated, each.key_id) == f"{each.epoch}/{each.certificate_sha256}"
+                if imported or stated.decided(key_topic(each.key_id)).digest:
+                    confirmed.add(each.certificate_sha256)
+    return tuple(sorted({each.key_id for each in older if each.certificate_sha256 not in confirmed}))
 
 
 def _stated_health(

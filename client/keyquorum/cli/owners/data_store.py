@@ -105,7 +105,9 @@ def is_stored(argument: Path, profile: Path | None) -> bool:
 
 def rewrap_stored(client: Client, key: str, epoch: int, to_epoch: int | None, as_json: bool) -> None:
     """Rewraps the stored data sets under one epoch of a key, or with ``epoch`` 0 under all earlier ones."""
-    target = client.key(key, to_epoch).epoch
+    record = client.key(key, to_epoch)
+    record.require_confirmed()
+    target = record.epoch
     done, failed = [], []
     for each in client.data_sets():
         if each.earlier_identity or each.key_id != key or each.epoch >= target or epoch not in (0, each.epoch):

@@ -12,7 +12,9 @@ from collections.abc import Iterable
 
 from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.changes.epochs import CATALOGUE, ERASED
 from keyquorum_core.encoding import jcs
+from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import REVOCATIONS
 from keyquorum_custodian import __version__
@@ -35,15 +37,17 @@ class Description:
         self._process = secrets.token_hex(8)
         self._version = -1
         self._keys: list[pb.KeyEpoch] = []
-        self._listed = -1, "", b""
+        self._listed: tuple[object, str, bytes] = None, "", b""
 
     def attachments(self) -> tuple[bytes, str, bytes]:
         """What a statement about the status covers: the description without keys, and the digest and the bytes of the
         list of epochs."""
         node = self._node
-        if self._listed[0] != node.epochs.version:
+        size = node.changes.stated_size
+        version = node.epochs.version, node.changes.at(CATALOGUE.tag, size), node.changes.newest(IMPORTED)
+        if self._listed[0] != version:
             data = _epoch_list(node).SerializeToString()
-            self._listed = node.epochs.version, hashlib.sha256(data).hexdigest(), data
+            self._listed = version, hashlib.sha256(data).hexdigest(), data
         return _describe(node, (), "").SerializeToString(), *self._listed[1:]
 
     def describe(self, known: str = "") -> pb.DescribeResponse:
@@ -66,8 +70,19 @@ class Description:
         return _describe(self._node, self._keys if known != digest else (), digest)
 
 
+def _lacking(node: Node) -> list[str]:
+    """``KEY/EPOCH`` of each epoch that exists by the ledger, and that this custodian does not hold."""
+    changes = node.changes
+    named = changes.meanings(CATALOGUE, changes.stated_size)
+    if (imported := changes.newest(IMPORTED)) is not None:
+        named += [each.rsplit("/", 2)[0] for each in changes.meanings_at(imported.index) if each.endswith(HELD)]
+    erased = {name for each in named if (name := each.removesuffix(f" {ERASED}")) != each}
+    held = {f"{each.key_id}/{each.epoch}" for each in node.epochs.all()}
+    return sorted({each.partition(" ")[0] for each in named} - erased - held)
+
+
 def _epoch_list(node: Node) -> EpochList:
-    message, positions = EpochList(), dict[tuple[str, KeyPolicy, str, tuple[str, ...]], int]()
+    message, positions = EpochList(lacking=_lacking(node)), dict[tuple[str, KeyPolicy, str, tuple[str, ...]], int]()
     for held in sorted(node.epochs.all(), key=lambda held: (held.key_id, held.epoch)):
         terms = held.suite, held.policy, held.facts.roster_digest, held.facts.absent
         message.epochs.add(

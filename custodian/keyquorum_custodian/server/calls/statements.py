@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.changes.epochs import Span, key_topic
 from keyquorum_core.changes.rules import NO_HISTORY
 from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.server.calls.subjects import subjects
 
@@ -31,7 +28,7 @@ def state(node: Node, question: Question) -> Statement:
     held_back = {digest for each in changes.held_back for digest in each()}
     # A caller must learn about the changes that it asked for, however many others wait.
     shown = sorted(held_back, key=lambda digest: digest not in indexes)[:MAX_ASKED]
-    keys = {each: held for each in question.keys if (held := _held(node, each)) is not None}
+    keys = {each: held for each in question.keys if (held := node.older_epochs.stated(each)) is not None}
     return Statement(
         cluster_id=changes.cluster_id,
         nonce=question.nonce,
@@ -56,29 +53,5 @@ def state(node: Node, question: Question) -> Statement:
         subjects=subjects(node, question.subject),
         waiting=node.waiting.ends(indexes),
         keys=keys,
-        holds=tuple(each for each in keys if _has_seeds(node, each)),
+        holds=tuple(each for each in keys if node.older_epochs.has_seeds(each)),
     )
-
-
-def _has_seeds(node: Node, name: str) -> bool:
-    key_id, _, number = name.partition("/")
-    row = node.keystore.epoch(key_id, int(number)) if number else None
-    return row is not None and row.state != DESTROYED
-
-
-def _held(node: Node, name: str) -> str | None:
-    """What this custodian has of a key or of ``KEY/EPOCH``. None if only the ledger counts for it."""
-    key_id, _, number = name.partition("/")
-    entered = node.changes.newest(key_topic(key_id))
-    if entered is not None and (not number or int(number) >= Span.parse(entered.means).first):
-        return None
-    row = node.keystore.newest_epoch(key_id)
-    if number and row is not None:
-        # An empty text would let an invented later epoch pass.
-        if int(number) > row.epoch and entered is None:
-            return None
-        row = node.keystore.epoch(key_id, int(number))
-    if row is None:
-        return ""
-    held = next((each for each in node.epochs.of(key_id) if each.epoch == row.epoch), None)
-    return f"{row.epoch}/{peek_certificate(row.certificate).digest if held is None else held.certificate_digest}"

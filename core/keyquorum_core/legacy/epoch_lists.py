@@ -1,0 +1,111 @@
+"""How the epochs from before the ledger's say enter it (docs/spec/ceremony.md, "Older epochs").
+
+Each custodian signs a list of those that it knows. The last list of a roster imports them, once. All lists are needed:
+only one honest custodian may have a key's newest epoch, and the others can have missed it or deny it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Annotated, Final
+
+from keyquorum_core.changes.state import Effect, State, roster_in_force
+from keyquorum_core.changes.topics import UPGRADED, Topic
+from keyquorum_core.encoding.members import CustodianId, Sha256, check_members, read_members, text, texts
+from keyquorum_core.encoding.names import KEY_ID
+from keyquorum_core.encoding.strict_json import Fields
+from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
+from keyquorum_core.quorum import Quorum
+
+__all__ = ["HELD", "IMPORTED", "KIND", "MAX_LISTED", "OldEpochs", "is_due", "judge_list", "old_epoch", "old_key"]
+
+KIND: Final = "old-epochs"
+IMPORTED: Final = Topic("covered", KIND)
+"""The mark of the change that has imported the epochs."""
+HELD: Final = "/held"
+"""The end of an entry whose seeds exist."""
+MAX_LISTED: Final = 50_000
+_ENTRY: Final = text(f"{KEY_ID.pattern}/[1-9][0-9]{{0,15}}/[0-9a-f]{{64}}({HELD})?")
+
+
+def old_key(key_id: str) -> Topic:
+    """The mark that means the key's highest number in any list, and ``/DIGEST`` if that epoch was imported."""
+    return Topic("old-key", key_id)
+
+
+def old_epoch(name: str) -> Topic:
+    """The mark for ``KEY/EPOCH``. It means the entry that a quorum lists."""
+    return Topic("old-epoch", name)
+
+
+@dataclass(frozen=True, slots=True)
+class OldEpochs:
+    """A custodian's list, for the ``roster`` with this digest. An entry is ``KEY/EPOCH/DIGEST`` of a certificate, with
+    :data:`HELD` if the custodian has the seeds."""
+
+    custodian: CustodianId
+    roster: Sha256
+    epochs: Annotated[tuple[str, ...], texts(_ENTRY, MAX_LISTED)]
+
+    def __post_init__(self) -> None:
+        check_members(self, KIND)
+
+    @property
+    def topic(self) -> Topic:
+        return Topic(KIND, self.custodian)
+
+    @staticmethod
+    def read(change: Bulletin) -> OldEpochs:
+        """Does not verify signatures. Raises :class:`MalformedError`."""
+        return read_members(OldEpochs, Fields(dict(change.body), KIND))
+
+
+def is_due(state: State) -> bool:
+    """Whether the cluster was upgraded, and its epochs are not imported yet."""
+    return state.newest(UPGRADED) is not None and state.newest(IMPORTED) is None
+
+
+def judge_list(content: bytes, state: State) -> Effect:
+    """The rule for these lists."""
+    roster, change = roster_in_force(state), peek_bulletin(content)
+    found = OldEpochs.read(change)
+    # The keys of replaced custodians may have been stolen.
+    signer = {found.custodian: roster.custodian(found.custodian).identity}
+    verify_bulletin(content, KIND, signer, 1, cluster=roster.cluster)
+    # A list that was kept back could push aside the one for the present roster.
+    if found.roster != roster.digest:
+        raise RefusedError(Reason.ROSTER, "the list is for another roster", expected=roster.digest, actual=found.roster)
+    # Custodians that join or turn corrupt later must have no say about the past.
+    if not is_due(state):
+        raise RefusedError(Reason.STATE, "the ledger has no epochs to import any more")
+    lists = {found.custodian: found.epochs}
+    for each in roster.custodians:
+        if each.id != found.custodian:
+            other = state.newest(Topic(KIND, each.id))
+            if other is None or other.means != roster.digest:
+                return Effect(found.topic, change.digest, roster.digest)
+            lists[each.id] = OldEpochs.read(peek_bulletin(other.content)).epochs
+    return Effect(found.topic, change.digest, roster.digest, _imported(lists, roster.quorum_of()))
+
+
+def _imported(lists: Mapping[str, Sequence[str]], quorum: Quorum) -> dict[Topic, str]:
+    listing: dict[str, set[str]] = defaultdict(set)
+    for custodian, entries in lists.items():
+        for entry in entries:
+            listing[entry].add(custodian)
+            listing[entry.removesuffix(HELD)].add(custodian)
+    marks, highest = {IMPORTED: ""}, dict[str, int]()
+    for entry in sorted(listing):
+        key_id, number, digest = entry.split("/")[:3]
+        # One custodian is enough against an earlier epoch, because it may be the only honest one with a later one.
+        if int(number) > highest.get(key_id, 0):
+            highest[key_id], marks[old_key(key_id)] = int(number), number
+        # Fewer could invent an epoch, with the keys of an earlier roster.
+        if quorum.is_qualified(listing[entry]):
+            marks[old_epoch(f"{key_id}/{number}")] = entry
+            if int(number) == highest[key_id]:
+                marks[old_key(key_id)] = f"{number}/{digest}"
+    return marks

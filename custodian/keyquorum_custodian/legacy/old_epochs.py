@@ -1,0 +1,102 @@
+"""This custodian's epochs from before the ledger's say: its list for the import, and what it states about them.
+
+The rules are in docs/spec/ceremony.md, "Older epochs".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.changes.epochs import Span, key_topic
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.encoding.members import write_members
+from keyquorum_core.legacy.epoch_lists import HELD, KIND, MAX_LISTED, OldEpochs, is_due, old_epoch, old_key
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_custodian.keys.epochs import Epochs
+from keyquorum_custodian.keystore.database import number
+from keyquorum_custodian.keystore.records import DESTROYED
+from keyquorum_custodian.keystore.store import Keystore
+from keyquorum_custodian.ledger.changes import Changes
+
+__all__ = ["OlderEpochs"]
+
+
+class OlderEpochs:
+    """Used from the keystore's thread."""
+
+    def __init__(self, keystore: Keystore, epochs: Epochs, changes: Changes) -> None:
+        self._keystore = keystore
+        self._epochs = epochs
+        self._changes = changes
+        self._signed: dict[str, list[bytes]] = {}
+        """The offer for each roster's digest."""
+
+    def offers(self, me: str, identity: Identity, clock: Callable[[], float]) -> list[bytes]:
+        """The signed list, while the ledger needs it."""
+        changes, roster = self._changes, self._changes.roster
+        if roster is None or not is_due(changes):
+            return []
+        entered = changes.newest(Topic(KIND, me))
+        if entered is not None and entered.means == roster.digest:
+            return []
+        if roster.digest not in self._signed:
+            entries, now, offer = self._entries(), int(clock()), []
+            # A part of the list could lack a key's newest epoch.
+            if len(entries) <= MAX_LISTED:
+                body = write_members(OldEpochs(me, roster.digest, entries))
+                change = Bulletin(roster.cluster, KIND, 1, now, now + 1, body, cluster_id=changes.cluster_id)
+                offer.append(sign_bulletin(change, [identity]))
+            self._signed = {roster.digest: offer}
+        return self._signed[roster.digest]
+
+    def _entries(self) -> tuple[str, ...]:
+        held, entries = {(each.key_id, each.epoch): each.certificate_digest for each in self._epochs.all()}, []
+        for name, epoch in self._keystore.select("SELECT key_id, epoch FROM epochs"):
+            where = str(name), number(epoch)
+            if self._is_entered(*where):
+                continue
+            if where in held:
+                entries.append(f"{name}/{epoch}/{held[where]}{HELD}")
+            elif (row := self._keystore.epoch(*where)) is not None:
+                entries.append(f"{name}/{epoch}/{peek_certificate(row.certificate).digest}")
+        return tuple(sorted(entries))
+
+    def _is_entered(self, key_id: str, epoch: int) -> bool:
+        """Whether only a certificate in the ledger counts for this number."""
+        entered = self._changes.newest(key_topic(key_id))
+        return entered is not None and epoch >= Span.parse(entered.means).first
+
+    def stated(self, name: str) -> str | None:
+        """What a statement has in ``keys`` for a key or for ``KEY/EPOCH``. None leaves it out."""
+        key_id, _, epoch = name.partition("/")
+        entered = self._changes.newest(key_topic(key_id)) is not None
+        if entered and (not epoch or self._is_entered(key_id, int(epoch))):
+            return None
+        if epoch and (imported := self._changes.newest(old_epoch(name))) is not None:
+            return imported.means.removeprefix(f"{key_id}/").removesuffix(HELD)
+        newest = self._keystore.newest_epoch(key_id)
+        row = self._keystore.epoch(key_id, int(epoch)) if epoch else newest
+        if row is not None:
+            held = next((each for each in self._epochs.of(key_id) if each.epoch == row.epoch), None)
+            return f"{row.epoch}/{held.certificate_digest if held else peek_certificate(row.certificate).digest}"
+        # An empty text would let an invented later epoch pass.
+        if epoch and newest is not None and int(epoch) > newest.epoch and not entered:
+            return None
+        # Or an invented key, or epoch, that no custodian had at the import.
+        if epoch and self._changes.roster is not None and not is_due(self._changes):
+            listed = self._changes.newest(old_key(key_id))
+            if listed is None or int(epoch) > int(listed.means.partition("/")[0]):
+                return None
+        return ""
+
+    def has_seeds(self, name: str) -> bool:
+        """Whether this custodian has the seeds of ``KEY/EPOCH``, or a quorum had them at the import."""
+        key_id, _, epoch = name.partition("/")
+        if not epoch:
+            return False
+        if (row := self._keystore.epoch(key_id, int(epoch))) is not None:
+            return row.state != DESTROYED
+        imported = self._changes.newest(old_epoch(name))
+        return imported is not None and imported.means.endswith(HELD)

@@ -1,0 +1,216 @@
+"""Promise: custodians that missed an epoch, with corrupt ones and the coordinator, can neither hide nor invent one.
+
+Here ``is-1`` is honest and has everything, ``ch-1`` is honest and has missed something, and ``no-1`` is corrupt.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import io
+
+import pytest
+
+from keyquorum.cluster import keys as keyring
+from keyquorum_coordinator.ledger.changes import Changes
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.plan import OrderedBy
+from keyquorum_core.ceremony.states import Kind
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.errors import Reason
+from keyquorum_core.legacy.epoch_lists import KIND
+from keyquorum_core.operators.roster import RELEASE
+from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.server.calls import description
+from tests.adversarial.promises.test_keys_as_stated import (
+    ABOUT,
+    call_newest,
+    connect,
+    fails,
+    hide_epoch,
+    next_roster,
+    older,
+    printed,
+)
+from tests.adversarial.promises.test_real_epochs import invent
+from tests.support.client_world import job_folder
+
+__all__ = ["older"]
+
+
+def never_got(scene, key_id, epoch, names=("ch-1", "no-1")):
+    """These custodians are as if they had missed the epoch, or had joined after it."""
+    for node in (scene.committee.nodes[name] for name in names):
+        node.epochs.remove(key_id, epoch)
+        with node.keystore.transaction():
+            node.keystore.change(
+                "DELETE FROM seeds WHERE ceremony_id = ?", node.keystore.epoch(key_id, epoch).ceremony_id
+            )
+            node.keystore.change("DELETE FROM epochs WHERE key_id = ? AND epoch = ?", key_id, epoch)
+            active = "UPDATE epochs SET state = 'active', retired_at = NULL WHERE key_id = ? AND epoch = ?"
+            if node.keystore.newest_epoch(key_id) == node.keystore.epoch(key_id, epoch - 1):
+                node.keystore.change(active, key_id, epoch - 1)
+
+
+def silence(monkeypatch, name="is-1"):
+    """The coordinator passes on no statement of this custodian."""
+    honest = Changes.ask
+
+    async def ask(self, question, *handles, **_):
+        answer = await honest(self, question, *handles)
+        answer.statements.pop(name, None)
+        return answer
+
+    monkeypatch.setattr(Changes, "ask", ask)
+
+
+def deny_the_ledger(scene, monkeypatch):
+    """``no-1`` lists nothing that it only knows from the ledger."""
+    honest, liar = description._lacking, scene.committee.nodes["no-1"]
+    monkeypatch.setattr(description, "_lacking", lambda node: [] if node is liar else honest(node))
+
+
+def hide_key(scene, monkeypatch, key_id):
+    ceremonies = scene.running.server.ceremonies
+    honest = ceremonies.keys
+
+    async def keys(*arguments, **options):
+        return [each for each in await honest(*arguments, **options) if each.key_id != key_id]
+
+    monkeypatch.setattr(ceremonies, "keys", keys)
+
+
+def keep_back_the_list_of(monkeypatch, name):
+    honest = Changes.append
+
+    async def append(self, content, **how):
+        if name_of(content).topic != Topic(KIND, name):
+            await honest(self, content, **how)
+
+    monkeypatch.setattr(Changes, "append", append)
+
+
+@pytest.mark.parametrize("honest_list", ["entered", "kept back"])
+async def test_an_epoch_that_was_retired_before_the_upgrade_takes_no_new_data(
+    older, monkeypatch, tmp_path, honest_list
+):
+    await older.run(await older.plan(Kind.ROTATE))
+    never_got(older, "key-1", 2)
+    if honest_list == "kept back":
+        keep_back_the_list_of(monkeypatch, "is-1")
+    await next_roster(older, oldest_release=RELEASE)
+    call_newest(older, monkeypatch, 1)
+    silence(monkeypatch)
+    async with connect(older) as client:
+        assert (await client.key("key-1")).state == "unconfirmed"
+        await fails(Reason.NO_QUORUM, client.data_key("key-1", **ABOUT))
+        await fails(Reason.NO_QUORUM, client.encrypt("key-1", io.BytesIO(b"new"), io.BytesIO(), **ABOUT))
+        await fails(Reason.NO_QUORUM, client.key_export("key-1"))
+        await fails(Reason.NO_QUORUM, client.cipher("key-1", name="secrets", **ABOUT).encrypt(b"new"))
+        error = await fails(Reason.NO_QUORUM, client.submit(job_folder(tmp_path / "job"), key="key-1"))
+        assert "not confirmed as its newest" in error.message
+        assert "Key key-1 takes no new work" in printed(await client.status())
+        hide_key(older, monkeypatch, "key-1")  # the client then takes the epoch from the custodians' lists
+        assert [each.state for each in await client.keys()] == ["unconfirmed"]
+
+
+async def test_a_quorum_reads_before_the_import_and_writes_after_it(older, monkeypatch):
+    stored, read = io.BytesIO(), io.BytesIO()
+    async with connect(older) as client:
+        await client.encrypt("key-1", io.BytesIO(b"old"), stored, **ABOUT)
+    with monkeypatch.context() as patch:
+        keep_back_the_list_of(patch, "is-1")
+        await next_roster(older, oldest_release=RELEASE)
+        async with connect(older) as client:
+            silence(patch)
+            await client.decrypt(io.BytesIO(stored.getvalue()), read)
+            assert read.getvalue() == b"old"
+            assert [each.state for each in await client.key_epochs("key-1")] == ["unconfirmed"]
+
+    honest = keyring.get_key
+
+    async def then_import(*arguments):
+        found = await honest(*arguments)
+        await older.running.server.changes.take_offers(decide=True)
+        return found
+
+    async with connect(older) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(keyring, "get_key", then_import)
+            patch.setattr(keyring, "_IMPORT_PAUSES", (0,))
+            await client.key_export("key-1")  # it waits for the import
+        assert (await client.status()).not_promised == ()
+        silence(monkeypatch)
+        with await client.data_key("key-1", **ABOUT) as key:
+            assert key.epoch == 1
+
+
+async def test_a_rotation_ends_the_false_claim_of_a_later_epoch(older, monkeypatch):
+    honest = OlderEpochs._entries
+
+    def entries(own):
+        return (
+            *honest(own),
+            *([f"key-1/9/{'a' * 64}/held"] if own is older.committee.nodes["no-1"].older_epochs else []),
+        )
+
+    monkeypatch.setattr(OlderEpochs, "_entries", entries)
+    await next_roster(older, oldest_release=RELEASE)
+    async with connect(older) as client:
+        assert [each.state for each in await client.keys()] == ["unconfirmed"]
+        await client.key_rotate("key-1")
+        assert [each.state for each in await client.key_epochs("key-1")] == ["active", "retired"]
+
+
+@pytest.mark.parametrize("made", ["before the upgrade", "after the upgrade"])
+async def test_those_that_never_got_a_key_or_epoch_do_not_help_to_hide_it(older, monkeypatch, made):
+    if made == "after the upgrade":
+        await next_roster(older, oldest_release=RELEASE)
+    await older.generate("hidden")
+    await older.generate("short", policy=KeyPolicy(retain_seconds=0))
+    for _ in range(2):
+        await older.run(await older.plan(Kind.ROTATE, "short"))
+    if made == "before the upgrade":
+        await next_roster(older, oldest_release=RELEASE)
+    await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
+    never_got(older, "hidden", 1)
+    deny_the_ledger(older, monkeypatch)
+    with monkeypatch.context() as patch:
+        hide_key(older, patch, "hidden")
+        async with connect(older) as client:
+            error = await fails(Reason.NO_QUORUM, client.keys())
+            assert "key hidden" in str(error.actual)
+    async with connect(older) as client:
+        assert [each.key_id for each in await client.keys()] == ["hidden", "key-1", "short"]
+        with monkeypatch.context() as patch:
+            hide_epoch(patch, 1)  # an erased epoch need not be listed
+            assert [each.epoch for each in await client.key_epochs("short")] == [3, 2]
+        never_got(older, "short", 2)
+        hide_epoch(monkeypatch, 2)
+        await fails(Reason.NO_QUORUM, client.key_epochs("short"))
+
+
+async def test_a_custodian_without_an_older_epoch_objects_to_lies_about_it(older, monkeypatch):
+    await older.run(await older.plan(Kind.ROTATE))
+    await older.run(await older.plan(Kind.ROTATE))
+    false = {where: invent(older.committee, *where) for where in [("key-1", 2), ("no-key", 2)]}
+    await next_roster(older, oldest_release=RELEASE)
+    never_got(older, "key-1", 2)
+    silence(monkeypatch)
+    ceremonies, liar = older.running.server.ceremonies, older.committee.nodes["no-1"].older_epochs
+    real = await ceremonies.key("key-1", 2)
+    shown = dataclasses.replace(real, state="destroyed")
+
+    async def key(*_):
+        return shown
+
+    monkeypatch.setattr(ceremonies, "key", key)
+    monkeypatch.setattr(liar, "has_seeds", lambda _: False)
+    async with connect(older) as client:
+        assert (await client.key("key-1", 2)).state == "retired"
+        for (key_id, epoch), certificate in false.items():
+            shown = dataclasses.replace(real, key_id=key_id, certificate=certificate)
+            said = f"{epoch}/{peek_certificate(certificate).digest}"
+            monkeypatch.setattr(liar, "stated", lambda _, said=said: said)
+            await fails(Reason.EPOCH, client.key(key_id, epoch))
