@@ -489,7 +489,8 @@ async def test_the_status_lists_a_key_that_was_not_imported_until_it_is_rotated(
     async with connect(scene) as client:
         assert (await client.status()).older_keys == ("key-1",)
         await client.key_rotate("key-1")
-        assert (await client.status()).not_promised == ()
+        (missing,) = (await client.status()).not_promised
+        assert "lacks the epochs from before the upgrade" in missing
 
 
 async def test_a_profile_that_advances_verifies_certificates_again(scene):

@@ -17,7 +17,7 @@ from keyquorum.admin.operators.ceremonies import CeremonyRecord, ceremony_record
 from keyquorum.admin.status.ends import calendar_of
 from keyquorum.admin.status.findings import Finding, find, outlook_findings
 from keyquorum.admin.status.health import CustodianHealth, Drill, KeyHealth, LedgerHealth, RosterHealth
-from keyquorum.admin.status.keys import older_keys
+from keyquorum.admin.status.keys import import_is_due, older_keys
 from keyquorum.admin.status.prospects import Judged, ask, judge, prospect_findings
 from keyquorum.admin.status.stated import Stated
 from keyquorum.admin.status.verified import VerifiedEpochs
@@ -44,6 +44,10 @@ _NOT_PROMISED = (
     "The health of custodians and keys is only the coordinator's word.",
 )
 _RAISE = "When every node runs release 0.3, operators run: keyquorum roster change --oldest-release 0.3"
+_IMPORT = (
+    "The ledger lacks the epochs from before the upgrade, so the coordinator could hide one after custodians join. This"
+    " ends when every custodian runs with this roster, and the coordinator enters their lists."
+)
 _ROTATE = (
     "Key {key_id} takes no new work until every custodian has confirmed its newest epoch. If all of them run with this"
     " roster, an operator runs: keyquorum key rotate {key_id}"
@@ -94,6 +98,8 @@ class ClusterStatus:
     all owners. Empty with a roster that names no oldest release."""
     older_keys: tuple[str, ...] = ()
     """The keys from before the upgrade whose newest epoch the ledger does not know. They take no new work."""
+    import_due: bool = False
+    """Whether the ledger still has to import the epochs from before the upgrade."""
 
     @property
     def headline(self) -> str:
@@ -114,7 +120,7 @@ class ClusterStatus:
         """The promises that do not hold yet in an upgraded cluster, with the commands that end this."""
         if not self.verified:
             return (*_NOT_PROMISED, _RAISE)
-        return tuple(_ROTATE.format(key_id=each) for each in self.older_keys)
+        return (*[_IMPORT] * self.import_due, *(_ROTATE.format(key_id=each) for each in self.older_keys))
 
     @property
     def healthy(self) -> bool:
@@ -234,7 +240,10 @@ async def cluster_status(
         *prospect_findings(judged.prospects, now),
         *outlook_findings(custodians, others, profile.quorum, now, message.quarantined[:100]),
     )
-    older = () if stated is None else await older_keys(Changes(connection, profile), profile, keys, ask=reachable)
+    older, due = tuple[str, ...](), False
+    if stated is not None and reachable:
+        changes = Changes(connection, profile)
+        older, due = await asyncio.gather(older_keys(changes, profile, keys), import_is_due(changes, profile, keys))
     skew = 1000 * (message.now - now)
     return ClusterStatus(
         now=now,
@@ -244,6 +253,7 @@ async def cluster_status(
         quorum_reachable=reachable,
         verified=stated is not None,
         older_keys=older,
+        import_due=due,
         roster=roster,
         custodians=custodians,
         keys=keys,

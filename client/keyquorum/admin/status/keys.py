@@ -18,13 +18,14 @@ from keyquorum.cluster.keys import KeyRecord, fetch_epochs, imported_newest, may
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.changes.statement import MAX_ASKED
+from keyquorum_core.changes.topics import UPGRADED
 from keyquorum_core.encoding.names import MAX_EPOCHS
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
-from keyquorum_core.legacy.epoch_lists import old_key
+from keyquorum_core.legacy.epoch_lists import IMPORTED, old_key
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 
-__all__ = ["KeysStatus", "older_keys"]
+__all__ = ["KeysStatus", "import_is_due", "older_keys"]
 
 _SETTLING = 30  # seconds, for the end of a ceremony and for differences between clocks
 _MAX_FETCHED = 50  # keys; if no custodian answers, the status must not verify every certificate
@@ -108,15 +109,15 @@ class KeysStatus:
         return KeysStatus(digest, epochs, custodians, tuple(keys), tuple(findings), settled, lists, list_of)
 
 
-async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealth], *, ask: bool) -> tuple[str, ...]:
+async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealth]) -> tuple[str, ...]:
     """The keys whose active epoch may be from before the upgrade, unless a quorum states that the ledger has the key,
     or has imported this epoch as its newest.
 
-    A profile can lack the roster of an epoch, so only custodians can tell. Without ``ask``, they are not asked."""
+    A profile can lack the roster of an epoch, so only custodians can tell."""
     records = (each.record for each in keys if each.active and not each.canary)
     older = [each for each in records if each is not None and may_be_older(each, profile)]
     confirmed = set[str]()
-    for first in range(0, len(older) if ask else 0, MAX_ASKED // 2):
+    for first in range(0, len(older), MAX_ASKED // 2):
         some = older[first : first + MAX_ASKED // 2]
         with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
             stated = (await changes.ask(of(each.key_id) for each in some for of in (key_topic, old_key))).statements
@@ -125,6 +126,16 @@ async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealt
                 if imported or stated.decided(key_topic(each.key_id)).digest:
                     confirmed.add(each.certificate_sha256)
     return tuple(sorted({each.key_id for each in older if each.certificate_sha256 not in confirmed}))
+
+
+async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHealth]) -> bool:
+    """Whether there may be epochs from before the upgrade, and no quorum states that the ledger has imported them."""
+    if not any(each.record is not None and may_be_older(each.record, profile) for each in keys):
+        return False
+    with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
+        stated = (await changes.ask((UPGRADED, IMPORTED))).statements
+        return bool(stated.newest(UPGRADED).digest) and not stated.newest(IMPORTED).digest
+    return True
 
 
 def _stated_health(
