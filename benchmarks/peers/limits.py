@@ -2,6 +2,7 @@
 
 A bare program (:mod:`benchmarks.support.bare_request`) does one item more in each step. It runs in turns with keyquorum
 and the floor. Each time is first divided by the floor's in the same turn, because the machine's speed varies.
+``cpu_ms`` shows in which role the remainder is: the processor time of one operation, with that in the background.
 """
 
 from __future__ import annotations
@@ -9,10 +10,12 @@ from __future__ import annotations
 import asyncio
 import statistics
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
+from typing import NamedTuple
 
 import keyquorum
 import keyquorum.aio
@@ -31,8 +34,17 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_local.cluster import Cluster
 
 Call = Callable[[], Awaitable[object]]
-_EACH = 17  # in a turn; one more than a group for the other custodians
-_OURS = 3 * _EACH  # long enough to meet the work that keyquorum does in the background
+_EACH = 17  # in a turn
+_LONG = 3 * _EACH  # enough to meet the work that runs in the background
+
+
+class _Ours(NamedTuple):
+    call: Call
+    servers: dict[str, list[int]]
+
+
+def _custodians(cluster: Cluster) -> dict[str, list[int]]:
+    return {"custodians": [process.pid for process in cluster.custodians.values()]}
 
 
 async def _median(call: Call, pause: float, rest: float = 0.05, count: int = _EACH) -> float:
@@ -46,18 +58,43 @@ async def _median(call: Call, pause: float, rest: float = 0.05, count: int = _EA
     return statistics.median(times)
 
 
+def _used(servers: Mapping[str, Sequence[int]]) -> dict[str, float]:
+    """The processor time of each role so far, in seconds."""
+    own = time.process_time()
+    return {"caller": own} | {role: release.cpu_seconds(pids) - time.process_time() for role, pids in servers.items()}
+
+
 async def _items(
-    ours: Call, floor: Call, bare: Bare, steps: Mapping[Step, str], turns: int, *, pause: float, rest: float
+    ours: _Ours,
+    floor: Call,
+    bare: Bare,
+    steps: Mapping[Step, str],
+    turns: int,
+    *,
+    pause: float,
+    rest: float,
 ) -> dict[str, object]:
+    cpu: dict[str, dict[str, float]] = {"bare": defaultdict(float), "ours": defaultdict(float)}
+
+    async def by_role(name: str, call: Call, servers: Mapping[str, Sequence[int]], rest: float) -> float:
+        before = _used(servers)
+        seconds = await _median(call, pause, rest, _LONG)
+        for role, now in _used(servers).items():
+            cpu[name][role] += 1e3 * (now - before[role]) / (_LONG * turns)
+        return seconds
+
+    for call in (partial(bare.run, Step.OTHERS), ours.call, floor):
+        await _median(call, pause, rest)  # this opens the connections
     rows = []
-    for _ in range(turns + 1):
-        row = [await _median(partial(bare, step), pause) for step in steps]
-        rows.append([*row, await _median(ours, pause, rest, _OURS), await _median(floor, pause)])
-    rows.pop(0)  # it has opened the connections
+    for _ in range(turns):
+        row = [await _median(partial(bare.run, step), pause) for step in steps if step != Step.OTHERS]
+        row.append(await by_role("bare", partial(bare.run, Step.OTHERS), bare.servers, 0.05))
+        row.append(await by_role("ours", ours.call, ours.servers, rest))
+        rows.append([*row, await _median(floor, pause)])
     floor_ms = 1e3 * statistics.median(row[-1] for row in rows)
     ratios = [statistics.median(row[at] / row[-1] for row in rows) for at in range(len(steps) + 1)]
     names = [*(step.name.lower() for step in steps), "remainder"]
-    reasons = [*steps.values(), "all else that keyquorum does"]
+    reasons = [*steps.values(), "what the bare program leaves out, and how keyquorum is layered; no physical limit"]
     return {
         "floor_ms": floor_ms,
         "ours_ms": floor_ms * ratios[-1],
@@ -68,10 +105,11 @@ async def _items(
         "libraries_over_floor": ratios[list(steps).index(LIBRARIES_ONLY)],
         "forced_over_floor": ratios[-2],
         "ours_over_floor": ratios[-1],
+        "cpu_ms": cpu,
     }
 
 
-def measure_key(scratch: Path, *, turns: int = 9) -> dict[str, object]:
+def measure_key(scratch: Path, *, turns: int = 11) -> dict[str, object]:
     """Takes about a minute."""
     cluster, identity = client.without_quota(scratch / "cluster"), Identity.generate()
     layout = cluster.layout
@@ -85,7 +123,8 @@ def measure_key(scratch: Path, *, turns: int = 9) -> dict[str, object]:
             bare_key_requests(scratch / "bare") as bare,
         ):
             await owner.key_create(client.KEY)
-            ours = partial(owner.derive_key, "data", "bench", key=client.KEY, classification="research")
+            derive = partial(owner.derive_key, "data", "bench", key=client.KEY, classification="research")
+            ours = _Ours(derive, {"coordinator": [cluster.coordinator.pid], **_custodians(cluster)})
             return await _items(ours, floor, bare, KEY_REQUEST, turns, pause=0, rest=1.2)
 
     with ExitStack() as stack:
@@ -100,12 +139,13 @@ def measure_release(scratch: Path, *, turns: int = 15) -> dict[str, object]:
 
     async def measure(cluster: Cluster) -> dict[str, object]:
         async with release.open_bench(cluster) as bench, Floor("crypto", count, scratch / "floor") as crypto:
-            await bench.prepare((turns + 1) * _OURS)
+            await bench.prepare((turns + 1) * _LONG)
             job = bench.jobs[0]
             payload = crypto.request(*await bench.sizes())
             async with bare_releases(scratch / "bare", job.envelope, job.evidence) as bare:
                 floor = partial(crypto.streams, payload, threshold)
-                return await _items(bench.next, floor, bare, RELEASE, turns, pause=release.PAUSE, rest=0.3)
+                ours = _Ours(bench.next, _custodians(cluster))
+                return await _items(ours, floor, bare, RELEASE, turns, pause=release.PAUSE, rest=0.3)
 
     with release.committee(scratch / "cluster", threshold, count) as cluster:
         return asyncio.run(measure(cluster))

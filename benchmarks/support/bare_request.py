@@ -104,7 +104,12 @@ _SITUATION = Situation(Seat("custodian", "c-0", "CH"), QuorumFacts(_FIRST, 1), 1
 _WORKER = WorkerFacts("sev-snp:01", "eu", "acme", ("sev-snp",))
 _JOB = JobFacts("a" * 26, "alice", "research")
 
-Bare = Callable[[Step], Awaitable[None]]
+
+class Bare(NamedTuple):
+    """A function that runs the operation once, and the processes that answer, by role."""
+
+    run: Callable[[Step], Awaitable[None]]
+    servers: dict[str, list[int]]
 
 
 class _Shown(NamedTuple):
@@ -209,7 +214,7 @@ async def _combine(step: Step, recipient: RecipientKey, read: Callable[[], Await
 
 @contextlib.asynccontextmanager
 async def bare_key_requests(scratch: Path) -> AsyncIterator[Bare]:
-    """Starts a coordinator and its custodians. Yields a function that makes one request."""
+    """Starts a coordinator and its custodians."""
     recipients, payload = Recipients(), _key_request(_RECIPIENT.public).payload()
     signed = sign(_OWNER, KEY_REQUEST_TYPE, payload)
     async with Floor("coordinator", 1, scratch, module=__name__) as coordinator:
@@ -228,7 +233,9 @@ async def bare_key_requests(scratch: Path) -> AsyncIterator[Bare]:
             await _combine(step, recipient, call.read)
             call.cancel()
 
-        yield request
+        (pid,) = coordinator.pids
+        custodians = (scratch / "custodians" / "pids").read_text().split()
+        yield Bare(request, {"coordinator": [pid], "custodians": list(map(int, custodians))})
         recipients.forget()
 
 
@@ -245,7 +252,7 @@ async def bare_releases(scratch: Path, manifest: bytes, evidence: bytes) -> Asyn
             answers = await custodians.ask(_Asked(int(step), manifest, evidence, _RECIPIENT.public, tuple(shown)))
             await _combine(step, _RECIPIENT, answers.get)
 
-        yield release
+        yield Bare(release, {"custodians": floor.pids})
 
 
 def _check(asked: _Asked, *, with_checkpoint: bool) -> None:
@@ -311,6 +318,7 @@ async def _coordinator(directory: Path) -> None:
         await anext(aiter(requests), None)
 
     async with Floor("custodian", _COUNT, directory / "custodians", module=__spec__.name) as floor:
+        (directory / "custodians" / "pids").write_text(" ".join(map(str, floor.pids)))
         custodians = _Custodians(floor)
 
         async def derive(message: bytes, context: object) -> AsyncIterator[bytes]:

@@ -103,8 +103,7 @@ def contribution(seed: bytes, context: bytes) -> bytes:
 def contributions(seeds: Mapping[int, bytes], context: bytes) -> dict[int, bytes]:
     """The contribution of each seed that a custodian holds. Both mappings use the index of the seed as key."""
     _check_size("context", context, 32)
-    for seed in seeds.values():
-        _check_size("seed", seed, 32)
+    _check_sizes("seed", seeds.values(), 32)
     message = _CONTRIBUTION_LABEL + context
     return {index: hmac.digest(seed, message, "sha256") for index, seed in seeds.items()}
 
@@ -115,11 +114,10 @@ def root(contributions: Mapping[int, bytes], context: bytes) -> bytes:
     The root is the HKDF of their XOR. Raises :class:`MalformedError` if the indices are not exactly 0…n-1. An index
     that is missing at the end cannot be noticed here: the caller must know how many seeds there are.
     """
-    if not contributions or any(index not in contributions for index in range(len(contributions))):
+    if not contributions or contributions.keys() != set(range(len(contributions))):
         raise MalformedError(Reason.MALFORMED, "contributions do not cover all indices from 0")
     _check_size("context", context, 32)
-    if any(len(value) != CONTRIBUTION_SIZE for value in contributions.values()):
-        raise MalformedError(Reason.MALFORMED, "contribution has the wrong size", expected=f"{CONTRIBUTION_SIZE} bytes")
+    _check_sizes("contribution", contributions.values(), CONTRIBUTION_SIZE)
     total = 0
     for value in contributions.values():
         # Integers make XOR fast but are not constant-time. That is acceptable: these are never seeds, and the recipient
@@ -151,13 +149,12 @@ def encode_contributions(contributions: Mapping[int, bytes]) -> bytes:
 
     Each one is written as u32be index ‖ 32 bytes, in ascending order of the indices.
     """
-    out = bytearray()
-    for index in sorted(contributions):
+    indices = sorted(contributions)
+    for index in indices[:1] + indices[-1:]:
         if not 0 <= index < 1 << 32:
             raise MalformedError(Reason.MALFORMED, "bad contribution index", expected="0…2³²-1", actual=index)
-        _check_size("contribution", contributions[index], CONTRIBUTION_SIZE)
-        out += index.to_bytes(4, "big") + contributions[index]
-    return bytes(out)
+    _check_sizes("contribution", contributions.values(), CONTRIBUTION_SIZE)
+    return b"".join(map(_ENTRY.pack, indices, map(contributions.__getitem__, indices)))
 
 
 def decode_contributions(data: bytes, expected_indices: tuple[int, ...]) -> dict[int, bytes]:
@@ -191,6 +188,13 @@ def _agree(a: Mapping[int, bytes], b: Mapping[int, bytes]) -> bool:
     """Whether two answers give the same value for every index that both hold."""
     shared = a.keys() & b.keys()
     return hmac.compare_digest(b"".join([a[index] for index in shared]), b"".join([b[index] for index in shared]))
+
+
+def _check_sizes(what: str, values: Iterable[bytes], size: int) -> None:
+    for wrong in set(map(len, values)) - {size}:
+        raise MalformedError(
+            Reason.MALFORMED, f"{what} has the wrong size", expected=f"{size} bytes", actual=f"{wrong} bytes"
+        )
 
 
 def _check_size(what: str, value: bytes, size: int) -> None:
@@ -330,7 +334,7 @@ class Combiner:
             return
         if set(contributions) != set(expected):
             self.reject(custodian_id, "wrong set of indices")
-        elif any(len(value) != CONTRIBUTION_SIZE for value in contributions.values()):
+        elif set(map(len, contributions.values())) - {CONTRIBUTION_SIZE}:
             self.reject(custodian_id, "contribution of the wrong size")
         elif earlier is None:
             self._take(custodian_id, dict(contributions))
@@ -424,7 +428,7 @@ class Combiner:
     # The search
 
     def _names(self, mask: int) -> tuple[str, ...]:
-        return tuple(name for i, name in enumerate(self._quorum.ids) if mask >> i & 1)
+        return tuple([name for i, name in enumerate(self._quorum.ids) if mask >> i & 1]) if mask else ()
 
     def _unheard(self) -> tuple[str, ...]:
         return tuple(name for name in self._quorum.ids if name not in self._answers and name not in self._bad)
@@ -442,7 +446,10 @@ class Combiner:
         )
 
     def _search(self) -> Combination | None:
-        answered, liars = self._quorum.mask(self._answers), self._disputes.liars()
+        answered = self._quorum.mask(self._answers)
+        if not self._quorum.is_qualified_mask(answered):
+            return None
+        liars = self._disputes.liars()
         # An earlier unconfirmed key may come from lies. To derive it again, the same lies must be accepted again.
         among = answered if self._key_checks else answered & ~liars
         most = max(64, _MAX_SEARCH // self._quorum.seed_count)

@@ -26,6 +26,7 @@ from keyquorum_core.rule import UNREACHABLE, Jurisdictions, Node, parse_rule
 
 __all__ = ["MAX_CUSTODIANS", "MAX_SEEDS_EACH", "Custodian", "Quorum", "Resilience", "explain", "load_quorum_document"]
 
+_KEPT_SETS = 512
 MAX_CUSTODIANS = 64
 """The most custodians that a committee can have. The fewest are 2."""
 MAX_SEEDS_EACH = 10_000
@@ -119,7 +120,7 @@ class Quorum:
     The reason is always ``QUORUM_RULE``.
     """
 
-    __slots__ = ("_bit", "_held", "_masks", "_node", "_plain", "_resilience", "_sets", "committee", "ids")
+    __slots__ = ("_bit", "_held", "_judged", "_masks", "_node", "_plain", "_resilience", "_sets", "committee", "ids")
 
     committee: tuple[Custodian, ...]
     """The custodians, sorted by id."""
@@ -149,6 +150,7 @@ class Quorum:
             name: tuple(i for i, mask in enumerate(self._masks) if not mask & bit) for name, bit in self._bit.items()
         }
         self._resilience: Resilience | None = None
+        self._judged: dict[int, bool] = {}
 
     def _refuse_trivial(self) -> None:
         if not self._node.holds((1 << len(self.ids)) - 1):
@@ -192,11 +194,16 @@ class Quorum:
 
     def is_qualified(self, ids: Iterable[str]) -> bool:
         """Whether the set meets the rule. Ids outside the committee are ignored."""
-        return self._node.holds(self.mask(ids))
+        return self.is_qualified_mask(self.mask(ids))
 
     def is_qualified_mask(self, mask: int) -> bool:
         """Like :meth:`is_qualified`, for a set given as a :meth:`mask`."""
-        return self._node.holds(mask)
+        holds = self._judged.get(mask)
+        if holds is None:
+            holds = self._node.holds(mask)
+            if len(self._judged) < _KEPT_SETS:  # each release asks about the same few sets
+                self._judged[mask] = holds
+        return holds
 
     @property
     def maximal_unqualified_sets(self) -> tuple[tuple[str, ...], ...]:

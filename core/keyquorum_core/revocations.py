@@ -144,7 +144,7 @@ class Revocations:
 
     def require_worker(self, appraisal: Appraisal, recipient_sha256: str) -> None:
         """Check that the worker's key, its hardware and its measurements are not revoked."""
-        for name in names_of_worker(appraisal, recipient_sha256):
+        for name in names_of_worker(appraisal, recipient_sha256) if self.revoked else ():
             self.require_standing(*name)
 
     def of(self, target: str) -> tuple[Revocation, ...]:

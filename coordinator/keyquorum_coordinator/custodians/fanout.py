@@ -43,8 +43,11 @@ Again = Callable[[str, int], Awaitable[bytes]]
 """(custodian, number of ledger leaves that it has seen) → a new request for this custodian."""
 
 _PATIENCE = 3.0  # seconds that a caller waits for a custodian to be reached
+_MAX_AHEAD = 1 << 16
 HOLD = 0.05
 """Seconds after which a caller that still waits for the fastest quorum gets the other custodians asked, too."""
+_MARGIN = 0.005
+"""Seconds by which a custodian must be faster to replace one of the fastest quorum: it first gets its held requests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,6 +269,7 @@ class Fanout:
         self._deadline = deadline
         self._max_releases = max_releases
         self._running: set[Release] = set()
+        self._beyond: list[str] = []
         self._traced = tracing.enabled("coordinator")
         self.precedence = Precedence()
         self.accepted = accepted or AcceptedCertificates(roster)
@@ -375,6 +379,18 @@ class Fanout:
                 link.ask(request_id, data + (updates or {}).get(link.id, b""), release)
         return release
 
+    async def send_ahead(self, envelope: bytes, *, to_all: bool) -> None:
+        """Let all custodians, or the fastest quorum, verify an admitted request while it enters the ledger.
+
+        This costs a further message, so it is left out while other releases are under way."""
+        if self._running or self.precedence.under_way or not 0 < len(envelope) <= _MAX_AHEAD:
+            return
+        data, spare = pb.ReleaseRequest(ahead=envelope).SerializeToString(), () if to_all else self.beyond()
+        for link in self.links.values():
+            if link.id not in spare:
+                link.send_ahead(data)
+        await asyncio.sleep(0)  # the messages leave before another thread competes for the interpreter
+
     def beyond(self, quorum: Quorum | None = None) -> list[str]:
         """The custodians that are not needed for the fastest quorum that is connected."""
         ranked = self.ranked()
@@ -383,7 +399,8 @@ class Fanout:
             if link.connected:
                 first.append(link.id)
                 if (quorum or self.quorum).is_qualified(first):
-                    return [each.id for each in ranked[place:]]
+                    self._beyond = [each.id for each in ranked[place:]]
+                    return self._beyond
         return []
 
     def ended(self, release: Release) -> None:
@@ -400,7 +417,10 @@ class Fanout:
         now = time.monotonic()
         return sorted(
             self.links.values(),
-            key=lambda link: (link.circuit.state(now) is not CircuitState.CLOSED, link.latency.mean),
+            key=lambda link: (
+                link.circuit.state(now) is not CircuitState.CLOSED,
+                link.latency.mean + (_MARGIN if link.id in self._beyond else 0),
+            ),
         )
 
     async def probe_all(self) -> set[str]:

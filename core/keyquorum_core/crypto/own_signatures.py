@@ -6,21 +6,26 @@ A signature counts only for exactly the key and message for which it was made. A
 from __future__ import annotations
 
 import hashlib
-from collections import deque
+import threading
 from typing import Final
 
 __all__ = ["is_own", "remember"]
 
-_made: Final[deque[tuple[bytes, bytes, bytes]]] = deque(maxlen=64)
+_KEPT: Final = 64
+_made: Final[dict[bytes, tuple[bytes, bytes]]] = {}
+_changing: Final = threading.Lock()
 
 
 def remember(public: bytes, message: bytes, signature: bytes) -> None:
     """Only the holder of the private key may call this, for a signature that it has just made."""
-    _made.append((signature, public, hashlib.sha256(message).digest()))
+    with _changing:
+        _made[signature] = public, hashlib.sha256(message).digest()
+        if len(_made) > _KEPT:
+            del _made[next(iter(_made))]
 
 
 def is_own(public: bytes, message: bytes, signature: bytes) -> bool:
     """Whether this process has recently signed this message with this key, and this was the signature."""
-    rest = [each[1:] for each in _made.copy() if each[0] == signature]
+    made = _made.get(bytes(signature))
     # A coordinator could put a custodian's signature under another message, or another name.
-    return bool(rest) and (public, hashlib.sha256(message).digest()) in rest
+    return made is not None and made == (public, hashlib.sha256(message).digest())

@@ -45,5 +45,7 @@ def _is_plain(value: object) -> bool:
     if isinstance(value, list | tuple):
         return _LEAVES.issuperset(map(type, value)) or all(map(_is_plain, value))
     if isinstance(value, dict):
-        return _NAMES.issuperset(map(type, value)) and "".join(value).isascii() and all(map(_is_plain, value.values()))
+        if not (_NAMES.issuperset(map(type, value)) and "".join(value).isascii()):
+            return False
+        return all(map(_is_plain, [each for each in value.values() if type(each) is not str]))
     return False

@@ -68,6 +68,10 @@ _Record = TypeVar("_Record")
 _OMITTED: Final = object()
 
 
+def _same(value: object) -> object:
+    return value
+
+
 @dataclass(frozen=True, slots=True)
 class Kind:
     """The kind of a member. ``fits`` checks a value in a record, and ``words`` describe the values that fit.
@@ -79,7 +83,7 @@ class Kind:
     words: str
     fits: Callable[[Any], bool]
     read: Callable[[Fields, str], Any] = Fields.raw
-    write: Callable[[Any], Any] = lambda value: value
+    write: Callable[[Any], Any] = _same
     name: str = ""
     """See :func:`named`."""
     is_inline: bool = False
@@ -316,7 +320,9 @@ def write_members(record: object) -> dict[str, Any]:
     """The members as JSON values."""
     written: dict[str, Any] = {}
     for attribute, parent, name, kind in _members(type(record)):
-        value = kind.write(getattr(record, attribute))
+        value = getattr(record, attribute)
+        if kind.write is not _same:
+            value = kind.write(value)
         if kind.is_inline:
             written.update(value)
         elif value is not _OMITTED:

@@ -44,4 +44,4 @@ def subject(data: bytes) -> bytes:
 
 def job_id(data: bytes) -> str:
     """The first 26 characters (130 bits) of base32(SHA-256(payload)), lower case."""
-    return base64.b32encode(subject(data)).decode()[:26].lower()
+    return base64.b32encode(subject(data)[:20]).decode()[:26].lower()

@@ -110,6 +110,8 @@ class SignedCheckpoint:
 def bare(signed: SignedCheckpoint) -> SignedCheckpoint:
     """A copy with only the signatures of the log itself."""
     own = tuple(line for line in signed.note.signatures if line.name == signed.checkpoint.origin)
+    if own == signed.note.signatures:
+        return signed
     return SignedCheckpoint(signed.checkpoint, Note(signed.note.text, own), signed.signed_at)
 
 

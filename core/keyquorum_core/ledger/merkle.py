@@ -90,8 +90,9 @@ def _check_proof(proof: Sequence[bytes], length: int, what: str) -> None:
             expected=f"{length} hashes",
             actual=f"{len(proof)} hashes",
         )
-    for value in proof:
-        check_hash(value, f"an element of {what}")
+    if proof and set(map(len, proof)) != {HASH_SIZE}:
+        for value in proof:
+            check_hash(value, f"an element of {what}")
 
 
 def _check_sizes(size1: int, size2: int) -> None:

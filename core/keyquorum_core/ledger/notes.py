@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import base64
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Final
 
 from keyquorum_core.errors import MalformedError, Reason
@@ -74,7 +74,7 @@ class NoteSignature:
         return NoteSignature(parts[1], data[:4], data[4:])
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Note:
     """A text with signatures that are not verified. ``text`` has the signed bytes, including the last newline."""
 
@@ -98,6 +98,10 @@ class Note:
         return Note(self.text, tuple(lines.values()))
 
     def encode(self) -> bytes:
+        return self._encoded
+
+    @cached_property
+    def _encoded(self) -> bytes:
         return self.text + b"\n" + "".join(signature.line() for signature in self.signatures).encode()
 
 

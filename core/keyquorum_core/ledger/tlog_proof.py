@@ -13,6 +13,7 @@ A file consists of these lines:
 from __future__ import annotations
 
 import base64
+import binascii
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -26,7 +27,7 @@ from keyquorum_core.ledger.verifier_keys import decode_base64
 if TYPE_CHECKING:
     from keyquorum_core.ledger.witness_policy import WitnessedCheckpoint, WitnessPolicy
 
-__all__ = ["MAX_EXTRA", "MAX_TLOG_PROOF", "TlogProof"]
+__all__ = ["MAX_EXTRA", "MAX_TLOG_PROOF", "TlogProof", "encode_proof"]
 
 _HEADER: Final = "c2sp.org/tlog-proof@v1"
 MAX_EXTRA: Final = 65_535
@@ -71,12 +72,7 @@ class TlogProof:
             check_hash(value, "an element of a proof")
 
     def encode(self) -> bytes:
-        lines = [_HEADER]
-        if self.extra is not None:
-            lines.append(f"extra {base64.b64encode(self.extra).decode()}")
-        lines.append(f"index {self.index}")
-        lines += [base64.b64encode(value).decode() for value in self.proof]
-        return "\n".join(lines).encode() + b"\n\n" + self.checkpoint
+        return encode_proof(self.index, self.proof, self.checkpoint, self.extra)
 
     @staticmethod
     def parse(data: bytes) -> TlogProof:
@@ -134,6 +130,13 @@ class TlogProof:
 
     def _verify_inclusion(self, leaf_hash: bytes, checkpoint: Checkpoint) -> None:
         verify_inclusion(leaf_hash, self.index, checkpoint.size, self.proof, checkpoint.root)
+
+
+def encode_proof(index: int, proof: tuple[bytes, ...], checkpoint: bytes, extra: bytes | None = None) -> bytes:
+    """The bytes of a :class:`TlogProof`, without its checks: for the log, which has just made these values."""
+    more = "" if extra is None else f"extra {base64.b64encode(extra).decode()}\n"
+    hashes = b"".join(map(binascii.b2a_base64, proof))  # each with its newline
+    return f"{_HEADER}\n{more}index {index}\n".encode() + hashes + b"\n" + checkpoint
 
 
 def _bad(expected: str, actual: bytes) -> MalformedError:

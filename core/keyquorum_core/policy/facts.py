@@ -91,11 +91,29 @@ class Entity:
     tags: Mapping[str, int] = field(default_factory=dict)
     text: str = field(init=False, compare=False, repr=False)
     uid: Mapping[str, str] = field(init=False, compare=False, repr=False)
+    read: tuple[object, tuple[object, ...]] = field(default=(None, ()), init=False, compare=False, repr=False)
+    """A cache of :mod:`keyquorum_core.policy.kinds`: the last policies that read this entity, and what they saw."""
 
     def __post_init__(self) -> None:
         written = {name: value for name, value in self.attrs.items() if _LEFT_OUT.get(name, MISSING) != value}
         object.__setattr__(self, "text", encode([self.type, self.id, written, self.tags]))
         object.__setattr__(self, "uid", {"type": self.type, "id": self.id})
+
+    def value(self, path: Path) -> object:
+        """As :meth:`Request.value`, without the first name of the path."""
+        if path and path[0] == "#uid":
+            return f'{self.type}::"{self.id}"'
+        if path and path[0] == "#tags":
+            return tuple(sorted(self.tags.items())) if len(path) == 1 else self.tags.get(path[1], MISSING)
+        return _inside(self.attrs, path)
+
+
+def _inside(found: object, path: Path) -> object:
+    for name in path:
+        if not isinstance(found, _MAPPINGS) or name not in found:
+            return MISSING
+        found = found[name]
+    return found
 
 
 def _sorted(values: Iterable[str]) -> tuple[str, ...]:
@@ -312,7 +330,7 @@ class Approvals:
 NO_APPROVALS: Final = Approvals().attrs()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Request:
     """One request to decide. Raises :class:`MalformedError` if the principal or resource does not fit the action."""
 
@@ -333,31 +351,23 @@ class Request:
     def value(self, path: Path) -> object:
         """The value at ``path``, or :data:`MISSING`."""
         head, rest = path[0], path[1:]
-        if head == "resource" and len(rest) == 1 and rest[0] != "#uid":  # a fast path for the most common case
-            return self.resource.attrs.get(rest[0], MISSING)
         if head == "context":
-            found: object = self.context
-        elif head == "action":
+            return _inside(self.context, rest)
+        if head == "action":
             return self.action
-        else:
-            entity = self.principal if head == "principal" else self.resource
-            if rest and rest[0] == "#uid":
-                return f'{entity.type}::"{entity.id}"'
-            if rest and rest[0] == "#tags":
-                return tuple(sorted(entity.tags.items())) if len(rest) == 1 else entity.tags.get(rest[1], MISSING)
-            found = entity.attrs
-        for name in rest:
-            if not isinstance(found, _MAPPINGS) or name not in found:
-                return MISSING
-            found = found[name]
-        return found
+        return (self.principal if head == "principal" else self.resource).value(rest)
 
     def text(self) -> str:
         """The whole request as canonical JSON. The digest of a decision covers it."""
+        return f'["{self.action}",{self.principal.text},{self.resource.text},{self.context_text}]'
+
+    @cached_property
+    def context_text(self) -> str:
+        """The context as canonical JSON, without empty approvals."""
         context = dict(self.context)
         if context.get("approvals") == NO_APPROVALS:  # earlier decisions so keep their digests
             del context["approvals"]
-        return f'["{self.action}",{self.principal.text},{self.resource.text},{encode(context)}]'
+        return encode(context)
 
 
 @dataclass(frozen=True)

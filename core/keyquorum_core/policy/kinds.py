@@ -19,11 +19,12 @@ from typing import Final
 
 from cedarpy import pst
 
-from keyquorum_core.policy.facts import MISSING, Path, Request, encode
+from keyquorum_core.policy.facts import MISSING, Entity, Path, Request, encode
 from keyquorum_core.policy.syntax import Condition, children, path_of, paths_of
 
 __all__ = ["Readings"]
 
+_ENTITIES: Final = ("principal", "resource")
 _COMPARISONS: Final = frozenset({"eq", "not_eq", "less", "less_eq", "greater", "greater_eq"})
 _EQUALITIES: Final = frozenset({"eq", "not_eq"})
 _SUBSETS: Final = frozenset({"contains_all", "contains_any", "eq", "not_eq"})
@@ -77,6 +78,9 @@ class Readings:
             reading.whole = reading.whole or any(path[:-1][:size] in found for size in range(1, len(path)))
             reading.settle()
         self._readings = tuple(found[path] for path in sorted(found))
+        self._of = {head: [each for each in self._readings if each.path[0] == head] for head in _ENTITIES}
+        self._others = [each for each in self._readings if each.path[0] not in _ENTITIES]
+        self._last: tuple[tuple[object, ...], tuple[object, ...]] = (), ()
 
     @property
     def paths(self) -> tuple[Path, ...]:
@@ -87,8 +91,25 @@ class Readings:
         return (
             request.action,
             request.principal.type,
-            *[reading.kind(request.value(reading.path)) for reading in self._readings],
+            self.kind_of("principal", request.principal),
+            self.kind_of("resource", request.resource),
+            self._kind_of_rest(request),
         )
+
+    def _kind_of_rest(self, request: Request) -> tuple[object, ...]:
+        """The requests of one second usually have the same action and context."""
+        rest = request.action, "approvals" in request.context, request.context_text
+        if rest != self._last[0]:
+            self._last = rest, tuple([reading.kind(request.value(reading.path)) for reading in self._others])
+        return self._last[1]
+
+    def kind_of(self, head: str, entity: Entity) -> tuple[object, ...]:
+        """The part of :meth:`kind` for the ``principal`` or the ``resource``. The entity keeps it."""
+        readings, kind = entity.read
+        if readings is not self._of[head]:
+            kind = tuple([reading.kind(entity.value(reading.path[1:])) for reading in self._of[head]])
+            object.__setattr__(entity, "read", (self._of[head], kind))
+        return kind
 
 
 def _uses(expr: pst.Expr, around: pst.Expr | None) -> Iterator[tuple[Path, set[object] | None]]:

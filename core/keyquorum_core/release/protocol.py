@@ -187,8 +187,8 @@ class Leaf:
     def parse(data: bytes) -> Leaf:
         """Accepts exactly the bytes that :meth:`to_bytes` writes. Raises :class:`MalformedError`."""
         if match := _LEAF.fullmatch(data):
-            development, epoch, evidence, job, key, manifest, recipient, recipient_key, time = (
-                group.decode() for group in match.groups()
+            development, epoch, evidence, job, key, manifest, recipient, recipient_key, time = map(
+                bytes.decode, match.groups()
             )
             return Leaf(
                 job, manifest, recipient_key, evidence, key, int(epoch), int(time), recipient, development == "true"

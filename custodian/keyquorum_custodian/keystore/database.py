@@ -40,36 +40,59 @@ RECORD: Final = "kek"
 _NONCE = 12
 
 
-@contextlib.contextmanager
-def storage(path: Path) -> Iterator[None]:
+def storage(path: Path) -> contextlib.AbstractContextManager[None]:
     """Turn SQLite's errors into :class:`KeyquorumError`, with a next step where there is one."""
-    try:
-        yield
-    except sqlite3.OperationalError as error:
-        text = str(error)
+    return _Errors(path)
+
+
+@dataclass(slots=True)
+class _Errors:
+    """A generator would take several times as long, and each release needs this several times."""
+
+    path: Path
+    writer: Vault | None = None
+    """Keeps the error as its :attr:`Vault.write_problem`."""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        if error is None:
+            return
+        # An inner statement may have typed its error already.
+        cause = error if isinstance(error, sqlite3.DatabaseError) else error.__context__
+        typed = _typed(self.path, error) if isinstance(error, sqlite3.DatabaseError) else error
+        if self.writer and isinstance(typed, UnavailableError) and isinstance(cause, sqlite3.OperationalError):
+            self.writer.write_problem = typed
+        if typed is not error:
+            raise typed from None
+
+
+def _typed(path: Path, error: sqlite3.DatabaseError) -> KeyquorumError:
+    text = str(error)
+    if isinstance(error, sqlite3.OperationalError):
         if "locked" in text or "busy" in text:
-            raise StateError(
+            return StateError(
                 Reason.STATE,
                 f"{path} is in use by another process",
                 next_step="Stop the other custodian process. Only one process can open a keystore.",
-            ) from None
-        raise UnavailableError(
+            )
+        return UnavailableError(
             Reason.STORAGE,
             f"{path} could not be read or written; nothing was changed",
             actual=text,
             next_step="Free disk space or repair the disk, then try again.",
-        ) from None
-    except sqlite3.IntegrityError as error:
-        raise StateError(
-            Reason.STATE, f"{path} already has an entry that must be unique; nothing was changed", actual=str(error)
-        ) from None
-    except sqlite3.DatabaseError as error:
-        raise UnavailableError(
-            Reason.STORAGE,
-            f"{path} is damaged or not a keystore",
-            expected="a keystore made by `keyquorum-custodian init`",
-            actual=str(error),
-        ) from None
+        )
+    if isinstance(error, sqlite3.IntegrityError):
+        return StateError(
+            Reason.STATE, f"{path} already has an entry that must be unique; nothing was changed", actual=text
+        )
+    return UnavailableError(
+        Reason.STORAGE,
+        f"{path} is damaged or not a keystore",
+        expected="a keystore made by `keyquorum-custodian init`",
+        actual=text,
+    )
 
 
 @dataclass(eq=False, slots=True)
@@ -157,16 +180,9 @@ class Vault:
             if not isinstance(error, KeyquorumError):
                 raise
 
-    @contextlib.contextmanager
-    def _writing(self) -> Iterator[None]:
+    def _writing(self) -> _Errors:
         """:func:`storage`, which also keeps :attr:`write_problem`."""
-        try:
-            with storage(self.path):
-                yield
-        except UnavailableError as error:
-            if isinstance(error.__context__, sqlite3.OperationalError):
-                self.write_problem = error
-            raise
+        return _Errors(self.path, self)
 
     def _lose(self, error: BaseException) -> None:
         group, self._group = self._group, None

@@ -35,6 +35,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.job import manifest
 from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.ranks import attempt_context
+from keyquorum_core.ledger import merkle
 from keyquorum_core.policy.engine import Decision
 from keyquorum_core.policy.facts import DataFacts, JobFacts
 from keyquorum_core.release.key_request import KeyRequest, open_owned, peek_request
@@ -280,6 +281,14 @@ class Gate:
                 error.details["custodian"] = self.custodian_id
                 raise
 
+    def read_ahead(self, envelope: bytes) -> None:
+        """Verify a manifest or key request before its release is in the ledger. Raises as the check ``manifest``.
+
+        This only fills caches. The release must still pass every check."""
+        case = _Case(ReleaseRequest(envelope, b"", b""), int(self._clock()))
+        self._check_manifest(case)
+        self._policy.read_ahead(case.verified.facts)
+
     def require_ready(self) -> None:
         """Raise the error that every request would get now, because of the roster, the revocations or the policy."""
         case = _Case(ReleaseRequest(b"", b"", b""), int(self._clock()))
@@ -388,7 +397,7 @@ class Gate:
     def _check_leaf(self, case: _Case) -> None:
         """The leaf names the job, manifest, evidence, key and epoch of this request, and its time is the present."""
         case.leaf = leaf = Leaf.parse(case.request.leaf)
-        case.leaf_hash = leaf.hash()
+        case.leaf_hash = merkle.leaf_hash(case.request.leaf)
         verified = case.verified
         check_names_request(
             leaf,

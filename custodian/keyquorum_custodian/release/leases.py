@@ -21,7 +21,7 @@ stored leases afterwards, step by step.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final, Protocol
 
 from keyquorum_core.attestation.appraisal import Appraisal, check_continues
@@ -204,9 +204,10 @@ class Leases:
             )
             self._count.add(lease.until)
         else:
-            lease = replace(held[0], until=lease.until, renewals=held[0].renewals + 1)
-            self._count.move(held[0].until, lease.until)
-            self._renew(held[0], lease, None if appraisal == held[1] else appraisal)
+            old, earlier = held
+            lease = Lease(*key, old.key_id, old.epoch, old.granted_at, lease.until, old.renewals + 1, old.revoked)
+            self._count.move(old.until, lease.until)
+            self._renew(old, lease, None if appraisal is earlier or appraisal == earlier else appraisal)
         self._keep(key, (lease, appraisal))
 
     def _renew(self, before: Lease, lease: Lease, appraisal: Appraisal | None) -> None:

@@ -43,7 +43,7 @@ from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_core.job.telemetry import worker_digest
 from keyquorum_core.leaves.types import JobSubmitted
-from keyquorum_core.ledger.tlog_proof import TlogProof
+from keyquorum_core.ledger.tlog_proof import TlogProof, encode_proof
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.release.key_request import delegate_sha256
 from keyquorum_core.release.presentation import MAX_PRESENTATION
@@ -133,8 +133,7 @@ class Releases:
         asked."""
         facts = facts_of(job)
         leaf = self._leaf(job, facts.manifest_sha256, "owner", facts.owner_recipient_sha256, Leaf.NO_EVIDENCE)
-        earlier = asyncio.gather(*(append() for append in before))
-        _, (entry, shown) = await asyncio.gather(earlier, self._enter(leaf))
+        entry, shown = await self._enter_after(before, leaf)
         quorum = await self.rule(job.key_id, job.epoch)
         request = pb.ReleaseRequest(manifest=job.manifest, leaf=leaf)
         await self._show_start(job, request)
@@ -172,8 +171,7 @@ class Releases:
         recipient = hashlib.sha256(admitted.request.owner_hpke).hexdigest()
         granted = (admitted.request.name,) if header and grant else ()
         leaf = self._leaf(admitted, admitted.payload_sha256, "owner", recipient, Leaf.NO_EVIDENCE, data=granted)
-        earlier = asyncio.gather(*(append() for append in before))
-        _, (entry, shown) = await asyncio.gather(earlier, self._enter(leaf))
+        entry, shown = await self._enter_after(before, leaf)
         quorum = await self.rule(admitted.request.key_id, admitted.request.epoch)
         request = pb.ReleaseRequest(manifest=admitted.envelope, leaf=leaf, data=data)
         release = await self._witnesses.release(entry, request, quorum, None if late is None else partial(late, leaf))
@@ -289,11 +287,19 @@ class Releases:
 
     # -- inside -------------------------------------------------------------------------------------------------------
 
+    async def _enter_after(
+        self, before: Sequence[Callable[[], Awaitable[None]]], leaf: bytes
+    ) -> tuple[Entry, ProvenLeaf]:
+        earlier = [asyncio.ensure_future(append()) for append in before]
+        entering = asyncio.ensure_future(self._enter(leaf))
+        await asyncio.gather(*earlier, entering)
+        return entering.result()
+
     async def _enter(self, leaf: bytes) -> tuple[Entry, ProvenLeaf]:
         self._fanout.require_room()
         with self._fanout.precedence.release():
             entry = await self._sequencer.append(leaf, b"release:" + hashlib.sha256(leaf).digest())
-        return entry, ProvenLeaf(leaf, TlogProof(entry.index, entry.proof, entry.checkpoint.encode()).encode())
+        return entry, ProvenLeaf(leaf, encode_proof(entry.index, entry.proof, entry.checkpoint.encode()))
 
     def _leaf(
         self,
