@@ -61,8 +61,8 @@ class Step(IntEnum):
     PROOFS = 6
     POLICY = 7
     SHARES = 8
-    AHEAD = 9
-    OTHERS = 10
+    OTHERS = 9
+    AHEAD = 10
 
 
 LIBRARIES_ONLY: Final = Step.COMMITS
@@ -76,8 +76,8 @@ KEY_REQUEST: Final = {
     Step.PROOFS: "two leaves are written; proofs show that the log has the release, and has only grown",
     Step.POLICY: "four policy decisions, each with its digest for auditors",
     Step.SHARES: "contributions are computed, compared and combined",
-    Step.AHEAD: "no new work: the three custodians verify the request while the coordinator writes the ledger",
     Step.OTHERS: "the other two custodians check and record it in groups, so that a thief gets only one quota",
+    Step.AHEAD: "no new work: the three custodians verify the request while the coordinator writes the ledger",
 }
 RELEASE: Final = {
     Step.CALLS: "one message to each of three custodians and back",
@@ -189,7 +189,7 @@ def _keep(database: sqlite3.Connection, note: bytes) -> None:
 
 
 class _Custodians:
-    """Asks a quorum. With the last step, the others get full groups of requests."""
+    """Asks a quorum. From :attr:`Step.OTHERS` on, the others get full groups of requests."""
 
     def __init__(self, floor: Floor) -> None:
         self._floor = floor
