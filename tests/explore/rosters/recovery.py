@@ -1,0 +1,55 @@
+"""Checks that honest operators, admins and an honest coordinator bring a cluster back, whatever happened before.
+
+Every voter of the newest roster then cosigns one history, and all other voters are gone. So each custodian recovers on
+its own, and only its memory matters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from tests.explore.rosters.adapter import Memory, Result, Rules, Shown, leaf_of
+from tests.explore.rosters.chains import Link, Voter, mask
+from tests.explore.rosters.custodian import EVERYONE, Fork, Support, installing, steps
+
+
+class DeadEnd(NamedTuple):
+    last: Link
+    me: Voter
+    memory: Memory
+    waits: str
+
+    def __str__(self) -> str:
+        memory = self.memory
+        known = memory.decided // 2 or (memory.earlier.number + 1 if memory.earlier else "none")
+        return (
+            f"{self.last.title}: {self.me} does not serve. It had roster {memory.installed.number + 1}, and the last"
+            f" that it saw decided was {known}. {self.waits}"
+        )
+
+
+def memories(rules: Rules, last: Link, me: Voter) -> set[Memory]:
+    """Everything that ``me`` can have on its disk. A fork gives no other memory than one history does."""
+    fork = Fork(last.log, leaf_of(last) + 2)
+    support = Support(stopped=EVERYONE, words=(EVERYONE,) * len(last.chain))
+    return {step.memory for step in steps(rules, last, me, fork, support, last.log)}
+
+
+def with_newest(rules: Rules, last: Link, me: Voter, memory: Memory, *, approving: bool = True) -> Result:
+    """``me`` installs the newest roster, whose voters cosign everything. Nobody has confirmed a roster."""
+    sizes = tuple((each, leaf_of(last) + 2) for each in last.voters)
+    # No handover leads over two renewals, so an admin that has missed both must take the first keys as lost.
+    stopped = (EVERYONE & ~last.members | mask(each for each, count in last.renewals.items() if count > 1)) * approving
+    return rules.run(me, installing(memory, last), Shown(last, sizes, mask(last.voters), stopped, ()))
+
+
+def stuck(rules: Rules, last: Link, then: str = "") -> Iterator[DeadEnd]:
+    """The memories with which a custodian does not serve under the newest roster, or under one that takes the steps
+    ``then``. ``{}`` in these is the custodian; a successor begins without a memory."""
+    for me, *_ in last.kinds:
+        if me in last.custodians:
+            final = last.then(then.format(me)) if then else last
+            for memory in sorted(memories(rules, last, me), key=lambda each: (each.installed.number, each.decided)):
+                if not (result := with_newest(rules, final, me, memory)).serves:
+                    yield DeadEnd(final, me, memory, result.waits)
