@@ -46,12 +46,9 @@ class Voters:
         """Whether these custodians are a deciding set, if no witness counts."""
         return is_deciding(self.trust.quorum, custodians)
 
-    def could_go_on(self, remaining: Collection[str], stopped: Collection[str]) -> bool:
-        """Whether the custodians that have left could decide with corrupt ones among the ``remaining``, if no witness
-        counts. The ``stopped`` ones are known not to help."""
-        if not self.could_decide(self.custodians.difference(stopped)):
-            return False
-        return not meets_deciding_sets(self.trust.quorum, {*remaining, *stopped})
+    def know_decisions(self, custodians: Collection[str]) -> bool:
+        """Whether every deciding set has an honest member among these custodians, if no witness counts."""
+        return meets_deciding_sets(self.trust.quorum, custodians)
 
     def introduce(self, cosigned: Collection[str], newcomer: str, excused: Collection[str]) -> bool:
         """Whether these cosigners know every decision so far, which ``newcomer`` has never heard of or has forgotten.
@@ -60,7 +57,7 @@ class Voters:
         """
         others = {*cosigned, *excused} - {newcomer}
         # Under some rules, even all others are too few.
-        if not meets_deciding_sets(self.trust.quorum, others) and not self.custodians <= {*others, newcomer}:
+        if not self.know_decisions(others) and not self.custodians <= {*others, newcomer}:
             return False
         # The remaining witnesses could have decided another history.
         return not self.trust.independent or len(self.trust.independent.keys() - others) < self.trust.needed

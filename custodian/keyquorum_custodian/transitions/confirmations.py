@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.state import InForce
@@ -14,11 +14,13 @@ from keyquorum_custodian.ledger.changes import Changes
 __all__ = ["Confirmations", "is_confirmed"]
 
 
-def is_confirmed(leaf: InForce, changes: Changes, installed: Roster) -> bool:
-    """Whether a quorum of the ``installed`` roster has said that a roster's ``leaf`` is decided. Raises ``STORAGE``."""
+def is_confirmed(leaf: InForce, changes: Changes, installed: Roster, cosigned: Collection[str]) -> bool:
+    """Whether a quorum of the ``installed`` roster has said that a roster's ``leaf`` is decided, and has ``cosigned``
+    it in this log. Raises ``STORAGE``."""
     # The keys of earlier rosters may be stolen, and fewer than a quorum may all be corrupt.
     said = {each.id for each in installed.custodians if changes.newest(_word(leaf, changes, each.identity).topic)}
-    return installed.quorum_of().is_qualified(said)
+    # A word also fits a fork that has the same changes, and other releases.
+    return installed.quorum_of().is_qualified(said.intersection(cosigned))
 
 
 def _word(leaf: InForce, changes: Changes, custodian: PublicIdentity) -> Decided:

@@ -75,9 +75,10 @@ class Decisions:
             self._in_earlier_log, self._inherited = self._before, stored.get(DECIDED, 0)
             return
         older = self._upgraded = roster_before(keystore, self._roster)
+        if older is None or older.log_key is None:
+            return
         # A new or restored custodian can have that roster too, from a ceremony or its backup.
-        has_served = self._restore_state.mark is None and served_before(keystore, self._roster, self._me)
-        if older is None or older.log_key is None or not has_served:  # check
+        if self._restore_state.mark is not None or not served_before(keystore, self._roster, self._me):  # check
             return
         self._before = Voters(older)
         self._inherited = self._before.trust.decided_at({**stored, self._me: now})
@@ -99,27 +100,34 @@ class Decisions:
         in_force = self._changes.at(ROSTER.tag, size) or self._begin(sizes)
         if in_force is None:
             return size
-        while (following := self._changes.after(ROSTER.tag, in_force.index)) is not None:
-            before = self._voters(in_force.digest)
-            if not self._hand_over([before], following, sizes):
-                # A further roster must not let witnesses decide a log that this one has ended.
-                is_ended = before.roster.log_key != self._roster.log_key
-                reached = 0 if is_ended else before.reached(sizes, self._remaining(before))
-                return max(size, in_force.index + 1, min(following.index, reached))
-            in_force = following
-        voters, size = self._voters(in_force.digest), max(size, in_force.index + 1)
-        remaining, self._waits = self._remaining(voters), ""
+        voters = self._voters(in_force.digest)
+        while (following := self._changes.after(ROSTER.tag, in_force.index)) and not self._is_over(voters):
+            if not self._hand_over([voters], following, sizes):
+                return max(size, in_force.index + 1, min(following.index, voters.reached(sizes, self._counted(voters))))
+            in_force, voters = following, self._voters(following.digest)
+        counted, self._waits = self._counted(voters), ""
         self._requests.withdraw()
-        # The voters of a later roster do not count this custodian, so their vouchers say nothing about its view.
-        if voters.roster.version > self._roster.version and self._me not in remaining:  # check
-            return size
-        # Witnesses cosign both logs, so they would decide this one beside its continuation.
-        if voters.roster.log_key != self._roster.log_key:  # check
-            return size
         # An unread leaf could be a roster.
         if read >= accepted:
-            self._vouchers.advance(voters.reached({**self._vouchers.until, self._me: now}, remaining))
-        return max(size, min(read, voters.reached(sizes, remaining)))
+            self._vouchers.advance(voters.reached({**self._vouchers.until, self._me: now}, counted))
+        return max(size, in_force.index + 1, min(read, voters.reached(sizes, counted)))
+
+    def _is_over(self, voters: Voters) -> bool:
+        """Whether this custodian decides nothing after the leaf of their roster, not even a further roster."""
+        # The voters of a later roster do not count this custodian, so their vouchers say nothing about its view.
+        if voters.roster.version > self._roster.version and self._me not in self._remaining(voters):  # check
+            return True
+        # Witnesses cosign both logs, so they would decide this one beside its continuation.
+        if voters.roster.log_key != self._roster.log_key:  # noqa: SIM103  # check
+            return True
+        return False
+
+    def _counted(self, voters: Voters) -> set[str]:
+        """Those whose cosignatures decide the leaves between their roster's and the next."""
+        # It has left and returned. Meanwhile, all custodians could decide otherwise than the witnesses.
+        if self._me not in voters.custodians:  # check
+            return set()
+        return set() if self._is_over(voters) else self._remaining(voters)
 
     def warnings(self) -> list[str]:
         found = self._new_log.warnings()
@@ -144,7 +152,10 @@ class Decisions:
         if not self._present.trust.decides(cosigned):  # check
             self._waits = f"it needs the cosignatures of {self._present.trust.deciders()}"
             return None
-        earlier, is_whole = self._unconfirmed(own) if self._before is None else (self._since(self._before, own), True)
+        if self._before is None:
+            earlier, is_whole = self._unconfirmed(own, cosigned)
+        else:
+            earlier, is_whole = self._since(self._before, own), True
         if not self._hand_over(earlier, own, sizes, is_blank=is_blank, is_whole=is_whole):  # check
             return None
         return own
@@ -158,12 +169,12 @@ class Decisions:
             found = self._changes.at(ROSTER.tag, found.index)
         return earlier
 
-    def _unconfirmed(self, own: InForce) -> tuple[list[Voters], bool]:
+    def _unconfirmed(self, own: InForce, cosigned: Collection[str]) -> tuple[list[Voters], bool]:
         """For a custodian without a memory: the voters of the newest confirmed roster, and of all up to its ``own``.
         Also whether that list is whole. The ledger lacks the rosters from before an upgrade."""
         leaf, earlier = own, list[Voters]()
         # The operators could have signed further rosters while the coordinator kept an earlier one undecided.
-        while not is_confirmed(leaf, self._changes, self._roster):
+        while not is_confirmed(leaf, self._changes, self._roster, cosigned):
             if (found := self._changes.at(ROSTER.tag, leaf.index)) is None:
                 return self._with_upgrade(earlier) if leaf.means != "1" else (earlier, True)
             earlier.append(self._voters(found.digest))
@@ -189,16 +200,17 @@ class Decisions:
         cosigned, needed, left, must_ask = _beyond(leaf, sizes), set[str](), set[str](), False
         for before in earlier:
             remaining = self._remaining(before)
-            left |= before.custodians - remaining
+            staying = remaining & before.custodians
+            left |= before.custodians - staying
             # Witnesses cosign both logs, so they cannot decide a continuation.
             same_log = before.roster.log_key == self._roster.log_key and before is not self._in_earlier_log
             if same_log and before.trust.decides(cosigned & remaining):
-                continue
-            # The old witnesses could go on deciding another history for the custodians that left.
-            if same_log and (before.trust.decides(remaining) or (before.roster.independent and not is_blank)):  # check
+                if self._meets_custodians(before, cosigned, staying):
+                    continue
+            # The old witnesses could have decided another history with the custodians that left.
+            elif same_log and (before.trust.decides(remaining) or (before.trust.independent and not is_blank)):  # check
                 self._waits = f"it needs, with their keys of version {before.roster.version}, {before.trust.deciders()}"
                 return False
-            staying = remaining & before.custodians
             needed |= staying
             must_ask = must_ask or self._must_ask(before, staying, same_log=same_log, is_blank=is_blank)
         if (must_ask or not is_whole) and not self._approved(left if must_ask else (), is_whole=is_whole):  # check
@@ -208,6 +220,14 @@ class Decisions:
         # One of them may be the only one that knows of a decision.
         if not needed <= cosigned:  # check
             self._waits = f"it needs the cosignatures of {', '.join(sorted(needed - cosigned))}"
+            return False
+        return True
+
+    def _meets_custodians(self, before: Voters, cosigned: set[str], staying: set[str]) -> bool:
+        """Whether an honest custodian of that roster has cosigned, or has stopped."""
+        heard = staying & {*cosigned, *self._restore_state.unheard}
+        # Witnesses do not keep all custodians together from deciding another history.
+        if self._me not in staying and not before.trust.quorum.is_qualified(heard):  # noqa: SIM103  # check
             return False
         return True
 
@@ -222,8 +242,9 @@ class Decisions:
         # deciding the old log, with witnesses that only it knows to be decided.
         if not is_blank and self._me in staying and not (same_log and before.could_decide(staying)):  # check
             return True
-        # They could also go on with corrupt custodians. A restore's admin knows that one has stopped.
-        return before.could_go_on(staying, () if self._restore_state.mark is None else (self._me,))
+        # They could also go on with corrupt custodians. A restore's admin knows only that its predecessor has stopped.
+        is_restore = self._restore_state.mark is not None and before.custodians - staying == {self._me}
+        return not is_restore and not before.know_decisions(staying)
 
     def _approved(self, names: Collection[str], *, is_whole: bool) -> bool:
         """One approval covers all rosters, and all custodians that have left them."""

@@ -172,15 +172,84 @@ def test_a_newcomer_waits_for_a_quorums_word_about_the_voters_before_an_upgrade(
     assert not asked(committee.nodes["se-1"], "lost-custodian")
 
 
-def test_a_further_roster_does_not_let_the_witness_decide_the_old_log_after_its_continuation(three):
+@pytest.mark.parametrize("keys", [["is-1", "w1"], ["ch-1", "is-1"]], ids=["the witness", "all custodians"])
+def test_a_further_roster_lets_nobody_decide_the_old_log_after_its_continuation(three, keys):
     with_witness(three)
     moved, change = after(three.roster, log_key=LogSigner.generate("demo/next").keys), withdrawal(three)
     envelopes = [sign_roster(each, [three.operator.identity]) for each in (moved, after(moved))]
     for content in (envelopes[0], change, envelopes[1]):
         three.ledger.enter(content)
-    vouch(three, ["no-1"], ["is-1", "w1"])
+    vouch(three, ["no-1"], keys)
     assert knowing_decided(three, envelopes[0]) == {"no-1"}
     assert not knowing_decided(three, change)
+
+
+@pytest.mark.parametrize("has_installed", [False, True])
+def test_the_witness_decides_nothing_for_a_custodian_between_its_removal_and_its_return(three, has_installed):
+    """Meanwhile the other two are all custodians, and can decide another history."""
+    with_witness(three)
+    everyone, change = three.roster.custodians, withdrawal(three)
+    without = after(three.roster, custodians=tuple(each for each in everyone if each.id != "no-1"))
+    left, back = (
+        sign_roster(each, [three.operator.identity]) for each in (without, after(without, custodians=everyone))
+    )
+    for content in (left, change, back):
+        three.ledger.enter(content)
+    if has_installed:
+        three.close()
+        withhold(three, ["no-1"], back)
+        (three.directory("no-1") / "rosters").mkdir(exist_ok=True)
+        (three.directory("no-1") / "rosters" / f"{without.version}.json").write_bytes(left)
+        three.open("no-1", shown=False)
+    later(three)
+    vouch(three, ["no-1"], ["w1"])
+    assert knowing_decided(three, left) == {"no-1"}
+    assert not knowing_decided(three, change)
+    assert not serving(three, ["no-1"])
+    vouch(three, ["no-1"], ["ch-1", "is-1", "w1"])
+    assert bool(serving(three, ["no-1"])) == has_installed
+
+
+def test_the_witness_is_not_enough_for_a_newcomer_while_all_earlier_custodians_can_go_on(three):
+    witnesses, honest = with_witness(three), ("ch-1", "no-1")
+    for name in honest:
+        three.close()
+        three.directory(name).rename(three.folder / f"{name} still runs")
+        next_roster(three, replace=name, witnesses=witnesses)
+    vouch(three, honest, ["is-1", "w1"])
+    assert not serving(three, honest)
+    assert "ch-1, no-1" in approve(three.nodes["ch-1"], "lost-custodian").difference[0]
+    vouch(three, honest, ["is-1", "w1"])
+    assert serving(three, honest) == {"ch-1"}
+
+
+def test_a_restored_custodian_is_asked_if_another_one_has_left_beside_its_predecessor(three):
+    """That one could decide the restore's roster in another history, with its admin's approval and a corrupt one."""
+    restoring.wreck_and_restore(three, "ch-1")
+    three.ledger.enter(three.roster_envelope)
+    three.close()
+    three.directory("no-1").rename(three.folder / "still running")
+    next_roster(three, replace="no-1")
+    vouch(three)
+    assert "ch-1" not in knowing_decided(three, three.roster_envelope)
+    assert "ch-1, no-1" in approve(three.nodes["ch-1"], "lost-custodian").difference[0]
+    vouch(three)
+    assert "ch-1" in knowing_decided(three, three.roster_envelope)
+
+
+def test_a_confirmation_counts_only_with_a_cosignature(five):
+    """no-1 could have decided the same changes on a branch with other releases."""
+    keys = {name: five.nodes[name].keystore.identity() for name in (*CORRUPT, "no-1")}
+    replace_the_deceived(five)
+    vouch(five, ["no-1"])
+    history = five.nodes["no-1"].changes.history
+    for key in keys.values():
+        five.ledger.enter(Decided(history, key.public.fingerprint).sign(key, five.roster, five.clock.now))
+    next_roster(five, add=("se-1", "SE"))
+    vouch(five, ["se-1", *DECEIVED], CORRUPT)
+    assert not serving(five, ["se-1"])
+    vouch(five)
+    assert serving(five, ["se-1"])
 
 
 def test_a_continuation_cannot_drop_a_change_that_was_accepted_but_not_read(three):

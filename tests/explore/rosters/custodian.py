@@ -73,7 +73,7 @@ def steps(rules: Rules, last: Link, me: Voter, fork: Fork, support: Support, log
     while queue:
         memory, before = queue.popleft()
         installed = memory.installed
-        found = [(installing(memory, link), before) for link in own if link.number > installed.number]
+        found = [(installing(memory, link, last), before) for link in own if link.number > installed.number]
         # A limit of the design: a custodian with an older roster cannot read the new one that it cosigns.
         for newest in last.chain[max(0, memory.decided // 2 - 1) :] if installed.by_ledger else [installed]:
             for shown in _views(last, memory, newest, fork, support):
@@ -88,10 +88,10 @@ def steps(rules: Rules, last: Link, me: Voter, fork: Fork, support: Support, log
                 queue.append(each)
 
 
-def installing(memory: Memory, link: Link) -> Memory:
+def installing(memory: Memory, link: Link, last: Link) -> Memory:
     if link.log == memory.installed.log:
         return memory._replace(installed=link)
-    earlier = link.chain[memory.decided // 2 - 1] if memory.decided else memory.earlier
+    earlier = last.chain[memory.decided // 2 - 1] if memory.decided else memory.earlier
     return Memory(link, 0, True, earlier, memory.has_older)
 
 

@@ -189,7 +189,10 @@ class _Scene:
             for number, role in enumerate(choices[place][begin:], begin):
                 now, less = corrupt | voter.bit, supports
                 if role is not _CORRUPT:
-                    now, less = corrupt, [supports[at] & ~(voter.bit * (corrupt_helps & ~role[1 + at])) for at in (0, 1)]
+                    now, less = (
+                        corrupt,
+                        [supports[at] & ~(voter.bit * (corrupt_helps & ~role[1 + at])) for at in (0, 1)],
+                    )
                 is_quorum = any((now & link.members).bit_count() >= link.threshold for link in last.chain)
                 if not is_quorum and (attack := cast((*chosen, number), less, now)):
                     return attack

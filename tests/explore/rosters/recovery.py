@@ -36,20 +36,31 @@ def memories(rules: Rules, last: Link, me: Voter) -> set[Memory]:
     return {step.memory for step in steps(rules, last, me, fork, support, last.log)}
 
 
-def with_newest(rules: Rules, last: Link, me: Voter, memory: Memory, *, approving: bool = True) -> Result:
+def with_newest(rules: Rules, last: Link, me: Voter, memory: Memory, **shown) -> Result:
     """``me`` installs the newest roster, whose voters cosign everything. Nobody has confirmed a roster."""
     sizes = tuple((each, leaf_of(last) + 2) for each in last.voters)
     # No handover leads over two renewals, so an admin that has missed both must take the first keys as lost.
-    stopped = (EVERYONE & ~last.members | mask(each for each, count in last.renewals.items() if count > 1)) * approving
-    return rules.run(me, installing(memory, last), Shown(last, sizes, mask(last.voters), stopped, ()))
+    stopped = EVERYONE & ~last.members | mask(each for each, count in last.renewals.items() if count > 1)
+    honest = Shown(last, sizes, mask(last.voters), stopped, ())
+    return rules.run(me, installing(memory, last, last), honest._replace(**shown))
 
 
 def stuck(rules: Rules, last: Link, then: str = "") -> Iterator[DeadEnd]:
-    """The memories with which a custodian does not serve under the newest roster, or under one that takes the steps
-    ``then``. ``{}`` in these is the custodian; a successor begins without a memory."""
+    """The memories with which a custodian does not serve under the newest roster, or under a further one that takes
+    the steps ``then``."""
+    final = last.then(then) if then else last
     for me, *_ in last.kinds:
         if me in last.custodians:
-            final = last.then(then.format(me)) if then else last
             for memory in sorted(memories(rules, last, me), key=lambda each: (each.installed.number, each.decided)):
                 if not (result := with_newest(rules, final, me, memory)).serves:
                     yield DeadEnd(final, me, memory, result.waits)
+
+
+def has_missed_its_voters(found: DeadEnd) -> bool:
+    """A limit of the design: a roster that it must still decide has lost both a witness and a custodian."""
+    known = found.memory.decided // 2 - 1 if found.memory.decided else 0
+    return any(
+        set(link.witnesses) - set(found.last.witnesses)
+        and any(each not in found.last.custodians or found.last.renewals.get(each, 0) > 1 for each in link.custodians)
+        for link in found.last.chain[known:]
+    )
