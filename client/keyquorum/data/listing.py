@@ -90,32 +90,35 @@ class Listing:
         def change(value: DataSetValue, _: Reading) -> DataSetValue | None:
             return None if value.digest == header.digest else replace(value, digest=header.digest, grants=())
 
+        sent, what = self._data_set(header), f"the name {header.description.name}"
         with _report() as report:
-            what = f"the name {header.description.name}"
-            await self._update(report, self._data_set(header), change, what, restricts=True)
+            await self._update(report, sent, change, what, restricts=True)
+            await self._remove_elsewhere(report, sent, what)
 
     async def remove(self, header: DataSetHeader, *, by_name: bool) -> None:
         """Take the name away, and end the grants."""
 
         def change(value: DataSetValue, _: Reading) -> DataSetValue | None:
-            if not by_name and value.digest not in ("", header.digest):
-                return None
-            return replace(value, digest="", grants=())
+            return _removed(value) if by_name or value.digest in ("", header.digest) else None
 
         sent, what = self._data_set(header), f"the removal of {header.description.name}"
         with _report() as report:
             with report.attempt():
                 await self._update(report, sent, change, what, restricts=True)
-            # After a transfer, the coordinator could send what had this name under another of the owner's identities.
-            identities = (self._owner.owner_identity, *await self._inherited_for(report)) if by_name else ()
-            for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
-                with report.attempt():
-                    reading = await self._changes.read([other.topic], contents=True)
-                    value, newest = self._value(other, reading), reading.statements.newest(other.topic).digest
-                    if value.owner == other.owner and (value.digest or self._is_own_name(other)):
-                        await self._update(report, other, change, what, restricts=True)
-                    else:
-                        await report.unchanged(self._changes, other.topic, newest, what, restricts=True)
+            if by_name:
+                await self._remove_elsewhere(report, sent, what)
+
+    async def _remove_elsewhere(self, report: Report, sent: DataSetValue, what: str) -> None:
+        """After a transfer, the coordinator could send what has this name under another of the owner's identities."""
+        identities = (self._owner.owner_identity, *await self._inherited_for(report))
+        for other in (replace(sent, identity=each) for each in identities if each != sent.identity):
+            with report.attempt():
+                reading = await self._changes.read([other.topic], contents=True)
+                value, newest = self._value(other, reading), reading.statements.newest(other.topic).digest
+                if value.owner == other.owner and (value.digest or self._is_own_name(other)):
+                    await self._update(report, other, lambda found, _: _removed(found), what, restricts=True)
+                else:
+                    await report.unchanged(self._changes, other.topic, newest, what, restricts=True)
 
     def _is_own_name(self, empty: DataSetValue) -> bool:
         """Whether to remove this name although it means nothing, because the coordinator could withhold a push.
@@ -184,7 +187,7 @@ class Listing:
         return tuple(each for each in listed if not marks.newest(ended(identity, each.id)).digest)
 
     async def end_versions(self, name: str, ids: Collection[str], new_id: str) -> None:
-        """Withdraw ``ids`` and all versions that are listed before the decided ``new_id``, and take them off the list.
+        """Withdraw ``ids``, and all versions that are in no list or listed before the decided ``new_id``.
 
         Raises ``NO_QUORUM`` unless that is decided. A missing custodian must not make updates impossible."""
         what, empty = f"the end of the earlier versions of service {name}", self._services(name)
@@ -197,7 +200,9 @@ class Listing:
         with Report(Needs.DECISION, "The new version is decided. Repeat the command to end the others.") as report:
             with report.attempt():
                 ending |= await self._listed_before(empty, new_id)
-            await self._withdraw_ids(report, ending, what)
+            # The coordinator could hide a version of release 0.2. Who acts for another owner could end one of its own.
+            unlisted = "" if self._session.profile.principal("owner").actor else name
+            await self._withdraw_ids(report, ending, what, unlisted)
             with report.attempt():
                 await self._update(report, empty, change, what)
 
@@ -367,16 +372,19 @@ class Listing:
                     return
                 await asyncio.sleep(secrets.randbelow(20 << min(attempt, 5)) / 1000)
 
-    async def _withdraw_ids(self, report: Report, ids: Iterable[str], what: str) -> None:
+    async def _withdraw_ids(self, report: Report, ids: Iterable[str], what: str, unlisted: str = "") -> None:
+        """The services with the name ``unlisted`` end too, if they are in no list."""
         ends = tuple(sorted(set(ids)))
 
-        async def under(identity: PublicIdentity) -> None:
-            for first in range(0, len(ends), MAX_LISTED):
-                value = Withdrawal(owner=self._owner.name, identity=identity, ends=ends[first : first + MAX_LISTED])
-                await self._withdraw(report, value, int(self._session.clock()), what)
+        async def under(identity: PublicIdentity, service: str = "") -> None:
+            for first in range(0, max(len(ends), bool(service)), MAX_LISTED):
+                some = ends[first : first + MAX_LISTED]
+                value = Withdrawal(owner=self._owner.name, identity=identity, ends=some, service=service)
+                # The name must not end a listed service, and none is as old as 0.
+                await self._withdraw(report, value, 0 if service else int(self._session.clock()), what)
 
         # This comes first, because it needs nothing from the coordinator.
-        await under(self._owner.identity.public)
+        await under(self._owner.identity.public, unlisted)
         for each in await self._inherited_for(report):
             await under(each)
 
@@ -405,6 +413,10 @@ def _for_other_name(before: _Value, empty: _Value, reading: Reading) -> _Value:
         message = f"you already use the name {before.topic.name} as {before.owner}"
         raise StateError(Reason.EXISTS, message, next_step="Choose another name.")
     return empty
+
+
+def _removed(value: DataSetValue) -> DataSetValue:
+    return replace(value, digest="", grants=())
 
 
 def _report() -> Report:

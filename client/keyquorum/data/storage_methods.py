@@ -105,7 +105,11 @@ class StorageMethods:
         Its digest stays the same, so grants, jobs and workers' caches stay valid.
         """
         store = Store(self._session)
-        header = await rewrap_header(self._session, (await store.get(name)).header, to_epoch, progress or silent)
+        entry = await store.get(name)
+        # The coordinator could send a removed data set, and leave the present one under a stolen epoch.
+        if name == entry.facts.name:
+            await require_meant(self._session, entry.header)
+        header = await rewrap_header(self._session, entry.header, to_epoch, progress or silent)
         return (await store.announce(header, rewrapped=True)).facts
 
     async def data_register(self, key: str, epoch: int, files: Sequence[str]) -> None:

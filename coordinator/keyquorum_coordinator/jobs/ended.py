@@ -15,6 +15,7 @@ from keyquorum_coordinator.storage.service_tables import ServiceRow
 from keyquorum_core.changes.owners import DataSetValue, Withdrawal
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.job.manifest import Manifest
 from keyquorum_core.job.service import revocation_id
 from keyquorum_core.release.key_request import peek_request
 
@@ -32,7 +33,8 @@ def withdraw(value: Withdrawal, issued_at: int, session: Session) -> None:
         asked = peek_request(row.manifest)
         if asked.document.owner_identity != value.identity:
             continue
-        by_name = row.name == value.service and asked.document.issued_at <= issued_at
+        is_listed = isinstance(asked.document, Manifest) and asked.document.service.listed
+        by_name = row.name == value.service and (asked.document.issued_at <= issued_at or not is_listed)
         if by_name or revocation_id(asked.binding().subject) in value.ends:
             services.revoke(row.owner, row.service_id, session)
 

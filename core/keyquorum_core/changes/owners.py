@@ -68,7 +68,7 @@ _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 
 
 def withdrawn(owner: PublicIdentity, service: str) -> Topic:
-    """The mark that ends all services of this name that were issued until the time that it means."""
+    """The mark that ends the services of this name: those of release 0.2, and those issued until the time it means."""
     return Topic("withdrawn", service, owner)
 
 
@@ -223,7 +223,7 @@ class CipherValue(OwnerValue):
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Withdrawal(OwnerValue):
     """Ends the grants or services in ``ends``. With ``service``, it also ends all services of that name that were
-    issued until its own ``issued_at``, whenever they enter the ledger."""
+    issued until its own ``issued_at``, whenever they enter the ledger, and all of release 0.2."""
 
     KIND: ClassVar[str] = "withdrawal"
 

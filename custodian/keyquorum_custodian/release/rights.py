@@ -68,6 +68,9 @@ class Rights:
         withdrawal = self._changes.newest(withdrawn(signed.owner_identity, name))
         if withdrawal is not None and (listed or signed).issued_at <= int(withdrawal.means):
             raise _revoked(what, signed.owner)
+        # A service of release 0.2 is older than every change, whatever its signer's clock has said.
+        if withdrawal is not None and listed is None and not signed.service.listed:
+            raise _revoked(what, signed.owner)
         if listed is not None:
             self._require_decided(ServiceValue, topic, own_id, what)
             return

@@ -137,7 +137,11 @@ def test_a_withheld_push_does_not_get_the_name_later(coordinator, command):
 def test_a_push_warns_if_only_a_stale_quorum_shows_its_name(coordinator, caplog, by):
     """A member cannot sign a list with grants, so it only asks."""
     committee, (ahead, *stale) = coordinator.committee, coordinator.names
-    owner = committee.owner if by == "owner" else SimpleNamespace(name="alice", delegate=object())
+    owner = (
+        committee.owner
+        if by == "owner"
+        else SimpleNamespace(name="alice", delegate=object(), owner_identity=committee.owner.identity.public)
+    )
     grant = ListedGrant("0" * 32, "bob", START, START + 3600, "", ())
     value = DataSetValue(**coordinator.who, name="cohort", digest=FIRST, grants=(grant,))
     enter(committee, owners_change(committee, committee.owner.identity, value))

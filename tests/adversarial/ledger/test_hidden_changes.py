@@ -220,6 +220,22 @@ def test_a_plan_names_a_proposal_that_the_file_no_longer_has(scene, capsys):
     assert "You have signed members, version 2, and it can still come into force" in capsys.readouterr().err
 
 
+def test_a_plan_names_a_withheld_document_that_the_file_does_not_describe(scene, monkeypatch, capsys):
+    """``--again`` renews only what the file has, so taking the section out again excludes nothing."""
+    declared = {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory")}
+    stated_by(scene, monkeypatch)
+    cluster_plan._note_signed(scene.inbox("olga").view(), [])
+    assert "can still come into force" not in capsys.readouterr().err
+    last = scene.board.register.accepted[MEMBERS].content
+    withheld = replace(last, kind="issuers", body={}, replaces="")
+    scene.inbox("olga").add(sign_bulletin(withheld, [key_of(scene, "per"), key_of(scene, "quinn")]))
+    monkeypatch.setattr("keyquorum.admin.operators.lineage._ENTERS_WITHIN", 0)
+    planned = scene.plan(again=True, classifications=["research", "medical"], **declared)
+    assert "issuers" not in [each.kind for each in planned]
+    cluster_plan._note_signed(scene.inbox("olga").view(), planned)
+    assert "issuers, version 1, and it can still come into force" in capsys.readouterr().err
+
+
 def test_revoking_a_revoked_subject_proposes_the_list_again_once(scene, monkeypatch):
     first = list_in_force(scene, monkeypatch, ("owner", "b" * 64))
     options = "--reason", "again", "--unknown", "--expires", "1h"

@@ -8,13 +8,14 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.cluster.heirs import require_own
+from keyquorum.data.listing import require_meant
 from keyquorum.data.storage_methods import StorageMethods
 from keyquorum.data.store import Store
 from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import make_header
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
 from keyquorum_runtime.rpc.claimed import as_claimed
 from tests.adversarial.owners.test_transfers import Scene
@@ -50,7 +51,9 @@ def session_of(scene, keys, stored):
     connection = SimpleNamespace(channel=Mock(), unary=AsyncMock(return_value=answer), changing=asyncio.Lock())
     return SimpleNamespace(
         connection=lambda role: connection,
-        profile=SimpleNamespace(roster=scene.committee.roster),
+        profile=SimpleNamespace(
+            roster=scene.committee.roster, principal=lambda role: SimpleNamespace(name=keys.name, actor="")
+        ),
         clock=scene.committee.clock,
         unlocked=AsyncMock(return_value=keys),
         inherited=set(),
@@ -142,3 +145,32 @@ def test_a_removal_by_name_ends_the_grants_whichever_identity_has_the_name(tmp_p
         assert scene.uses(grant) is Reason.REVOKED
     finally:
         scene.committee.close()
+
+
+def test_an_heirs_push_takes_the_name_from_the_inherited_data_set(tmp_path, monkeypatch):
+    """An honest coordinator would refuse the push. This one takes it, and later sends the inherited data set."""
+    monkeypatch.setattr("keyquorum.data.storage_methods.rewrap_header", AsyncMock(side_effect=AssertionError))
+    scene = Scene(tmp_path / "cluster")
+    try:
+        grant = scene.listed()
+        scene.transfer()
+        pushed, lying = scene.sealed(scene.heir), session_of(scene, scene.heir, scene.header)
+        asyncio.run(Store(session_of(scene, scene.heir, pushed)).complete(pushed))
+        asyncio.run(require_meant(lying, pushed))
+        assert scene.uses(grant) is Reason.REVOKED
+        for attempt in (lambda: Store(lying).meant("cohort"), lambda: StorageMethods(lying).data_rewrap("cohort")):
+            with pytest.raises(KeyquorumError, match="was removed"):
+                asyncio.run(attempt())
+    finally:
+        scene.committee.close()
+
+
+async def test_a_rewrap_by_name_does_not_move_a_data_set_that_had_the_name_earlier(scene, monkeypatch):
+    """The owner would believe that its data has left a stolen epoch, and the removed data would outlast an erasure."""
+    monkeypatch.setattr("keyquorum.data.storage_methods.rewrap_header", AsyncMock(side_effect=AssertionError))
+    earlier, present = scene.sealed(name="notes"), scene.sealed(name="notes", classification="public")
+    for each in (earlier, present):
+        await Store(session_of(scene, scene.hospital, each)).complete(each)
+    with pytest.raises(RefusedError) as caught:
+        await StorageMethods(session_of(scene, scene.hospital, earlier)).data_rewrap("notes")
+    assert caught.value.reason is Reason.DIGEST

@@ -1,5 +1,6 @@
 """What custodians enforce about a service, whatever the coordinator passes on."""
 
+import asyncio
 import json
 import os
 import subprocess
@@ -27,6 +28,7 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_custodian.keys.sealing_keys import sealing_keys
 from keyquorum_gpu_worker.agent.leasing import open_service
 from keyquorum_local.layout import SERVICES
+from tests.adversarial.coordinator.test_nothing_to_change import Coordinator, revoke
 from tests.support import policies
 from tests.support.custodian import build_committee
 from tests.support.processes.mixed import first_release
@@ -143,6 +145,25 @@ def test_a_withdrawn_name_ends_every_earlier_service(scene, case):
     new = scene.service(listed=True, issued_at=START + 1)
     enter(committee, listing(new))
     assert node.gate.release(scene.request(new))
+
+
+@pytest.mark.parametrize("command", ["update", "revoke"])
+def test_a_hidden_service_of_release_0_2_ends_whatever_its_date(scene, command):
+    """The coordinator does not show it to its owner, so the command does not know its id."""
+    committee = scene.committee
+    let_ledger_decide(committee)
+    node, coordinator = committee.nodes["ch-1"], Coordinator(committee)
+    hidden, new = scene.service(issued_at=START + 1), scene.service(listed=True)
+    assert node.gate.release(scene.request(hidden))
+    request = peek_request(new)
+    new_id = revocation_id(request.binding().subject)
+    assert asyncio.run(coordinator.listing().service(request.document, new_id))
+    if command == "update":
+        asyncio.run(coordinator.listing().end_versions("model", (), new_id))
+        assert node.gate.release(scene.request(new))
+    else:
+        revoke(coordinator.listing().end_services, "model")
+    refused(node, scene.request(hidden), "service", Reason.REVOKED)
 
 
 def test_a_snapshot_that_is_resumed_on_another_machine_gets_no_renewal(scene):

@@ -113,6 +113,14 @@ class OperatorView:
         newest = self.in_ledger.get(document.slot)
         return newest is None or newest.digest != document.digest
 
+    def can_enter(self, complete: Document) -> bool:
+        """Whether the custodians have stated that the ledger lacks this change, and could still take it."""
+        if not self.awaits_ledger(complete):
+            return False
+        newest = (self.in_ledger or {}).get(complete.slot)
+        # The coordinator could withhold its predecessors too.
+        return newest is None or complete.replaces == newest.digest or complete.version > newest.version
+
     def replaced_by_next(self, slot: str, cluster_id: str) -> str:
         """The digest that the next change of this slot names as its predecessor."""
         base = self.base(slot)

@@ -202,11 +202,17 @@ def _unchanged(
 def _note_signed(view: OperatorView, planned: Iterable[Document]) -> None:
     """A signature cannot be taken back, so a file that is changed back does not end a proposal."""
     slots = {each.slot for each in planned}
-    for each in view.register.proposals:
-        is_open = each.cluster_id and each.slot not in slots and not view.is_stale(each)
-        if is_open and each.kind in _IN_FILE and each in view.signed(each.slot):
+    signed = [
+        ("You have", each)
+        for each in view.register.proposals
+        if each.cluster_id and each in view.signed(each.slot) and not view.is_stale(each)
+    ]
+    # No plan replaces a withheld document whose section has been taken out of the file.
+    signed += [("Enough operators have", each) for each in view.register.accepted.values() if view.can_enter(each)]
+    for who, each in signed:
+        if each.kind in _IN_FILE and each.slot not in slots:
             output.note(
-                f"You have signed {each.title}, and it can still come into force. If the file describes that document,"
+                f"{who} signed {each.title}, and it can still come into force. If the file describes that document,"
                 " `keyquorum cluster apply --again` replaces it."
             )
 

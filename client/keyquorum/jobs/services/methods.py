@@ -210,8 +210,7 @@ class ServiceMethods:
             listed = bool(PRINCIPAL.fullmatch(name)) and await listing.end_services(report, name)
             with report.attempt():
                 found = await self._stored_as(service)
-            # A service of release 0.2 is in no list, and can be dated after the withdrawal. The coordinator could
-            # call it revoked, so its word spares none.
+            # An id is no name. The coordinator could call its service revoked, so its word spares none.
             if found:
                 await listing.end(report, map(_ledger_id, found), f"service {service}")
             if report.is_empty:
