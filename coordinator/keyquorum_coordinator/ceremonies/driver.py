@@ -189,7 +189,7 @@ class Driver(ABC):
         names: Iterable[str],
         call: Call,
         *,
-        enough: Callable[[Mapping[str, bytes]], bool] = lambda answers: False,
+        enough: Callable[[Mapping[str, bytes]], bool] | None = None,
         yields: bool = True,
     ) -> StepAnswers:
         """Ask custodians at the same time, except those whose answers are stored.
@@ -234,16 +234,16 @@ class Driver(ABC):
         answers: Mapping[str, bytes],
         errors: dict[str, KeyquorumError],
         waiting: AbstractSet[str],
-        enough: Callable[[Mapping[str, bytes]], bool],
+        enough: Callable[[Mapping[str, bytes]], bool] | None,
     ) -> None:
         """Wait until all custodians have answered or failed, or the time of the silent ones is over."""
         under_way = {name: asyncio.create_task(each) for name, each in asking.items()}
-        started = time.monotonic()
+        started, until = time.monotonic(), asyncio.FIRST_COMPLETED if enough else asyncio.FIRST_EXCEPTION
         try:
             while under_way:
-                silent = under_way.keys() - waiting - answers.keys() if enough(answers) else set()
+                silent = under_way.keys() - waiting - answers.keys() if enough and enough(answers) else set()
                 patience = max(GRACE, _GRACE_TIMES * (time.monotonic() - started)) if silent else None
-                await asyncio.wait(under_way.values(), timeout=patience, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait(under_way.values(), timeout=patience, return_when=until)
                 done = [name for name, task in under_way.items() if task.done()]
                 for name in done:
                     under_way.pop(name).result()
