@@ -9,7 +9,10 @@ from __future__ import annotations
 import asyncio
 import inspect
 import os
-from contextlib import suppress
+import re
+import traceback
+from contextlib import ExitStack, suppress
+from functools import cache
 from itertools import count, product
 
 import pytest
@@ -17,40 +20,52 @@ import pytest
 import keyquorum
 from keyquorum.cluster.report import Report
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest
 from keyquorum_protos.v1.coordinator_pb2 import GetKeyRequest
 from tests.support.cluster import Running, eventually, sign_again
 from tests.support.lies.liar import ENTER, Lie
 from tests.support.lies.scenes import SCENES
-from tests.support.lies.scenes.common import Changing, Resolving
+from tests.support.lies.scenes.common import Changing, Harmless, Resolving
 from tests.support.lies.scenes.excused import NO_SCENE
 from tests.support.lies.scenes.services import BY_ID
-from tests.support.lies.stage import CommandFailedError, Person, commands, open_stage
+from tests.support.lies.stage import CommandFailedError, Person, Setting, commands, open_stage
 
 SOAK = "KEYQUORUM_SOAK" in os.environ
-ALWAYS = {"key_rotate", "key_export", "data_set", "data_rewrap", "grant revoke"}
+ALWAYS = {
+    "key_rotate",
+    "key_export",
+    "data_set",
+    "data_rewrap",
+    "grant revoke",
+    "revoke",
+    "sign",
+    "job list",
+    "drill list",
+}
 _REFUSALS = (KeyquorumError, CommandFailedError)
+_UNCLEAR = re.compile("INTERNAL|unexpected error|Traceback")
 _CLAIMS = ("is in force", "is decided,", "is in the ledger")
 IN_PARTS = ("service_update", "service_revoke", "grant_revoke", "data_remove", "secret oldest")
 _numbers = count()
 
 
 @pytest.fixture(scope="module")
-def stage(tmp_path_factory):
-    with open_stage(tmp_path_factory.mktemp("lies") / "local") as found:
-        yield found
+def stages(tmp_path_factory):
+    """Starts each cluster when it is first needed. A twin is another cluster, with the same names."""
+
+    @cache
+    def stage_for(setting, twin=False):
+        return stack.enter_context(open_stage(tmp_path_factory.mktemp("lies") / "local", setting))
+
+    with ExitStack() as stack:
+        yield stage_for
 
 
-@pytest.fixture(scope="module")
-def twin(tmp_path_factory):
-    """Another cluster, with the same names."""
-    if not SOAK:
-        yield None
-        return
-    with open_stage(tmp_path_factory.mktemp("twin") / "local") as found:
-        yield found
+@pytest.fixture
+def stage(stages):
+    return stages(Setting.OWNERS)
 
 
 class Trial:
@@ -61,17 +76,14 @@ class Trial:
         self.told = 0
 
     def faults(self):
-        """Each false success, in words."""
+        """Each false success and each unexpected error, in words."""
         self._prepare()
         with self._stage.liar.recording() as rehearsal, self._me.connected():
             found = self._way(self._me)
         eventually(lambda: self._agrees(found), "an honest coordinator lets it succeed")
-        for rpc in dict.fromkeys(each.rpc for each in rehearsal):
-            for lie in Lie:
-                if isinstance(self._scene, Changing) and self._agrees(None):
-                    self._prepare()
-                if fault := self._attempt(rpc, lie, rehearsal):
-                    yield f"{rpc} {lie}: {fault}"
+        for rpc, lie in product(dict.fromkeys(each.rpc for each in rehearsal), Lie):
+            if fault := self._attempt(rpc, lie, rehearsal):
+                yield f"{rpc} {lie}: {fault}"
 
     def faults_of_parts(self):
         """Loses each of the command's changes in turn, also while a custodian is absent. Yields each false claim."""
@@ -105,26 +117,46 @@ class Trial:
             with me.connected():
                 scene.change(me)
                 self._truth = scene.truth(me)
+        if isinstance(scene, Harmless):
+            self._truth = self._stage.settled_state()
 
     def _agrees(self, found):
         if isinstance(self._scene, Resolving):
             return found == self._truth
+        if isinstance(self._scene, Harmless):
+            return self._stage.state() == self._truth
         with self._me.connected():
             return self._scene.done(self._me)
 
     def _attempt(self, rpc, lie, rehearsal):
+        scene = self._scene
+        if lie is Lie.OTHER_CLUSTER and self._twin is None:
+            return ""
+        if self._agrees(None) if isinstance(scene, Changing) else isinstance(scene, Harmless) and scene.once:
+            self._prepare()
         liar, tape = self._stage.liar, self._tape(lie, rehearsal)
+        if isinstance(scene, Harmless):  # a stranger's preparation may have changed something
+            self._truth = self._stage.settled_state()
         if lie in (Lie.REPLAY, Lie.OTHER_OWNER, Lie.OTHER_CLUSTER) and not any(each.rpc == rpc for each in tape):
             return ""
+        # The way must be able to end although each of its calls got a lie.
+        most, found = max(4, 2 * sum(each.rpc == rpc for each in rehearsal)), None
         try:
-            with liar.lying(rpc, lie, tape), self._me.connected():
+            with liar.lying(rpc, lie, tape, most), self._me.connected():
                 found = self._way(self._me)
-        except _REFUSALS:
-            return ""
+        except _REFUSALS as error:
+            if not str(error) or _UNCLEAR.search(str(error)) or getattr(error, "reason", None) is Reason.INTERNAL:
+                return f"ends with an unclear error: {error!r}"
+            if not isinstance(scene, Harmless):
+                return ""
+        except Exception:
+            return f"ends with a traceback: {traceback.format_exc(-4)}"
         finally:
             self.told += liar.told
         if self._agrees(found):
             return ""
+        if isinstance(scene, Harmless):
+            return "changed the custodians' state"
         return f"returned {found!r}" if isinstance(self._scene, Resolving) else "reported a success"
 
     def _tape(self, lie, rehearsal):
@@ -142,7 +174,7 @@ class Trial:
         with stranger.connected():
             if self._scene.own or stage is self._twin:
                 self._scene.prepare(stranger)
-            elif isinstance(self._scene, Resolving):
+            elif not isinstance(self._scene, Changing):
                 vars(stranger.facts).update(vars(self._me.facts))
             else:
                 return []
@@ -154,9 +186,12 @@ class Trial:
 
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("name", [name for name in SCENES if SOAK or name in ALWAYS])
-def test_a_reported_success_is_true_whatever_the_coordinator_says(name, stage, twin, tmp_path):
-    trial = Trial(SCENES[name], SCENES[name].ways[name], stage, twin, tmp_path)
-    assert list(trial.faults()) == []
+def test_a_reported_success_is_true_whatever_the_coordinator_says(name, stages, tmp_path):
+    scene = SCENES[name]
+    twin = stages(scene.setting, twin=True) if SOAK else None
+    trial = Trial(scene, scene.ways[name], stages(scene.setting), twin, tmp_path)
+    faults = list(trial.faults())
+    assert not faults, "\n".join(faults)
     assert trial.told
 
 
@@ -215,8 +250,25 @@ def _stated_epoch(me):
     return asyncio.run(ask())
 
 
-def test_every_method_and_command_has_a_scene_or_a_reason():
+def test_a_way_that_ends_badly_or_changes_something_is_found_out(stage, tmp_path):
+    def faults(way):
+        return "\n".join(Trial(Harmless(ways={}), way, stage, None, tmp_path).faults())
+
+    assert f"{Lie.DROP}: ends with a traceback" in faults(lambda me: me.client.workers()[0])
+    assert f"{Lie.DROP}: changed the custodians" in faults(lambda me: me.client.workers() or me.client.team_remove("a"))
+
+
+@pytest.mark.parametrize("name", NO_SCENE)
+def test_what_has_no_scene_makes_no_rpc(name, stage, tmp_path):
+    scene, me = NO_SCENE[name], Person(stage, "alice", f"n{next(_numbers)}", tmp_path)
+    with me.connected():
+        scene.prepare(me)
+    with stage.liar.recording(), me.connected():
+        scene.ways[name](me)
+    assert stage.liar.calls == []
+
+
+def test_every_method_and_command_has_a_scene_or_makes_no_rpc():
     methods = {name for name, _ in inspect.getmembers(keyquorum.Client, inspect.isfunction) if name[0] != "_"}
     with_a_profile = {name for name, options in commands().items() if "--profile" in options}
-    excused = [name for names in NO_SCENE.values() for name in names.split(", ")]
-    assert sorted([*SCENES, *excused]) == sorted(methods | with_a_profile)
+    assert sorted(each for each in (*SCENES, *NO_SCENE) if " --" not in each) == sorted(methods | with_a_profile)

@@ -1,6 +1,6 @@
 """A lying coordinator for every call.
 
-- ``liar``: stands in front of a real coordinator, and lies at one RPC
+- ``liar``: stands in front of a real coordinator and its board, and lies at one RPC
 - ``stage``: a cluster behind the liar, its people, and what its custodians have on their disks
 - ``scenes``: each method and command, and what must be true if it reports success
 """

@@ -1,4 +1,4 @@
-"""A gRPC server with the coordinator's TLS key. It passes calls on to the real coordinator, records them, and lies.
+"""A gRPC server with the TLS keys of the coordinator and its board. It passes calls on, records them, and lies.
 
 It finds the RPCs in the protobuf descriptors, so it needs no change for a new one.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import pkgutil
+import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -21,17 +22,20 @@ from grpc_status import rpc_status
 
 import keyquorum
 import keyquorum_protos.v1
-from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_local.layout import Layout
 from keyquorum_protos.v1.changes_pb2 import EnterChangeRequest, StateRequest, StateResponse
+from keyquorum_protos.v1.coordinator_pb2 import AnswerEvent
+from keyquorum_runtime.joining.board import BOARD_NAME
+from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.rpc.guard import peer_of
 from keyquorum_runtime.tls.connections import dns_name, server_credentials, server_options
 from keyquorum_runtime.tls.tls_files import TlsFiles
 
 ENTER, _STATE = (f"/keyquorum.v1.Changes/{each}" for each in ("Enter", "State"))
-_MOST_LIES = 4
-"""After this many, the liar refuses every call. This ends a client that would try again for a long time."""
+_BOARD, _DERIVE = "/keyquorum.v1.Board/", "/keyquorum.v1.Keys/Derive"
+_LONGEST_SECONDS = 30
 
 
 class Lie(StrEnum):
@@ -61,7 +65,8 @@ def all_rpcs() -> dict[str, MethodDescriptor]:
 
 
 class Liar(grpc.GenericRpcHandler):
-    """Listens at :attr:`address`, on loopback. It is honest except within :meth:`lying`."""
+    """Listens on loopback at :attr:`address`, and at :attr:`board_address` if there is a board. It is honest except
+    within :meth:`lying`, :meth:`losing` and :meth:`without_shares_of`."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout, self._rpcs = layout, all_rpcs()
@@ -70,7 +75,10 @@ class Liar(grpc.GenericRpcHandler):
         self._tape: list[Exchange] = []
         self._plan: tuple[str, Lie, Sequence[Exchange]] | None = None
         self._lost: tuple[int, Lie] | None = None
-        self._absent = ""
+        self._absent = self._silent = ""
+        self._most, self._end = 0, 0.0
+        self.calls: list[str] = []
+        """The RPCs that were called in the last :meth:`recording` block, also without success."""
         self.changes: list[bytes] = []
         """The different changes that callers have sent in the last :meth:`losing` block."""
         self.told = 0
@@ -80,25 +88,37 @@ class Liar(grpc.GenericRpcHandler):
         self._threads = ThreadPoolExecutor(16)
         self._server = grpc.server(self._threads, [self], options=server_options())
         self.address = f"127.0.0.1:{self._server.add_secure_port('127.0.0.1:0', credentials)}"
+        self._board = JoiningStore(layout.coordinator)
+        if self._board.begun:
+            pinned = grpc.ssl_server_credentials([(self._board.get("key"), self._board.get("certificate"))])
+            self.board_address = f"127.0.0.1:{self._server.add_secure_port('127.0.0.1:0', pinned)}"
         self._server.start()
 
     def close(self) -> None:
         self._server.stop(None).wait()
-        for channel in self._channels.values():
-            channel.close()
+        self.disconnect()
         self._threads.shutdown()
+
+    def disconnect(self) -> None:
+        """Forget the connections to the real coordinator. After its restart, they would pause before they reconnect."""
+        while self._channels:
+            self._channels.popitem()[1].close()
 
     @contextmanager
     def recording(self) -> Iterator[list[Exchange]]:
         self._tape = tape = []
+        self.calls = []
         try:
             yield tape
         finally:
             self._tape = []
 
     @contextmanager
-    def lying(self, rpc: str, lie: Lie, tape: Sequence[Exchange]) -> Iterator[None]:
-        """Lie at each call of ``rpc``. Recorded answers come from ``tape``."""
+    def lying(self, rpc: str, lie: Lie, tape: Sequence[Exchange], most: int = 4) -> Iterator[None]:
+        """Lie at each call of ``rpc``. Recorded answers come from ``tape``.
+
+        After ``most`` lies or half a minute, refuse every call. This ends a client that would wait for a long time."""
+        self._most, self._end = most, time.monotonic() + _LONGEST_SECONDS
         self._plan, self.told = (rpc, lie, tape), 0
         try:
             yield
@@ -116,6 +136,15 @@ class Liar(grpc.GenericRpcHandler):
         finally:
             self._lost, self._absent = None, ""
 
+    @contextmanager
+    def without_shares_of(self, custodian: str) -> Iterator[None]:
+        """Tell owners who ask for a key that this custodian is away."""
+        self._silent = custodian
+        try:
+            yield
+        finally:
+            self._silent = ""
+
     def service(self, handler_call_details):
         rpc = handler_call_details.method
         # On the wire, a single message is a stream of one.
@@ -124,6 +153,11 @@ class Liar(grpc.GenericRpcHandler):
     def _answer(self, rpc: str, requests: Iterator[bytes], context: grpc.ServicerContext) -> Iterator[bytes]:
         sent = list(requests)
         first = sent[0] if sent else b""
+        self.calls.append(rpc)
+        if self._silent and rpc == _DERIVE:
+            for answer in self._pass_on(rpc, sent, context):
+                yield _without(self._silent, AnswerEvent.FromString(answer)).SerializeToString()
+            return
         if self._lost is not None:
             yield from self._lose(rpc, sent, context)
             return
@@ -133,7 +167,7 @@ class Liar(grpc.GenericRpcHandler):
         target, lie, tape = self._plan
         recorded = [each for each in tape if each.rpc == rpc]
         same = [each for each in recorded if each.request == first]
-        if self.told >= _MOST_LIES:
+        if self.told >= self._most or time.monotonic() > self._end:
             _fail(context, RefusedError(Reason.ROLE, "the liar has had enough"))
         if rpc != target:
             replays = lie is Lie.OLDER and same
@@ -171,7 +205,8 @@ class Liar(grpc.GenericRpcHandler):
                 yield answer
 
     def _pass_on(self, rpc: str, sent: list[bytes], context: grpc.ServicerContext) -> Iterator[bytes]:
-        call = self._channel(peer_of(context).name).stream_stream(rpc)(iter(sent))
+        channel = self._board_channel() if rpc.startswith(_BOARD) else self._channel(peer_of(context).name)
+        call = channel.stream_stream(rpc)(iter(sent))
         if not context.add_callback(call.cancel):
             call.cancel()
         tape, exchange = self._tape, Exchange(rpc, sent[0] if sent else b"", [])
@@ -184,6 +219,14 @@ class Liar(grpc.GenericRpcHandler):
         except grpc.RpcError:
             context.set_trailing_metadata(call.trailing_metadata())
             context.abort(call.code(), call.details())
+
+    def _board_channel(self) -> grpc.Channel:
+        if _BOARD not in self._channels:
+            options = [("grpc.ssl_target_name_override", dns_name(*BOARD_NAME)), ("grpc.enable_http_proxy", 0)]
+            credentials = grpc.ssl_channel_credentials(self._board.get("certificate"))
+            address = self._board.get("listen").decode()
+            self._channels.setdefault(_BOARD, grpc.secure_channel(address, credentials, options))
+        return self._channels[_BOARD]
 
     def _channel(self, caller: str) -> grpc.Channel:
         """A connection to the real coordinator with the caller's own certificate."""
@@ -205,6 +248,14 @@ class Liar(grpc.GenericRpcHandler):
 
 def _fail(context: grpc.ServicerContext, error: KeyquorumError) -> None:
     context.abort_with_status(rpc_status.to_status(to_status(error)))
+
+
+def _without(custodian: str, event: AnswerEvent) -> AnswerEvent:
+    for each in (event, *event.more):
+        if each.answer.custodian == custodian:
+            each.answer.refusal.CopyFrom(to_status(UnavailableError(Reason.UNAVAILABLE, f"{custodian} is away")))
+            each.window_statement = b""
+    return event
 
 
 def _agreeable(method: MethodDescriptor, first: bytes) -> bytes:

@@ -1,6 +1,7 @@
-"""Every method and command of the client: either a scene that uses it, or the reason why it needs none.
+"""Every method and command of the client: either a scene that uses it, or a run that shows that it makes no RPC.
 
 A *way* is a method or a command, as a function of the :class:`Person` that uses it. It reports success by returning.
+One with other arguments has them in its name: ``cluster apply --wait``.
 
 - ``common``: the kinds of scenes, and the steps that several subjects share
 - ``keys``: keys, their epochs and small secrets
@@ -10,19 +11,20 @@ A *way* is a method or a command, as a function of the :class:`Person` that uses
 - ``revocations``: the operators' revocations
 - ``people``: approvals, transfers and teams
 - ``jobs``: jobs and their results
-- ``excused``: the methods and commands without a scene
+- ``operators``: the inbox, joining, collateral, repairs, drills, and a custodian's new keys
+- ``harmless``: what only shows or changes the coordinator's own state
+- ``excused``: the methods and commands that make no RPC
 """
 
 from tests.support.lies.scenes.data_sets import DATA_SETS
 from tests.support.lies.scenes.files import FILES
+from tests.support.lies.scenes.harmless import HARMLESS
 from tests.support.lies.scenes.jobs import JOBS
 from tests.support.lies.scenes.keys import KEYS
+from tests.support.lies.scenes.operators import OPERATORS
 from tests.support.lies.scenes.people import APPROVALS, TEAMS, TRANSFERS
 from tests.support.lies.scenes.revocations import REVOCATIONS
 from tests.support.lies.scenes.services import SERVICES
 
-SCENES = {
-    name: scene
-    for scene in (*KEYS, *FILES, *DATA_SETS, *SERVICES, *REVOCATIONS, *TRANSFERS, *APPROVALS, *TEAMS, *JOBS)
-    for name in scene.ways
-}  # fmt: skip
+_OF_OWNERS = (*FILES, *DATA_SETS, *SERVICES, *TRANSFERS, *APPROVALS, *TEAMS, *JOBS)
+SCENES = {name: each for each in (*KEYS, *REVOCATIONS, *_OF_OWNERS, *HARMLESS, *OPERATORS) for name in each.ways}

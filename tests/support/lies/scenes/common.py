@@ -9,9 +9,12 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import IO
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, Request, build_opener
 
 from keyquorum_custodian.operator.client import decide, fetch_approvals
-from tests.support.lies.stage import CUSTODIANS, Person
+from tests.support.lies.stage import CUSTODIANS, CommandFailedError, Person, Setting
 from tests.support.software import write
 
 Way = Callable[[Person], object]
@@ -26,24 +29,36 @@ def nothing(me: Person) -> None:
 
 
 @dataclass(frozen=True, kw_only=True)
-class Changing:
-    """After a success, ``done`` must be true. ``own``: the scene is about an owner's things, not the cluster's."""
+class Scene:
+    """``own``: the scene is about an owner's things, not the cluster's."""
 
     prepare: Way = nothing
-    done: Callable[[Person], bool]
     ways: Mapping[str, Way]
     own: bool = True
+    setting: Setting = Setting.OWNERS
 
 
 @dataclass(frozen=True, kw_only=True)
-class Resolving:
+class Changing(Scene):
+    """After a success, ``done`` must be true."""
+
+    done: Callable[[Person], bool]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Resolving(Scene):
     """The liar records a way's answers before ``change``. Afterwards, the way must return ``truth``."""
 
-    prepare: Way
     change: Way
     truth: Way
-    ways: Mapping[str, Way]
-    own: bool = True
+
+
+@dataclass(frozen=True, kw_only=True)
+class Harmless(Scene):
+    """For ways that show or change only the coordinator's own state, which no custodian can contradict. They must
+    leave the custodians' keys and changes as they are. With ``once``, a way uses up what was prepared."""
+
+    once: bool = False
 
 
 def command(line: str, read: Callable[[dict, Path], object] = lambda said, out: None) -> Way:
@@ -52,6 +67,16 @@ def command(line: str, read: Callable[[dict, Path], object] = lambda said, out: 
     def way(me: Person) -> object:
         me.facts.out = me.path()
         return read(me.run(line), me.facts.out)
+
+    return way
+
+
+def printed(line: str) -> Way:
+    """A command with its output for people, which uses more of an answer than JSON does."""
+
+    def way(me: Person) -> object:
+        me.facts.out = me.path()
+        return me.read(line)
 
     return way
 
@@ -119,3 +144,22 @@ def new_key(me: Person) -> None:
 
 def rotate(me: Person) -> None:
     me.client.key_rotate(me.name)
+
+
+def first_line(output: IO[str]) -> str:
+    """What a command that serves prints when it is ready."""
+    if not (line := output.readline()):
+        raise CommandFailedError("it did not start")
+    return line
+
+
+def fetch(url: str, headers: Mapping[str, str], body: bytes | None = None) -> str:
+    """Call a command that serves on loopback. Its errors are failures, and its unexpected errors are faults."""
+    try:
+        with build_opener(ProxyHandler({})).open(Request(url, body, dict(headers)), timeout=120) as answer:  # noqa: S310
+            return answer.read().decode()
+    except HTTPError as error:
+        with error:
+            text = error.read().decode()
+        assert "unexpected " not in text, text
+        raise CommandFailedError(text) from None

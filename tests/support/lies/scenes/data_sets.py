@@ -30,14 +30,14 @@ def _seal(me: Person, key: str = KEY) -> None:
     me.facts.digest = keyquorum.seal(source, me.facts.sealed, to=to, name=me.name, **RESEARCH, **owner).digest
 
 
-def _push(me: Person) -> None:
+def push(me: Person) -> None:
     _seal(me)
     me.client.data_push(me.facts.sealed)
 
 
 def _replace(me: Person) -> None:
     me.client.data_remove(me.name)
-    _push(me)
+    push(me)
 
 
 def _data_set(me: Person) -> DataSetValue | None:
@@ -55,14 +55,14 @@ def _grant(me: Person) -> None:
     me.facts.grant = me.client.grant_create(me.name, to=me.other, until="1h").id
 
 
-def _granted(me: Person) -> None:
-    _push(me)
+def granted(me: Person) -> None:
+    push(me)
     _grant(me)
 
 
 def _granted_and_replaced(me: Person) -> None:
     """The liar hears how a grant for the earlier data set of this name succeeds."""
-    _granted(me)
+    granted(me)
     _replace(me)
 
 
@@ -74,13 +74,13 @@ def _is_granted(me: Person) -> bool:
     return all(each.data_sha256 == me.facts.digest for each in listed)
 
 
-def _as_other(me: Person) -> Person:
+def as_other(me: Person) -> Person:
     return Person(me.stage, me.other, me.name, me.folder)
 
 
-def _requested(me: Person) -> None:
-    _push(me)
-    with _as_other(me).connected() as other:
+def requested(me: Person) -> None:
+    push(me)
+    with as_other(me).connected() as other:
         data = f"{me.owner}/{me.name}"
         keys = me.stage.layout.root / f"{me.owner}.pub.json"
         folder = job_folder(me, f'[data]\n"{data}" = "/data/set"')
@@ -101,7 +101,20 @@ def _is_rewrapped(me: Person) -> bool:
     return bool(me.stage.rows("SELECT 1 FROM data_notices WHERE key_id = ? AND epoch = 2 AND value = 1", me.name))
 
 
+def _requested_again(me: Person) -> None:
+    me.client.data_remove(me.name)
+    requested(me)
+
+
+def _review(me: Person) -> str:
+    with me.client.grant_review(me.facts.request) as review:
+        return review.digest
+
+
 DATA_SETS = [
+    Resolving(
+        prepare=requested, change=_requested_again, truth=lambda me: me.facts.reviewed, ways={"grant_review": _review}
+    ),
     Changing(
         prepare=_seal,
         done=lambda me: _meaning(me) == me.facts.digest,
@@ -111,7 +124,7 @@ DATA_SETS = [
         },
     ),
     Changing(
-        prepare=_push,
+        prepare=push,
         done=lambda me: _data_set(me) is not None and not _meaning(me),
         ways={
             "data_remove": lambda me: me.client.data_remove(me.name),
@@ -125,7 +138,7 @@ DATA_SETS = [
         own=False,
     ),
     Resolving(
-        prepare=_push,
+        prepare=push,
         change=_replace,
         truth=_meaning,
         ways={
@@ -140,7 +153,7 @@ DATA_SETS = [
         ways={"grant_create": _grant, "grant create": command("grant create {name} --to {to} --until 1h")},
     ),
     Changing(
-        prepare=_requested,
+        prepare=requested,
         done=_is_granted,
         ways={
             "grant_approve": lambda me: me.client.grant_approve(me.facts.request, me.facts.reviewed),
@@ -148,7 +161,7 @@ DATA_SETS = [
         },
     ),
     Changing(
-        prepare=_granted,
+        prepare=granted,
         done=lambda me: bool(me.stage.newest(ended(me.identity, me.facts.grant))),
         ways={
             "grant_revoke": lambda me: me.client.grant_revoke(me.facts.grant),

@@ -1,37 +1,54 @@
-"""The methods and commands without a scene."""
+"""The methods and commands that make no RPC. A test runs each of them to be sure."""
 
-NO_SCENE = {
-    "It only shows what the coordinator says.": (
-        "ceremonies, data_sets, drills, grant_reviews, grants, job, jobs, key_dependents, services, wait, watch,"
-        " workers, data list, drill list, grant list, job list, job status, key ceremonies, service list, worker show"
+from __future__ import annotations
+
+from tests.support.lies.scenes.common import Scene, printed
+from tests.support.lies.scenes.files import encrypt
+from tests.support.lies.scenes.jobs import fetch_packed, pack, run_job, run_packed, unpack
+from tests.support.lies.stage import Person
+
+
+def _next_roster(me: Person) -> None:
+    me.facts.root, me.facts.next = me.stage.layout.root, me.path()
+    me.run("roster change {root}/roster.json --operator-key {root}/ops.key.json --out {next}")
+
+
+def _fetched(me: Person) -> None:
+    run_packed(me)
+    fetch_packed(me)
+
+
+_LOCAL = [
+    Scene(
+        ways={
+            "age identity": printed("age identity"),
+            "close": lambda me: me.client.close(),
+            "prepare budget": printed("prepare budget {name} --set 1"),
+            "roster change": _next_roster,
+            "roster show": lambda me: me.read(f"roster show {me.stage.layout.root}/roster.json"),
+            "unlock": printed("unlock --list"),
+        },
     ),
-    "It changes only what the coordinator stores or does. Custodians have no state for it.": (
-        "cancel, delete, drill_cancel, grant_refuse, grant_request, grant_show, grant_withdraw,"
-        " service_scale, submit_packed, collateral deliver, collateral refresh, drill cancel, grant request,"
-        " grant withdraw, job cancel, job delete, service scale"
+    Scene(
+        prepare=_next_roster,
+        ways={"roster follow": printed("roster follow {next} --from {root}/roster.json --out {out}")},
     ),
-    "It needs a custodian that has lost its seeds (test_hostile_ceremony_coordinator.py).": "key_repair, key repair",
-    "The coordinator itself signs a drill's report.": "drill_report, drill_run, drill run, drill show",
-    "It returns only documents that name their subject, and verifies their signatures or leaves that to the reader.": (
-        "certificate_offers, fetch_packed, grant_review, order_destruction, telemetry, job fetch, job telemetry"
+    Scene(prepare=encrypt, ways={"data show": printed("data show {encrypted}")}),
+    Scene(prepare=pack, ways={"job pack": printed("job pack {job} --to {to} --out {out} --job-key {out}.key")}),
+    Scene(prepare=_fetched, ways={"job unpack": unpack}),
+]
+
+_AUDITS = [
+    Scene(
+        ways={
+            "audit watch": printed("audit watch --state {out} --once"),
+            "ledger checkpoint": printed("ledger checkpoint"),
+            "ledger export": printed("ledger export {out}"),
+            "ledger verify": printed("ledger verify"),
+        }
     ),
-    "It uses the same calls as a scene.": (
-        "age_file_key, approvals, approval list, data_ids, confirm, team profile, drill_documents, grant_digest,"
-        " cluster calendar, console, data confirm, drill prepare, grant digest, prepare detokenize, prepare run,"
-        " order_transfer"
-    ),
-    "It only calls the methods of a cipher.": "gateway serve",
-    "It reads the ledger over HTTP (test_lying_log.py).": (
-        "grant_uses, audit exposure, audit report, audit watch, grant uses, ledger checkpoint, ledger export,"
-        " ledger prove, ledger verify"
-    ),
-    "It uses the board, which has a listener of its own (test_lying_board.py).": (
-        "cluster apply, cluster plan, join, rekey, renew, sign"
-    ),
-    "It works on local files.": (
-        "age identity,"
-        " close, data show, job pack, job unpack, prepare budget, roster change, roster follow, roster show, seal,"
-        " unlock"
-    ),
-}
-"""The methods and commands without a scene, by reason."""
+    Scene(prepare=run_job, ways={"ledger prove": printed("ledger prove {id} --out {out} --wait 120")}),
+]
+"""These read the ledger's files over HTTP, from any server. ``test_lying_log.py`` lies to them there."""
+
+NO_SCENE = {name: scene for scene in (*_LOCAL, *_AUDITS) for name in scene.ways}

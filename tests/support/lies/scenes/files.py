@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 
+from keyquorum.data.encryption import read_header
 from tests.support.cluster import KEY
 from tests.support.lies.scenes.common import (
     RESEARCH,
@@ -12,12 +13,14 @@ from tests.support.lies.scenes.common import (
     Resolving,
     command,
     in_an_hour,
+    new_key,
+    rotate,
     text_file,
 )
 from tests.support.lies.stage import Person
 
 
-def _encrypt(me: Person) -> None:
+def encrypt(me: Person) -> None:
     me.facts.text, me.facts.encrypted = me.path().name, me.path()
     me.client.encrypt(KEY, text_file(me, me.facts.text), me.facts.encrypted, name=me.facts.text, **RESEARCH)
 
@@ -42,10 +45,71 @@ def _notice(me: Person, subject: str) -> int | None:
     return rows[0][0] if rows else None
 
 
+def under_a_data_key(me: Person) -> None:
+    me.facts.text, me.facts.encrypted = me.path().name, me.path()
+    with me.client.data_key(KEY, name=me.facts.text, **RESEARCH) as key:
+        key.encrypt(text_file(me, me.facts.text), me.facts.encrypted)
+
+
+def _unconfirmed(me: Person) -> None:
+    with me.stage.liar.without_shares_of("is-1"):
+        under_a_data_key(me)
+    assert not read_header(me.facts.encrypted).confirmed
+
+
+def _is_confirmed(me: Person) -> bool:
+    """The key that all custodians give opens the file."""
+    return read_header(me.facts.encrypted).confirmed and _decrypt(me) == me.facts.text
+
+
+def _table(me: Person, key: str = KEY) -> None:
+    me.facts.text = me.path().name
+    me.facts.table, me.facts.pipeline = me.path().with_suffix(".csv"), me.path().with_suffix(".toml")
+    me.facts.table.write_text(f"who\n{me.facts.text}\n")
+    keys = f'[keys]\nkey = "{key}"\nclassification = "research"'
+    me.facts.pipeline.write_text(f'name = "{me.name}"\n{keys}\n[columns.who]\ndo = "tokenize"\n')
+
+
+def _table_with_key(me: Person) -> None:
+    new_key(me)
+    _table(me, me.name)
+
+
+def _tokens(me: Person) -> str:
+    me.facts.tokens, me.facts.mapping = me.path().with_suffix(".csv"), me.path()
+    me.run("prepare run {pipeline} {table} {tokens} --mapping {mapping}")
+    return me.facts.tokens.read_text()
+
+
+def _tokenized(me: Person) -> None:
+    _table(me)
+    _tokens(me)
+
+
 FILES = [
+    Changing(
+        prepare=_unconfirmed,
+        done=_is_confirmed,
+        ways={
+            "confirm": lambda me: me.client.confirm(me.facts.encrypted),
+            "data confirm": command("data confirm {encrypted}"),
+        },
+    ),
+    Resolving(prepare=_table_with_key, change=rotate, truth=_tokens, ways={"prepare run": _tokens}, own=False),
     Resolving(
-        prepare=_encrypt,
-        change=_encrypt,
+        prepare=_tokenized,
+        change=_tokenized,
+        truth=lambda me: me.facts.text,
+        ways={
+            "prepare detokenize": command(
+                "prepare detokenize {tokens} {out}.csv --mapping {mapping} --column who",
+                lambda said, out: out.with_suffix(".csv").read_text().split()[1].strip('"'),
+            )
+        },
+    ),
+    Resolving(
+        prepare=encrypt,
+        change=encrypt,
         truth=lambda me: me.facts.text,
         ways={
             "decrypt": _decrypt,

@@ -5,13 +5,14 @@ from __future__ import annotations
 from tests.support.cluster import KEY
 from tests.support.lies.scenes.common import (
     Resolving,
+    Way,
     command,
     job_folder,
 )
 from tests.support.lies.stage import Person
 
 
-def _run_job(me: Person) -> None:
+def run_job(me: Person) -> None:
     folder = job_folder(me)
     me.facts.text, me.facts.id = folder.name, me.client.submit(folder, key=KEY).id
     assert me.client.wait(me.facts.id, timeout=240) == "completed"
@@ -22,10 +23,54 @@ def _result(me: Person) -> str:
         return result.files["name"].decode()
 
 
+def pack(me: Person) -> None:
+    me.facts.job, me.facts.to, me.facts.packed, me.facts.job_key = job_folder(me), me.path(), me.path(), me.path()
+    me.run(f"key export {KEY} --out {{to}}")
+    me.facts.id = me.run("job pack {job} --to {to} --out {packed} --job-key {job_key}")["job_id"]
+
+
+def run_packed(me: Person) -> None:
+    pack(me)
+    assert me.client.wait(me.client.submit_packed(me.facts.packed).id, timeout=240) == "completed"
+
+
+def unpack(me: Person) -> str:
+    me.facts.files = me.path()
+    me.run("job unpack {packed} {out} --to {to} --out {files} --job-key {job_key}")
+    return (me.facts.files / "name").read_text()
+
+
+def fetch_packed(me: Person) -> None:
+    me.facts.out = me.path()
+    me.client.fetch_packed(me.facts.id, me.facts.out)
+
+
+def _unpacked(way: Way) -> Way:
+    """The courier cannot verify a result, so the owner's `job unpack` is part of the way."""
+
+    def both(me: Person) -> str:
+        way(me)
+        return unpack(me)
+
+    return both
+
+
 JOBS = [
     Resolving(
-        prepare=_run_job,
-        change=_run_job,
+        prepare=pack,
+        change=pack,
+        truth=lambda me: me.facts.id,
+        ways={"submit_packed": lambda me: me.client.submit_packed(me.facts.packed).id},
+    ),
+    Resolving(
+        prepare=run_packed,
+        change=run_packed,
+        truth=lambda me: me.facts.job.name,
+        ways={"fetch_packed": _unpacked(fetch_packed), "job fetch": _unpacked(command("job fetch {id} --out {out}"))},
+    ),
+    Resolving(
+        prepare=run_job,
+        change=run_job,
         truth=lambda me: me.facts.text,
         ways={
             "result": _result,
@@ -33,5 +78,5 @@ JOBS = [
             "job logs": command("job logs {id}", lambda said, out: said["log"].strip()),
             "job result": command("job result {id} --out {out}", lambda said, out: (out / "name").read_text()),
         },
-    )
+    ),
 ]

@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import json
+import secrets
 from contextlib import suppress
 from pathlib import Path
 
 import keyquorum
 from keyquorum.admin.operators.orders import peek_order
+from keyquorum.data.age.recipient import RecipientFile
+from keyquorum.data.age.stanza import FILE_KEY_BYTES, Stanza
+from keyquorum.gateway.callers import add_caller
 from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.owners import (
     cipher_topic,
     releasing,
 )
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.datasets.sealing_key import SealingKey
 from keyquorum_core.job.data_notice import slots_file
 from keyquorum_core.release.ciphertext import epoch_of
 from tests.support.agents import describe
+from tests.support.cluster import KEY
 from tests.support.lies.scenes.common import (
     IDLE,
     RESEARCH,
@@ -23,6 +30,8 @@ from tests.support.lies.scenes.common import (
     Changing,
     Resolving,
     command,
+    fetch,
+    first_line,
     job_folder,
     new_key,
     rotate,
@@ -75,7 +84,7 @@ def _outdated_secret(me: Person) -> None:
 def _release(me: Person) -> None:
     """The coordinator can leave an epoch out. The command must then not name it."""
     if 1 not in me.run("secret release --key {name} --yes")["released"]:
-        raise CommandFailedError
+        raise CommandFailedError("it does not name the epoch")
 
 
 def _status(me):
@@ -122,7 +131,55 @@ def _waiting_erasure(me: Person) -> None:
     (me.facts.ceremony,) = (each.ceremony_id for each in me.client.ceremonies(me.name) if each.kind == "destroy")
 
 
+def _ordered_erasure(me: Person) -> tuple[int, str]:
+    plan = peek_order(me.client.order_destruction(me.name, me.facts.epoch))
+    return plan.epoch, plan.certificate
+
+
+def _to_erase(me: Person) -> None:
+    _rotated_key(me)
+    me.facts.epoch = 1
+
+
+def _to_erase_next(me: Person) -> None:
+    rotate(me)
+    me.facts.epoch = 2
+
+
+def _certificate(me: Person) -> tuple[int, str]:
+    ((envelope,),) = me.stage.rows("SELECT certificate FROM epochs WHERE key_id = ? AND epoch = 2", me.name)
+    return 2, name_of(envelope).digest
+
+
+def _age_file(me: Person) -> None:
+    to = RecipientFile.parse(me.client.age_recipient(KEY, **RESEARCH).encoded)
+    me.facts.file_key = secrets.token_bytes(FILE_KEY_BYTES)
+    me.facts.stanza = Stanza.of(me.facts.file_key, to, SealingKey.open(to.sealing_key))
+
+
+def _gateways_epoch(me: Person) -> int:
+    me.facts.config = me.path()
+    token = add_caller(me.facts.config, "app", [me.name], ["encrypt"], None, RESEARCH)
+    with me.serving("gateway serve --config {config} --listen 127.0.0.1:0") as output:
+        url = f"{json.loads(first_line(output))['transit']}/v1/transit/encrypt/{me.name}"
+        answer = fetch(url, {"X-Vault-Token": token}, b'{"plaintext": "c2VjcmV0"}')
+    return json.loads(answer)["data"]["key_version"]
+
+
 KEYS = [
+    Resolving(
+        prepare=_to_erase,
+        change=_to_erase_next,
+        truth=_certificate,
+        ways={"order_destruction": _ordered_erasure},
+        own=False,
+    ),
+    Resolving(
+        prepare=_age_file,
+        change=_age_file,
+        truth=lambda me: me.facts.file_key,
+        ways={"age_file_key": lambda me: me.client.age_file_key(me.facts.stanza.arguments, me.facts.stanza.body)},
+    ),
     Changing(
         done=lambda me: "active" in me.stage.epochs(me.name).values(),
         ways={"key_create": new_key, "key create": command("key create {name}")},
@@ -162,6 +219,7 @@ KEYS = [
         change=rotate,
         truth=lambda me: max(me.stage.epochs(me.name)),
         ways={
+            "gateway serve": _gateways_epoch,
             "key": lambda me: me.client.key(me.name).epoch,
             "keys": _listed_epoch,
             "key_epochs": lambda me: max((each.epoch for each in me.client.key_epochs(me.name)), default=0),

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import tomllib
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest, decision
 from keyquorum_core.changes.delegations import Delegation, Delegations, delegations_topic
@@ -22,13 +24,13 @@ from tests.support.lies.stage import Person
 # -- approvals ---------------------------------------------------------------------------------------------------------
 
 
-def _is_asked(me: Person) -> None:
+def is_asked(me: Person) -> None:
     with Person(me.stage, me.other, me.name, me.folder).connected() as other:
         me.facts.id = other.client.approval_ask(me.owner, me.name, key=KEY, **RESEARCH).digest
 
 
 def _has_approved(me: Person) -> None:
-    _is_asked(me)
+    is_asked(me)
     me.client.approve(me.facts.id)
 
 
@@ -42,7 +44,20 @@ def _has_asked(me: Person) -> bool:
     return bool(content) and ApprovalRequest.of(content).reason == me.name
 
 
+def _shown_as_approved(me: Person, records: Iterable[Mapping[str, object]]) -> bool:
+    return any(each["digest"] == me.facts.id and each["state"] == "approved" for each in records)
+
+
 APPROVALS = [
+    Resolving(
+        prepare=_has_approved,
+        change=lambda me: me.client.approve(me.facts.id, refuse="no"),
+        truth=lambda me: not _decision(me).refusal,
+        ways={
+            "approvals": lambda me: _shown_as_approved(me, (each.as_dict() for each in me.client.approvals())),
+            "approval list": lambda me: _shown_as_approved(me, me.run("approval list")["items"]),
+        },
+    ),
     Changing(
         done=_has_asked,
         ways={
@@ -97,7 +112,25 @@ def _heirs_of(transfers: Iterable[Mapping[str, object]]) -> object:
     return next((each["heir"] for each in transfers), "")
 
 
+def _order(me: Person) -> tuple[str, str, str]:
+    change = peek_bulletin(me.client.order_transfer(me.owner, me.other))
+    found = Transfer.read(change)
+    return change.replaces, found.identity.fingerprint, found.heir_fingerprint
+
+
+def _given_and_kept(me: Person) -> None:
+    _keep(me)
+    _give(me)
+    _keep(me)
+
+
+def _true_order(me: Person) -> tuple[str, str, str]:
+    newest = peek_bulletin(me.stage.newest(transfer_topic(me.identity.fingerprint)))
+    return newest.digest, me.identity.fingerprint, Person(me.stage, me.other, "", me.folder).identity.fingerprint
+
+
 TRANSFERS = [
+    Resolving(prepare=_keep, change=_given_and_kept, truth=_true_order, ways={"order_transfer": _order}, own=False),
     Changing(
         prepare=_keep,
         done=lambda me: _heir(me) == me.other,
@@ -156,7 +189,26 @@ def _delegation(me: Person) -> Delegation | None:
     return Delegations.of(content).find(me.name) if content else None
 
 
+def _delegate_again(me: Person) -> None:
+    me.client.team_add(me.name, until="1h", issuer=me.path().name, claims={"sub": "a"})
+
+
+def _issuer_in_profile(said: dict, out: Path) -> str:
+    sections = tomllib.loads(Path(said["profile"]).read_text()).values()
+    return next(each["issuer"] for each in sections if isinstance(each, dict) and "issuer" in each)
+
+
 TEAMS = [
+    Resolving(
+        prepare=_delegate,
+        change=_delegate_again,
+        truth=lambda me: _delegation(me).issuer,
+        ways={
+            "team profile": command(
+                "team profile {name} --source files --login 127.0.0.1:1 --out {out}", _issuer_in_profile
+            )
+        },
+    ),
     Changing(
         done=lambda me: _delegation(me) is not None,
         ways={

@@ -84,12 +84,12 @@ SERVICES = [
 ]
 
 
-def _served_once(me: Person) -> None:
+def served_once(me: Person) -> None:
     _describe(me)
     me.facts.id = me.client.service_create(me.facts.service, key=KEY, until="1h").id
 
 
 BY_ID = Changing(
-    prepare=_served_once, done=_has_ended, ways={"service_revoke ID": lambda me: me.client.service_revoke(me.facts.id)}
+    prepare=served_once, done=_has_ended, ways={"service_revoke ID": lambda me: me.client.service_revoke(me.facts.id)}
 )
 """Only the second of its two withdrawals ends the service."""
