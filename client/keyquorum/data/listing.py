@@ -383,9 +383,9 @@ class Listing:
                 # The name must not end a listed service, and none is as old as 0.
                 await self._withdraw(report, value, 0 if service else int(self._session.clock()), what)
 
-        # This comes first, because it needs nothing from the coordinator.
-        await under(self._owner.identity.public, unlisted)
-        for each in await self._inherited_for(report):
+        # The own part waits for nothing from the coordinator.
+        _, inherited = await asyncio.gather(under(self._owner.identity.public, unlisted), self._inherited_for(report))
+        for each in inherited:
             await under(each)
 
     async def _withdraw(self, report: Report, value: Withdrawal, issued_at: int, what: str) -> None:

@@ -77,19 +77,21 @@ class ChangesService(rpc.ChangesServicer):
         peer, question = peer_of(context), _question_of(peer_of(context), request.question)
         kind = (await asyncio.to_thread(peek_bulletin, request.content)).kind
         if kind in (transfers.KIND, transfers.ACCEPTANCE):
-            await (self._enter_transfer if kind == transfers.KIND else self._enter_acceptance)(peer, request)
-            return await self._changes.ask(question)
+            await (self._check_transfer if kind == transfers.KIND else self._check_acceptance)(peer, request)
+            return await self._enter(request, question)
         if peer.role == "owner":
             return await self._enter_owners(peer, request, question)
         if kind == REVOCATIONS.name:
-            stopped = await self._withdrawals.enter(request.content, restricts=request.restricts)
-            answer = await self._changes.ask(question)
+            async with self._withdrawals.entering(request.content) as stopped:
+                answer = await self._enter(request, question)
             answer.stopped_jobs.extend(job.job_id for job in stopped)
             return answer
         # Every custodian stores even a void change permanently.
         self._require_cluster(await asyncio.to_thread(_open_operators, request.content, self._fanout.roster))
-        await self._changes.enter(request.content, restricts=request.restricts)
-        return await self._changes.ask(question)
+        return await self._enter(request, question)
+
+    async def _enter(self, request: pb.EnterChangeRequest, question: Question) -> pb.StateResponse:
+        return await self._changes.enter_and_ask(request.content, question, restricts=request.restricts)
 
     async def _enter_owners(self, peer: Peer, request: pb.EnterChangeRequest, question: Question) -> pb.StateResponse:
         change, value = await asyncio.to_thread(open_owners, request.content)
@@ -109,8 +111,7 @@ class ChangesService(rpc.ChangesServicer):
         await self._check_signer(value.identity, value.signer)
         if isinstance(value, Withdrawal):  # it needs no predecessor, so it is valid
             await self._database.write(partial(ended.withdraw, value, change.issued_at))
-        await self._changes.enter(request.content, restricts=request.restricts)
-        answer = await self._changes.ask(question)
+        answer = await self._enter(request, question)
         if isinstance(value, Delegations):
             self._delegated(value.owner)
         if isinstance(value, Approval) and not value.refusal:
@@ -135,22 +136,20 @@ class ChangesService(rpc.ChangesServicer):
         # A member could take the name from data beyond its limits, and so end all its grants for good.
         delegation.require_data(header)
 
-    async def _enter_transfer(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
+    async def _check_transfer(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
         change, found = await asyncio.to_thread(transfers.open_transfer, request.content, self._fanout.roster)
         self._require_cluster(change)
         if not found.by_operators:
             if (peer.role, peer.name, peer.actor) != ("owner", found.owner, ""):
                 raise RefusedError(Reason.UNKNOWN_OWNER, "the transfer is another owner's", expected=found.owner)
             await self._check_signer(found.identity, None)
-        await self._changes.enter(request.content, restricts=request.restricts)
 
-    async def _enter_acceptance(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
+    async def _check_acceptance(self, peer: Peer, request: pb.EnterChangeRequest) -> None:
         change, found = await asyncio.to_thread(transfers.open_acceptance, request.content, self._fanout.roster)
         self._require_cluster(change)
         if (peer.role, peer.name, peer.actor) != ("owner", found.owner, ""):
             raise RefusedError(Reason.UNKNOWN_OWNER, "the acceptance is another owner's", expected=found.owner)
         await self._check_signer(found.identity, None)
-        await self._changes.enter(request.content, restricts=request.restricts)
 
     def _require_cluster(self, change: Bulletin) -> None:
         own = self._fanout.roster.cluster_id

@@ -13,8 +13,8 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -128,13 +128,13 @@ class Withdrawals:
         finally:
             self._waking.set()
 
-    async def enter(self, envelope: bytes, *, restricts: bool) -> list[StoredJob]:
-        """:meth:`accept`, and then :meth:`Changes.enter`. If that fails, the background task takes over."""
+    @asynccontextmanager
+    async def entering(self, envelope: bytes) -> AsyncIterator[list[StoredJob]]:
+        """:meth:`accept` for a block that enters the document in the ledger. If it fails, the background task does."""
         try:
             digest, changed = await self._accept(envelope)
-            await self._changes.enter(envelope, restricts=restricts)
+            yield changed
             self._entered = digest
-            return changed
         finally:
             self._waking.set()
 

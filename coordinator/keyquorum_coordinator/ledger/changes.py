@@ -9,7 +9,7 @@ import asyncio
 import hashlib
 import secrets
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 import grpc.aio
@@ -30,7 +30,7 @@ from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateErr
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_core.operators.succession import open_successor
 from keyquorum_protos.v1 import changes_pb2 as pb
-from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest
+from keyquorum_protos.v1.ledger_copies_pb2 import NewestRequest, SignedStatement
 from keyquorum_runtime.rpc.changes import question_message
 from keyquorum_runtime.rpc.errors import from_rpc_error
 from keyquorum_runtime.system.logs import logger
@@ -108,6 +108,16 @@ class Changes:
         await self._append_after_rosters(content)
         await (self._witnesses.show() if restricts else self._witnesses.decide())
 
+    async def enter_and_ask(self, content: bytes, question: Question, *, restricts: bool) -> pb.StateResponse:
+        """:meth:`enter`, and then :meth:`ask`. The question goes with the last message about the change. So a
+        restriction takes one round trip to the custodians, and a decision takes two."""
+        await self._append_after_rosters(content)
+        # These take longer or have attachments, and releases would wait behind them.
+        is_large = question.status or question.outlook or question.subject or question.keys
+        along = None if is_large else question_message(question)
+        early = await (self._witnesses.show(along) if restricts else self._witnesses.decide(along))
+        return await self.ask(question, early=early)
+
     async def settle(
         self, content: bytes, acted_on: Callable[[], Awaitable[bool]] | None = None, *, stored: bool = False
     ) -> bool:
@@ -137,17 +147,28 @@ class Changes:
             next_step="Bring the missing custodians or witnesses back. The ceremony then continues by itself",
         )
 
-    async def ask(self, question: Question, handles: bytes = b"", *, quorum_only: bool = False) -> pb.StateResponse:
+    async def ask(
+        self,
+        question: Question,
+        handles: bytes = b"",
+        *,
+        quorum_only: bool = False,
+        early: Mapping[str, bytes] | None = None,
+    ) -> pb.StateResponse:
         """Every custodian's statement, NOT VERIFIED. If one hangs, the others' are returned after 5 s; sooner for a
         question about keys or the status, if a quorum agrees. ``handles`` are the subjects of an outlook.
-        With ``quorum_only``, only the fastest quorum is asked, and a slow one is not waited for."""
+        With ``quorum_only``, only the fastest quorum is asked, and a slow one is not waited for. ``early`` has the
+        statements that are here already."""
         self.require_deciding()
         answer, message = pb.StateResponse(), question_message(question)
         message.handles = handles
 
         async def ask(link: Link) -> None:
             try:
-                signed = await link.ledger_copies.State(message, timeout=_ANSWER_SECONDS)
+                if early and link.id in early:
+                    signed = SignedStatement(statement=early[link.id])
+                else:
+                    signed = await link.ledger_copies.State(message, timeout=_ANSWER_SECONDS)
                 link.heard()
                 # One lying custodian could make every answer too large to send.
                 if len(signed.statement) > 2 * Statement.MAX_BYTES:

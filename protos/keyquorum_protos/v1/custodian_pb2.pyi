@@ -8,6 +8,7 @@ from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
 from google.rpc import status_pb2 as _status_pb2
+from keyquorum_protos.v1 import changes_pb2 as _changes_pb2
 from keyquorum_protos.v1 import operator_recovery_pb2 as _operator_recovery_pb2
 import builtins as _builtins
 import sys
@@ -290,6 +291,7 @@ class CheckpointUpdate(_message.Message):
     FIRST_FIELD_NUMBER: _builtins.int
     LEAVES_FIELD_NUMBER: _builtins.int
     CONTENTS_FIELD_NUMBER: _builtins.int
+    QUESTION_FIELD_NUMBER: _builtins.int
     checkpoint: _builtins.bytes
     """The checkpoint as a signed note."""
     old_size: _builtins.int
@@ -320,6 +322,12 @@ class CheckpointUpdate(_message.Message):
     def leaves(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
     @_builtins.property
     def contents(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]: ...
+    @_builtins.property
+    def question(self) -> _changes_pb2.Question:
+        """Also asks for a statement, made after this update. That spares the round trip of LedgerCopies.State. Only for
+        requests without a leaf, and for questions that need no attachments.
+        """
+
     def __init__(
         self,
         *,
@@ -333,10 +341,11 @@ class CheckpointUpdate(_message.Message):
         first: _builtins.int = ...,
         leaves: _abc.Iterable[_builtins.bytes] | None = ...,
         contents: _abc.Iterable[_builtins.bytes] | None = ...,
+        question: _changes_pb2.Question | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["question", b"question"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "consistency_proof", b"consistency_proof", "contents", b"contents", "cosign", b"cosign", "cosigned", b"cosigned", "cosigned_proof", b"cosigned_proof", "first", b"first", "leaves", b"leaves", "old_size", b"old_size", "vouched", b"vouched"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "consistency_proof", b"consistency_proof", "contents", b"contents", "cosign", b"cosign", "cosigned", b"cosigned", "cosigned_proof", b"cosigned_proof", "first", b"first", "leaves", b"leaves", "old_size", b"old_size", "question", b"question", "vouched", b"vouched"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -412,10 +421,13 @@ class ReleaseAnswer(_message.Message):
     REFUSAL_FIELD_NUMBER: _builtins.int
     COSIGNATURES_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
+    STATEMENT_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     custodian: _builtins.str
     cosignatures: _builtins.bytes
     """The answer of a witness: its two signature lines for the checkpoint. Empty if the request did not ask for them."""
+    statement: _builtins.bytes
+    """The DSSE envelope of the statement that the update asked for. Empty if the custodian can state nothing now."""
     @_builtins.property
     def share(self) -> Global___Share: ...
     @_builtins.property
@@ -435,10 +447,11 @@ class ReleaseAnswer(_message.Message):
         refusal: _status_pb2.Status | None = ...,
         cosignatures: _builtins.bytes = ...,
         group: _abc.Iterable[Global___ReleaseAnswer] | None = ...,
+        statement: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["cosignatures", b"cosignatures", "outcome", b"outcome", "refusal", b"refusal", "share", b"share"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cosignatures", b"cosignatures", "custodian", b"custodian", "group", b"group", "outcome", b"outcome", "refusal", b"refusal", "request_id", b"request_id", "share", b"share"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cosignatures", b"cosignatures", "custodian", b"custodian", "group", b"group", "outcome", b"outcome", "refusal", b"refusal", "request_id", b"request_id", "share", b"share", "statement", b"statement"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["share", "refusal", "cosignatures"]  # noqa: Y015
     _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015

@@ -257,11 +257,17 @@ class GrantMethods:
         revocation is decided, and by when it is in force everywhere.
         """
         if (listing := await Listing.of(self._session)) is not None:
-            # This comes first, because it needs no list from the coordinator.
-            with revocation_report() as report:
-                await listing.end(report, [grant_id], f"grant {grant_id}")
+            # The revocation waits for no list from the coordinator, and its outcome is reported first.
+            known = asyncio.create_task(self._grants_after(grant_id[:-1]))
+            try:
+                with revocation_report() as report:
+                    await listing.end(report, [grant_id], f"grant {grant_id}")
+            except BaseException:
+                known.cancel()
+                await asyncio.gather(known, return_exceptions=True)
+                raise
             me = self._session.profile.principal("owner").name
-            if not any((each.id, each.owner) == (grant_id, me) for each in await self._grants_after(grant_id[:-1])):
+            if not any((each.id, each.owner) == (grant_id, me) for each in await known):
                 step = "See `keyquorum grant list`. If you did make it, it is revoked all the same."
                 raise StateError(Reason.NOT_FOUND, "the coordinator knows no such grant of yours", next_step=step)
             return

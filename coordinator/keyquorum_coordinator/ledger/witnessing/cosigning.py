@@ -25,7 +25,7 @@ import secrets
 import time
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.custodians.fanout import Fanout, Late, Release, Rest
@@ -42,6 +42,7 @@ from keyquorum_core.ledger.notes import Note, NoteSignature, parse_signature_lin
 from keyquorum_core.operators.roster import MAX_COSIGNERS
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.v1.changes_pb2 import Question
 from keyquorum_runtime.rpc.errors import from_status
 from keyquorum_runtime.system.logs import logger
 
@@ -109,6 +110,7 @@ class _Round:
     def __init__(self, expected: Iterable[str], elsewhere: Callable[[str, int], None]) -> None:
         self._elsewhere = elsewhere
         self.lines: dict[str, bytes] = {}
+        self.statements: dict[str, bytes] = {}
         self.refusals: dict[str, KeyquorumError] = {}
         self._outstanding = set(expected)
         self.done = asyncio.Event()
@@ -121,6 +123,8 @@ class _Round:
             self.failed(custodian, from_status(answer.refusal))
             return
         self.lines[custodian] = answer.cosignatures
+        if answer.statement:
+            self.statements[custodian] = answer.statement
         self._end(custodian)
 
     def failed(self, custodian: str, error: KeyquorumError) -> None:
@@ -499,28 +503,31 @@ class Witnesses:
                         self.hurry()
                     await self._cosigned.wait()
 
-    async def show(self) -> None:
-        """Send the newest leaves to the connected custodians, and wait for their answers."""
+    async def show(self, question: Question | None = None) -> dict[str, bytes]:
+        """Send the newest leaves to the connected custodians, and wait for their answers.
+
+        Returns the statements about ``question`` that came with them, NOT VERIFIED."""
         # An earlier message may have the leaves already. The answer to a later one shows that it was handled.
         for _ in range(_SHOWINGS):
-            _, asked = await self._tell(cosign=False, always=True)
+            _, asked = await self._tell(cosign=False, always=True, question=question)
             await asked.wait()
             if not asked.conflicted:
-                return
+                break
+        return asked.statements
 
-    async def decide(self) -> None:
-        """Have the newest leaves cosigned now, and wait until the connected custodians have the cosignatures."""
+    async def decide(self, question: Question | None = None) -> dict[str, bytes]:
+        """Have the newest leaves cosigned now, and then :meth:`show` the cosignatures."""
         done = await self._round(tell=False)
         if self._conflicted:
             done = await self._round(tell=False)
         if not done:
-            return
+            return {}
         # All custodians together decide without the witnesses, which limit how often they may be asked.
         if self.ask_independent is not None and self._cosigned_last != self._fanout.links.keys():
             await self.ask_independent()
         for place in self._places.values():
             place.heard.clear()  # every cosignature counts now, however recent the one before it is
-        await self.show()
+        return await self.show(question)
 
     async def decide_soon(self) -> bool:
         """As :meth:`decide`, but only the fastest custodians that can decide are waited for. The others get the same
@@ -645,7 +652,9 @@ class Witnesses:
             await self._tell(cosign=False)
         return True
 
-    async def _tell(self, *, cosign: bool, always: bool = False) -> tuple[SignedCheckpoint, _Round]:
+    async def _tell(
+        self, *, cosign: bool, always: bool = False, question: Question | None = None
+    ) -> tuple[SignedCheckpoint, _Round]:
         """Send the newest checkpoint to all connected custodians, with a request to cosign it or with the
         cosignatures."""
         async with self._order:
@@ -654,10 +663,15 @@ class Witnesses:
             ahead = max((link.ledger_size for link in links), default=0)
             target = bare(await self._sequencer.reach(ahead))
             asked = _Round((link.id for link in links), self._is_at)
+            # Joined messages are merged.
+            more = (
+                b""
+                if question is None
+                else pb.ReleaseRequest(update=pb.CheckpointUpdate(question=question)).SerializeToString()
+            )
             for link in links:
-                self._send(
-                    link, await self._update(link, target, cosign=cosign, beside=not cosign, always=always), asked
-                )
+                update = await self._update(link, target, cosign=cosign, beside=not cosign, always=always)
+                self._send(link, replace(update, data=update.data + more), asked)
             return target, asked
 
     async def update_restored(self, accepted: SignedCheckpoint) -> None:

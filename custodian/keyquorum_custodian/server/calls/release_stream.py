@@ -21,8 +21,10 @@ from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.release.gate import ReleaseRequest
 from keyquorum_custodian.release.job_starts import NO_FIRST_LEAF, FirstLeaf
+from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime import tracing
+from keyquorum_runtime.rpc.changes import read_question
 from keyquorum_runtime.rpc.errors import from_status, to_status
 from keyquorum_runtime.system.logs import logger, report
 
@@ -162,7 +164,16 @@ class Answering:
             request_id=request.request_id,
             custodian=self._node.config.id,
             cosignatures="".join(line.line() for line in lines).encode(),
+            statement=self._statement(request.update),
         )
+
+    def _statement(self, update: pb.CheckpointUpdate) -> bytes:
+        if not update.HasField("question"):
+            return b""
+        try:
+            return state(self._node, read_question(update.question)).sign(self._node.identity)
+        except KeyquorumError:  # the update itself has succeeded. The coordinator asks again, and gets the reason
+            return b""
 
 
 def _trace(request: pb.ReleaseRequest, answer: pb.ReleaseAnswer, seconds: float) -> None:
