@@ -6,18 +6,30 @@ A decision names the digest of the document that the page showed. The coordinato
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
 from functools import cached_property
+from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
 
 from keyquorum.admin.inbox import Inbox, Item
 from keyquorum.cluster.arguments import wrong
+from keyquorum.cluster.report import Needs, in_words
 from keyquorum.console.caller import Caller
 from keyquorum.console.rendering import render
 
 __all__ = ["Signing"]
+
+_DECISION_SECONDS: Final = 10
+
+
+@dataclass(frozen=True, slots=True)
+class _Outcome:
+    name: str
+    words: str
+    everywhere: bool
 
 
 class Signing:
@@ -35,14 +47,24 @@ class Signing:
 
     async def inbox(self, request: Request) -> Response:
         items = await asyncio.to_thread(self._inbox.items, everything=True) if self._caller.joined else None
-        return render("inbox", items=items)
+        return render("inbox", items=items, outcomes=await self._outcomes(items or ()))
 
     async def document(self, request: Request) -> Response:
-        return render("document", item=await asyncio.to_thread(self._inbox.item, request.path_params["digest"]))
+        item = await asyncio.to_thread(self._inbox.item, request.path_params["digest"])
+        return render("document", item=item, outcomes=await self._outcomes([item]))
 
     async def decide(self, request: Request) -> Response:
         item = await asyncio.to_thread(self._decide, request.path_params["digest"], request.query_params)
-        return render("document", item=item)
+        return render("document", item=item, outcomes=await self._outcomes([item], _DECISION_SECONDS))
+
+    async def _outcomes(self, items: Iterable[Item], seconds: float = 0) -> dict[str, _Outcome]:
+        """Enough signatures do not put a document in force. Only the custodians' statements show that."""
+        complete = [each.digest for each in items if each.state == "complete"]
+        found = await asyncio.to_thread(self._inbox.outcomes, complete, seconds) if complete else {}
+        return {
+            digest: _Outcome(str(each.outcome), in_words(each), Needs.EVERYONE.is_met_by(each))
+            for digest, each in found.items()
+        }
 
     def _decide(self, digest: str, form: Mapping[str, str]) -> Item:
         title = self._inbox.item(digest).title
