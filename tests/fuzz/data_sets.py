@@ -12,7 +12,6 @@ from keyquorum.jobs.packed.sections import framed, read_sections
 from keyquorum_coordinator.storage.block_listener import read_head
 from keyquorum_core.datasets.body import MAGIC, trailer
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.grantee import OwnerStatement
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.datasets.listing import read_listing
 from keyquorum_core.datasets.parts import DataInput, Parts, inputs_digest
@@ -69,6 +68,5 @@ DATA_SETS = (
         lambda: [b'--no-index\na.b[c]==1.0 ; python_version >= "3" \\\n --hash=sha256:' + b"0" * 64 + b" # via d\n"],
     ),
     Target("grant-payload", Grant.parse, lambda: _payloads("grant")),
-    Target("owner-statement", OwnerStatement.parse, lambda: _payloads("owner")),
     Target("grant-revocation", GrantRevocation.peek, lambda: _seeds("revocation")),
 )

@@ -31,12 +31,9 @@ from keyquorum_core.changes.transfers import (
     transfer_topic,
 )
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.grantee import identity_of
 from keyquorum_core.encoding.names import MAX_INTEGER, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
-from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
-from keyquorum_runtime.rpc.claimed import to_verify
 from keyquorum_runtime.timestamps import LAST_SECOND
 
 __all__ = ["OwnerRecord", "TransferMethods", "TransferRecord"]
@@ -215,11 +212,9 @@ class TransferMethods:
 
     async def _fingerprint_of(self, name: str, *, needed: bool = False) -> str:
         """The identity that a quorum states for a name."""
-        connection, nonce = self._session.connection(), secrets.token_hex(16)
-        request = DescribeOwnerRequest(name=name, nonce=nonce)
-        stated = dict(to_verify(await connection.unary(connection.sealing.FindOwner, request)).statements)
+        statements = (await self._changes().about_owner(name)).statements
         try:
-            return await asyncio.to_thread(identity_of, name, nonce, self._session.profile.roster, stated)
+            return statements.fingerprint_of(name)
         except RefusedError:
             if needed:
                 raise

@@ -45,6 +45,8 @@ class Reading:
     _contents: Mapping[str, bytes]
     subjects: Sequence[bytes] = ()
     """For a status: the stored subjects that the coordinator lists, NOT VERIFIED."""
+    team: bytes = b""
+    """For a delegate's question about an owner: that owner's public identity, NOT VERIFIED."""
     stopped_jobs: Sequence[str] = ()
     """For an entered change: the jobs that it ended or took from their worker, NOT VERIFIED."""
 
@@ -105,6 +107,12 @@ class Changes:
         question = replace(self._question((), ()), subject=subject)
         request = pb.StateRequest(question=question_message(question))
         return (await self._reading(question, await self._connection.unary(self._stub.State, request))).statements
+
+    async def about_owner(self, name: str) -> Reading:
+        """Ask every custodian which identity has this name."""
+        question = replace(self._question((), ()), owner=name)
+        request = pb.StateRequest(question=question_message(question))
+        return await self._reading(question, await self._connection.unary(self._stub.State, request))
 
     async def status(self, known_lists: Iterable[str], *, patient: bool, outlook: bool = True) -> Reading:
         """Ask every custodian for its description, its list of epochs and, unless told not to, its outlook."""
@@ -199,7 +207,7 @@ class Changes:
             # A custodian can know the caller's history without knowing that it is decided. Its own is older then.
             if history != question.history and statements.agreed("the history", lambda each: each.knows_decided):
                 _keep(self._file, history.encode())
-        return Reading(statements, dict(answer.contents), answer.subjects)
+        return Reading(statements, dict(answer.contents), answer.subjects, answer.team)
 
     async def _follow(self, present: str) -> None:
         """Pin the roster that a quorum of the pinned one states. The operators' signatures must lead to it."""

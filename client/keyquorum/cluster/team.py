@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
-import secrets
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.changes import Changes
-from keyquorum.cluster.connection import Connection
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError
-from keyquorum_core.operators.roster import Roster
-from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
-from keyquorum_runtime.rpc.claimed import to_verify
 
 if TYPE_CHECKING:
     from keyquorum_core.job.manifest import Manifest
@@ -23,16 +17,12 @@ if TYPE_CHECKING:
 __all__ = ["KnownDelegates", "team_identity"]
 
 
-async def team_identity(connection: Connection, roster: Roster, name: str) -> PublicIdentity | None:
+async def team_identity(changes: Changes | None, name: str) -> PublicIdentity | None:
     """The identity of the owner ``name``, if the caller is its delegate. Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
-    from keyquorum_core.datasets.grantee import identity_of
-
-    request = DescribeOwnerRequest(name=name, nonce=secrets.token_hex(16))
-    answer = to_verify(await connection.unary(connection.sealing.FindOwner, request))
-    if not answer.team:
+    reading = None if changes is None else await changes.about_owner(name)  # only the ledger has delegations
+    if reading is None or not reading.team:
         return None
-    identity = PublicIdentity.from_bytes(answer.team)
-    stated = await asyncio.to_thread(identity_of, name, request.nonce, roster, dict(answer.statements))
+    identity, stated = PublicIdentity.from_bytes(reading.team), reading.statements.fingerprint_of(name)
     # The coordinator could pass off an identity of its own as the team's, and with it its own data and jobs.
     if identity.fingerprint != stated:
         message = f"the coordinator names another identity of {name} than the custodians"

@@ -22,7 +22,6 @@ _OWN_BUSINESS: Final = (
     "/keyquorum.v1.Certificates/",
     "/keyquorum.v1.Changes/State",
     "/keyquorum.v1.Cluster/Describe",
-    "/keyquorum.v1.Sealing/FindOwner",
     "/grpc.",
 )
 """Calls that a caller can always make as itself."""

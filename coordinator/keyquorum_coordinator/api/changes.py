@@ -170,6 +170,8 @@ class ChangesService(rpc.ChangesServicer):
         if question.outlook and self._outlook is not None:
             return await self._outlook.ask(question, peer_of(context))
         answer = await self._changes.ask(question, quorum_only=request.quorum_only)
+        if question.owner and (team := peer_of(context).team) is not None:
+            answer.team = team.to_bytes()
         if not request.contents:
             return answer
         statements, size = await asyncio.to_thread(self._changes.verified, question, answer), 0
@@ -191,6 +193,9 @@ def _question_of(peer: Peer, message: pb.Question) -> Question:
     # An owner could learn about the jobs and machines of others.
     if message.subject and peer.role != "operator":
         raise RefusedError(Reason.ROLE, "only operators may ask about subjects", expected="operator", actual=peer.role)
+    # A worker's host could learn the names of all owners.
+    if message.owner and peer.role == "worker":
+        raise RefusedError(Reason.ROLE, "workers may not ask about owners", actual=peer.role)
     return read_question(message)
 
 

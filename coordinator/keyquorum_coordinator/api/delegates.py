@@ -53,7 +53,7 @@ _NEEDS: Final = {
         (
             ACTIONS,
             "Cluster/Describe Cluster/Status Cluster/ListWorkers Cluster/CheckClassification Keys/List Keys/Get"
-            " Keys/ListEpochs Keys/Derive Sealing/GetKey Sealing/FindOwner Changes/State Changes/Enter"
+            " Keys/ListEpochs Keys/Derive Sealing/GetKey Changes/State Changes/Enter"
             " DataNotices/List",
         ),
         ((SUBMIT,), "Jobs/Submit Jobs/Open Jobs/Commit Jobs/Cancel Artifacts/Upload Artifacts/Place"),

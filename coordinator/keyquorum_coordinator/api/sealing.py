@@ -12,7 +12,7 @@ from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, check, within
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_protos.v1 import sealing_pb2_grpc as rpc
-from keyquorum_protos.v1.custodian_pb2 import DataInput, DescribeOwnerRequest, RevokeGrantRequest
+from keyquorum_protos.v1.custodian_pb2 import DataInput, RevokeGrantRequest
 from keyquorum_runtime.rpc.guard import peer_of
 
 __all__ = ["SEALING_ROLES", "SealingService"]
@@ -21,7 +21,6 @@ _S = "/keyquorum.v1.Sealing/"
 SEALING_ROLES = {
     f"{_S}GetKey": frozenset({"owner", "operator"}),
     f"{_S}GetJobData": frozenset({"worker"}),
-    f"{_S}FindOwner": frozenset({"owner", "operator"}),
     **{_S + name: frozenset({"owner"}) for name in ("FindData", "AddGrant", "ListGrants", "RevokeGrant")},
 }
 _Context = Any
@@ -46,11 +45,6 @@ class SealingService(rpc.SealingServicer):
     async def GetJobData(self, request: pb.GetJobDataRequest, context: _Context) -> pb.GetJobDataResponse:
         job = await self._job_requests.jobs.held(request.job_id, peer_of(context).name)
         return pb.GetJobDataResponse(data=await self._grants.inputs(facts_of(job).manifest))
-
-    async def FindOwner(self, request: DescribeOwnerRequest, context: _Context) -> pb.FindOwnerResponse:
-        check(PRINCIPAL, request.name, "owner name")
-        statements, team = await self._job_requests.withdrawals.heirs.statements(request), peer_of(context).team
-        return pb.FindOwnerResponse(statements=statements, team=b"" if team is None else team.to_bytes())
 
     async def AddGrant(self, request: pb.AddGrantRequest, context: _Context) -> pb.AddGrantResponse:
         await self._grants.add(peer_of(context).name, request.grant, self._job_requests.withdrawals.check_signer)

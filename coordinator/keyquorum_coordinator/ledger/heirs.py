@@ -12,7 +12,6 @@ import secrets
 import time
 from typing import Final
 
-import grpc.aio
 from sqlalchemy import select
 from sqlalchemy.orm import Session
 
@@ -24,15 +23,12 @@ from keyquorum_core.changes import transfers, waiting
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Step, Transfer, retired, transferred
-from keyquorum_core.datasets.grantee import OwnerStatement, identity_of
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
 
 __all__ = ["Heirs"]
 
 _FRESH_SECONDS: Final = 2.0
-_ANSWER_SECONDS: Final = 5.0
 _MOST_KEPT: Final = 100_000
 
 
@@ -66,28 +62,14 @@ class Heirs:
             fingerprint = steps[-1].heir_fingerprint
         return steps
 
-    async def statements(self, request: DescribeOwnerRequest) -> dict[str, bytes]:
-        """What each custodian that answers signs about an owner, NOT VERIFIED."""
-        found, links = dict[str, bytes](), self._fanout.links
-
-        async def ask(name: str) -> None:
-            with contextlib.suppress(grpc.aio.AioRpcError):
-                statement = (await links[name].stub.DescribeOwner(request, timeout=_ANSWER_SECONDS)).statement
-                # One lying custodian could make every answer too large to send.
-                if len(statement) <= OwnerStatement.MAX_ENVELOPE:
-                    found[name] = statement
-
-        await asyncio.gather(*map(ask, links))
-        return found
-
     async def has_name(self, name: str, fingerprint: str) -> bool:
         """Whether a quorum knows this identity under this name now. Raises ``NO_QUORUM``."""
-        request = DescribeOwnerRequest(name=name, nonce=secrets.token_hex(16))
-        statements = await self.statements(request)
+        if not self._fanout.roster.cluster_id:  # custodians state nothing
+            return False
+        question = Question(secrets.token_hex(16), owner=name)
+        statements = await asyncio.to_thread(self._changes.verified, question, await self._changes.ask(question))
         try:
-            return fingerprint == await asyncio.to_thread(
-                identity_of, name, request.nonce, self._fanout.roster, statements
-            )
+            return fingerprint == statements.fingerprint_of(name)
         except RefusedError:
             return False
 

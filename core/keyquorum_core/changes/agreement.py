@@ -130,6 +130,22 @@ class Statements:
         tag = topic.tag
         return self.agreed(_words(topic), lambda each: Stated(each.topic(tag).decided, each.topic(tag).decided_means))
 
+    def fingerprint_of(self, name: str) -> str:
+        """The identity of ``name``, the question's ``owner``. Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
+        if found := self.agreed(f"the identity of {name}", lambda each: each.owner_fingerprint):
+            return found
+        knowing: dict[str, list[str]] = defaultdict(list)
+        for custodian, statement in self.current.items():
+            for each in statement.owners:
+                knowing[each].append(custodian)
+        raise RefusedError(
+            Reason.UNKNOWN_OWNER,
+            f"the cluster has no owner {name}",
+            expected=", ".join(sorted(each for each, names in knowing.items() if self._quorum.is_qualified(names))),
+            actual=name,
+            next_step="Correct the name, or ask the operators to add this owner.",
+        )
+
     def reached(self, value: Callable[[Statement], int]) -> int:
         """The highest number that the current statements of a quorum reach, so that no liar can raise it. Or 0."""
         order = sorted(self.current, key=lambda name: -value(self.current[name]))
@@ -218,10 +234,11 @@ def _require_answer(found: Statement, roster: str, question: Question) -> None:
     if not _knows(found, roster):
         raise RefusedError(Reason.ROSTER, "it uses another roster")
     # The coordinator could ask about something else, so that silence looks like an answer.
-    if (tuple(each.tag for each in found.topics), found.asked, found.subject) != (
+    if (tuple(each.tag for each in found.topics), found.asked, found.subject, found.owner) != (
         question.topics,
         question.changes,
         question.subject,
+        question.owner,
     ):
         raise RefusedError(Reason.STALE, "its statement answers another question")
     # The coordinator could keep a custodian from changes that the caller has already seen decided.

@@ -22,13 +22,14 @@ from keyquorum_core.encoding.members import (
     text,
     texts,
 )
-from keyquorum_core.encoding.names import KEY_ID, SHA256_HEX
+from keyquorum_core.encoding.names import KEY_ID, PRINCIPAL, SHA256_HEX
 
-__all__ = ["MAX_ASKED", "STATEMENT_TYPE", "Question", "Statement", "TopicState"]
+__all__ = ["MAX_ASKED", "MAX_OWNERS", "STATEMENT_TYPE", "Question", "Statement", "TopicState"]
 
 STATEMENT_TYPE: Final = "application/vnd.keyquorum.statement.v1+json"
 MAX_ASKED: Final = 1024
 """The most topics, and the most changes, in one question."""
+MAX_OWNERS: Final = 100
 _DIGEST_OR_NONE: Final = text("([0-9a-f]{64})?")
 _DIGESTS: Final = texts(text(SHA256_HEX), MAX_ASKED)
 _HELD: Final = text("([0-9]{1,16}/[0-9a-f]{64})?")
@@ -53,6 +54,8 @@ class Question:
     """Also asks what the custodian would release."""
     subject: Annotated[str, string(_MAX_SUBJECT, 0)] = field(default="", kw_only=True)
     """``TARGET TEXT``: also asks which subjects of revocations this text means."""
+    owner: Annotated[str, text(f"(?:{PRINCIPAL.pattern})?")] = field(default="", kw_only=True)
+    """A name: also asks which identity this owner has."""
     known_lists: Annotated[tuple[str, ...], _DIGESTS] = field(default=(), kw_only=True)
 
     def __post_init__(self) -> None:
@@ -130,6 +133,11 @@ class Statement(JsonRecord, SignedRecord):
     subject: Annotated[str, optional(string(_MAX_SUBJECT), "")] = ""
     """The question's ``subject``. ``subjects`` has those that it means at this custodian."""
     subjects: Annotated[tuple[str, ...], optional(texts(string(), 64, 1), ())] = ()
+    owner: Annotated[str, optional(text(PRINCIPAL), "")] = ""
+    """The question's ``owner``."""
+    owner_fingerprint: Annotated[str, optional(text(SHA256_HEX), "")] = ""
+    """Of the identity that has this name. If there is none, ``owners`` has the first names that exist."""
+    owners: Annotated[tuple[str, ...], optional(texts(text(PRINCIPAL), MAX_OWNERS, 1), ())] = ()
     description: Annotated[str, optional(text(SHA256_HEX), "")] = ""
     """If the status was asked for: the digest of the custodian's description. ``epochs`` is that of its list."""
     epochs: Annotated[str, optional(text(SHA256_HEX), "")] = ""

@@ -6,7 +6,6 @@
 - ``listing``: the names and sizes of the files in a sealed folder
 - ``parts``: the opened parts in the custodians' answers, and how they give the key
 - ``code``: the digest of everything that a job's owner chooses
-- ``grantee``: the custodians' statements about the identity of an owner
 - ``grant``: the owner's permission for another owner's jobs, and its revocation
 - ``request``: a request for a grant
 - ``review``: results that the data's owners see first, and their decisions

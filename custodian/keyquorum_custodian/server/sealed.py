@@ -180,7 +180,7 @@ class _Sealed(rpc.CustodianServicer):
     async def Revoke(self, request: object, context: _Context) -> NoReturn:
         _refuse()
 
-    Endorse = DescribeOwner = RevokeGrant = Revoke
+    Endorse = RevokeGrant = Revoke
 
 
 class _NoCeremonies(rpc.CeremoniesServicer):

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!keyquorum_protos/v1/changes.proto\x12\x0ckeyquorum.v1\"\xb1\x01\n\x08Question\x12\r\n\x05nonce\x18\x01 \x01(\t\x12\x0e\n\x06topics\x18\x02 \x03(\t\x12\x0f\n\x07\x63hanges\x18\x03 \x03(\t\x12\x0f\n\x07history\x18\x04 \x01(\t\x12\x0e\n\x06status\x18\x14 \x01(\x08\x12\x13\n\x0bknown_lists\x18\x15 \x03(\t\x12\x0c\n\x04keys\x18\x16 \x03(\t\x12\x0f\n\x07outlook\x18\x17 \x01(\x08\x12\x0f\n\x07handles\x18\x18 \x01(\x0c\x12\x0f\n\x07subject\x18( \x01(\t\"V\n\tEpochList\x12)\n\x06\x65pochs\x18\x01 \x03(\x0b\x32\x19.keyquorum.v1.ListedEpoch\x12\r\n\x05terms\x18\x02 \x03(\x0c\x12\x0f\n\x07lacking\x18\x03 \x03(\t\"\x94\x01\n\x0bListedEpoch\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x1a\n\x12\x63\x65rtificate_digest\x18\x03 \x01(\t\x12\x13\n\x0b\x63\x65remony_id\x18\x04 \x01(\t\x12\x12\n\ncreated_at\x18\x05 \x01(\x04\x12\x12\n\nretired_at\x18\x06 \x01(\x04\x12\r\n\x05terms\x18\x07 \x01(\r\"b\n\x12\x45nterChangeRequest\x12\x0f\n\x07\x63ontent\x18\x01 \x01(\x0c\x12(\n\x08question\x18\x02 \x01(\x0b\x32\x16.keyquorum.v1.Question\x12\x11\n\trestricts\x18\x03 \x01(\x08\"\x91\x01\n\x0cStateRequest\x12(\n\x08question\x18\x01 \x01(\x0b\x32\x16.keyquorum.v1.Question\x12\x10\n\x08\x63ontents\x18\x02 \x01(\x08\x12\x15\n\rrosters_after\x18\x03 \x01(\x04\x12\x19\n\x11\x61pproval_requests\x18\n \x01(\x08\x12\x13\n\x0bquorum_only\x18\x0b \x01(\x08\"\x87\x03\n\rStateResponse\x12?\n\nstatements\x18\x01 \x03(\x0b\x32+.keyquorum.v1.StateResponse.StatementsEntry\x12;\n\x08problems\x18\x02 \x03(\x0b\x32).keyquorum.v1.StateResponse.ProblemsEntry\x12;\n\x08\x63ontents\x18\x03 \x03(\x0b\x32).keyquorum.v1.StateResponse.ContentsEntry\x12\x10\n\x08subjects\x18\x14 \x03(\x0c\x12\x14\n\x0cstopped_jobs\x18\x1e \x03(\t\x1a\x31\n\x0fStatementsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a/\n\rProblemsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a/\n\rContentsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x32\x93\x01\n\x07\x43hanges\x12\x46\n\x05\x45nter\x12 .keyquorum.v1.EnterChangeRequest\x1a\x1b.keyquorum.v1.StateResponse\x12@\n\x05State\x12\x1a.keyquorum.v1.StateRequest\x1a\x1b.keyquorum.v1.StateResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n!keyquorum_protos/v1/changes.proto\x12\x0ckeyquorum.v1\"\xc0\x01\n\x08Question\x12\r\n\x05nonce\x18\x01 \x01(\t\x12\x0e\n\x06topics\x18\x02 \x03(\t\x12\x0f\n\x07\x63hanges\x18\x03 \x03(\t\x12\x0f\n\x07history\x18\x04 \x01(\t\x12\x0e\n\x06status\x18\x14 \x01(\x08\x12\x13\n\x0bknown_lists\x18\x15 \x03(\t\x12\x0c\n\x04keys\x18\x16 \x03(\t\x12\x0f\n\x07outlook\x18\x17 \x01(\x08\x12\x0f\n\x07handles\x18\x18 \x01(\x0c\x12\x0f\n\x07subject\x18( \x01(\t\x12\r\n\x05owner\x18) \x01(\t\"V\n\tEpochList\x12)\n\x06\x65pochs\x18\x01 \x03(\x0b\x32\x19.keyquorum.v1.ListedEpoch\x12\r\n\x05terms\x18\x02 \x03(\x0c\x12\x0f\n\x07lacking\x18\x03 \x03(\t\"\x94\x01\n\x0bListedEpoch\x12\x0e\n\x06key_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x1a\n\x12\x63\x65rtificate_digest\x18\x03 \x01(\t\x12\x13\n\x0b\x63\x65remony_id\x18\x04 \x01(\t\x12\x12\n\ncreated_at\x18\x05 \x01(\x04\x12\x12\n\nretired_at\x18\x06 \x01(\x04\x12\r\n\x05terms\x18\x07 \x01(\r\"b\n\x12\x45nterChangeRequest\x12\x0f\n\x07\x63ontent\x18\x01 \x01(\x0c\x12(\n\x08question\x18\x02 \x01(\x0b\x32\x16.keyquorum.v1.Question\x12\x11\n\trestricts\x18\x03 \x01(\x08\"\x91\x01\n\x0cStateRequest\x12(\n\x08question\x18\x01 \x01(\x0b\x32\x16.keyquorum.v1.Question\x12\x10\n\x08\x63ontents\x18\x02 \x01(\x08\x12\x15\n\rrosters_after\x18\x03 \x01(\x04\x12\x19\n\x11\x61pproval_requests\x18\n \x01(\x08\x12\x13\n\x0bquorum_only\x18\x0b \x01(\x08\"\x95\x03\n\rStateResponse\x12?\n\nstatements\x18\x01 \x03(\x0b\x32+.keyquorum.v1.StateResponse.StatementsEntry\x12;\n\x08problems\x18\x02 \x03(\x0b\x32).keyquorum.v1.StateResponse.ProblemsEntry\x12;\n\x08\x63ontents\x18\x03 \x03(\x0b\x32).keyquorum.v1.StateResponse.ContentsEntry\x12\x10\n\x08subjects\x18\x14 \x03(\x0c\x12\x14\n\x0cstopped_jobs\x18\x1e \x03(\t\x12\x0c\n\x04team\x18\x1f \x01(\x0c\x1a\x31\n\x0fStatementsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x1a/\n\rProblemsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\x1a/\n\rContentsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x0c:\x02\x38\x01\x32\x93\x01\n\x07\x43hanges\x12\x46\n\x05\x45nter\x12 .keyquorum.v1.EnterChangeRequest\x1a\x1b.keyquorum.v1.StateResponse\x12@\n\x05State\x12\x1a.keyquorum.v1.StateRequest\x1a\x1b.keyquorum.v1.StateResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,23 +38,23 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_STATERESPONSE_CONTENTSENTRY']._loaded_options = None
   _globals['_STATERESPONSE_CONTENTSENTRY']._serialized_options = b'8\001'
   _globals['_QUESTION']._serialized_start=52
-  _globals['_QUESTION']._serialized_end=229
-  _globals['_EPOCHLIST']._serialized_start=231
-  _globals['_EPOCHLIST']._serialized_end=317
-  _globals['_LISTEDEPOCH']._serialized_start=320
-  _globals['_LISTEDEPOCH']._serialized_end=468
-  _globals['_ENTERCHANGEREQUEST']._serialized_start=470
-  _globals['_ENTERCHANGEREQUEST']._serialized_end=568
-  _globals['_STATEREQUEST']._serialized_start=571
-  _globals['_STATEREQUEST']._serialized_end=716
-  _globals['_STATERESPONSE']._serialized_start=719
-  _globals['_STATERESPONSE']._serialized_end=1110
-  _globals['_STATERESPONSE_STATEMENTSENTRY']._serialized_start=963
-  _globals['_STATERESPONSE_STATEMENTSENTRY']._serialized_end=1012
-  _globals['_STATERESPONSE_PROBLEMSENTRY']._serialized_start=1014
-  _globals['_STATERESPONSE_PROBLEMSENTRY']._serialized_end=1061
-  _globals['_STATERESPONSE_CONTENTSENTRY']._serialized_start=1063
-  _globals['_STATERESPONSE_CONTENTSENTRY']._serialized_end=1110
-  _globals['_CHANGES']._serialized_start=1113
-  _globals['_CHANGES']._serialized_end=1260
+  _globals['_QUESTION']._serialized_end=244
+  _globals['_EPOCHLIST']._serialized_start=246
+  _globals['_EPOCHLIST']._serialized_end=332
+  _globals['_LISTEDEPOCH']._serialized_start=335
+  _globals['_LISTEDEPOCH']._serialized_end=483
+  _globals['_ENTERCHANGEREQUEST']._serialized_start=485
+  _globals['_ENTERCHANGEREQUEST']._serialized_end=583
+  _globals['_STATEREQUEST']._serialized_start=586
+  _globals['_STATEREQUEST']._serialized_end=731
+  _globals['_STATERESPONSE']._serialized_start=734
+  _globals['_STATERESPONSE']._serialized_end=1139
+  _globals['_STATERESPONSE_STATEMENTSENTRY']._serialized_start=992
+  _globals['_STATERESPONSE_STATEMENTSENTRY']._serialized_end=1041
+  _globals['_STATERESPONSE_PROBLEMSENTRY']._serialized_start=1043
+  _globals['_STATERESPONSE_PROBLEMSENTRY']._serialized_end=1090
+  _globals['_STATERESPONSE_CONTENTSENTRY']._serialized_start=1092
+  _globals['_STATERESPONSE_CONTENTSENTRY']._serialized_end=1139
+  _globals['_CHANGES']._serialized_start=1142
+  _globals['_CHANGES']._serialized_end=1289
 # @@protoc_insertion_point(module_scope)

@@ -32,6 +32,7 @@ class Question(_message.Message):
     OUTLOOK_FIELD_NUMBER: _builtins.int
     HANDLES_FIELD_NUMBER: _builtins.int
     SUBJECT_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
     nonce: _builtins.str
     """32 hex digits."""
     history: _builtins.str
@@ -44,6 +45,8 @@ class Question(_message.Message):
     """Only from a coordinator: the joined handles of the stored subjects to judge."""
     subject: _builtins.str
     """TARGET TEXT: also asks which subjects of revocations this text means. Only operators may ask."""
+    owner: _builtins.str
+    """A name: also asks which identity this owner has. Workers may not ask."""
     @_builtins.property
     def topics(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """Tags of topics, and digests of changes. Each list is sorted."""
@@ -71,10 +74,11 @@ class Question(_message.Message):
         outlook: _builtins.bool = ...,
         handles: _builtins.bytes = ...,
         subject: _builtins.str = ...,
+        owner: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "handles", b"handles", "history", b"history", "keys", b"keys", "known_lists", b"known_lists", "nonce", b"nonce", "outlook", b"outlook", "status", b"status", "subject", b"subject", "topics", b"topics"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changes", b"changes", "handles", b"handles", "history", b"history", "keys", b"keys", "known_lists", b"known_lists", "nonce", b"nonce", "outlook", b"outlook", "owner", b"owner", "status", b"status", "subject", b"subject", "topics", b"topics"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -288,6 +292,9 @@ class StateResponse(_message.Message):
     CONTENTS_FIELD_NUMBER: _builtins.int
     SUBJECTS_FIELD_NUMBER: _builtins.int
     STOPPED_JOBS_FIELD_NUMBER: _builtins.int
+    TEAM_FIELD_NUMBER: _builtins.int
+    team: _builtins.bytes
+    """For a delegate's question about an owner: the public identity of the owner that it acts for."""
     @_builtins.property
     def statements(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
         """By custodian: its signed statement, or why there is none."""
@@ -314,10 +321,11 @@ class StateResponse(_message.Message):
         contents: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
         subjects: _abc.Iterable[_builtins.bytes] | None = ...,
         stopped_jobs: _abc.Iterable[_builtins.str] | None = ...,
+        team: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "problems", b"problems", "statements", b"statements", "stopped_jobs", b"stopped_jobs", "subjects", b"subjects"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["contents", b"contents", "problems", b"problems", "statements", b"statements", "stopped_jobs", b"stopped_jobs", "subjects", b"subjects", "team", b"team"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -235,49 +235,6 @@ class GrantReceipt(_message.Message):
 Global___GrantReceipt: _TypeAlias = GrantReceipt  # noqa: Y015
 
 @_typing.final
-class DescribeOwnerRequest(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    NAME_FIELD_NUMBER: _builtins.int
-    NONCE_FIELD_NUMBER: _builtins.int
-    name: _builtins.str
-    nonce: _builtins.str
-    """16 random bytes of the caller, in hex."""
-    def __init__(
-        self,
-        *,
-        name: _builtins.str = ...,
-        nonce: _builtins.str = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "nonce", b"nonce"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___DescribeOwnerRequest: _TypeAlias = DescribeOwnerRequest  # noqa: Y015
-
-@_typing.final
-class OwnerStatement(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    STATEMENT_FIELD_NUMBER: _builtins.int
-    statement: _builtins.bytes
-    """DSSE envelope, signed by the custodian."""
-    def __init__(
-        self,
-        *,
-        statement: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["statement", b"statement"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___OwnerStatement: _TypeAlias = OwnerStatement  # noqa: Y015
-
-@_typing.final
 class CheckpointUpdate(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

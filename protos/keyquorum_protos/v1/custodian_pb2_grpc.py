@@ -65,11 +65,6 @@ class CustodianStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.GrantReceipt.FromString,
                 _registered_method=True)
-        self.DescribeOwner = channel.unary_unary(
-                '/keyquorum.v1.Custodian/DescribeOwner',
-                request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeOwnerRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.OwnerStatement.FromString,
-                _registered_method=True)
 
 
 class CustodianServicer:
@@ -120,13 +115,6 @@ class CustodianServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def DescribeOwner(self, request, context):
-        """Signs which identity this custodian knows under an owner's name (docs/spec/grant.md).
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
 
 def add_CustodianServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -159,11 +147,6 @@ def add_CustodianServicer_to_server(servicer, server):
                     servicer.RevokeGrant,
                     request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.GrantReceipt.SerializeToString,
-            ),
-            'DescribeOwner': grpc.unary_unary_rpc_method_handler(
-                    servicer.DescribeOwner,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeOwnerRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.OwnerStatement.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -329,33 +312,6 @@ class Custodian:
             '/keyquorum.v1.Custodian/RevokeGrant',
             keyquorum__protos_dot_v1_dot_custodian__pb2.RevokeGrantRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_custodian__pb2.GrantReceipt.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def DescribeOwner(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.Custodian/DescribeOwner',
-            keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeOwnerRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_custodian__pb2.OwnerStatement.FromString,
             options,
             channel_credentials,
             insecure,

@@ -49,8 +49,6 @@ class CustodianStub:
     """Signs this custodian's public keys of an active epoch's sealing key (docs/spec/data-set.md)."""
     RevokeGrant: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.RevokeGrantRequest, _custodian_pb2.GrantReceipt]
     """Verifies and stores an owner's revocation of a grant (docs/spec/grant.md). Idempotent."""
-    DescribeOwner: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.DescribeOwnerRequest, _custodian_pb2.OwnerStatement]
-    """Signs which identity this custodian knows under an owner's name (docs/spec/grant.md)."""
 
 @_typing.type_check_only
 class CustodianAsyncStub(CustodianStub):
@@ -73,8 +71,6 @@ class CustodianAsyncStub(CustodianStub):
     """Signs this custodian's public keys of an active epoch's sealing key (docs/spec/data-set.md)."""
     RevokeGrant: _aio.UnaryUnaryMultiCallable[_custodian_pb2.RevokeGrantRequest, _custodian_pb2.GrantReceipt]  # type: ignore[assignment]
     """Verifies and stores an owner's revocation of a grant (docs/spec/grant.md). Idempotent."""
-    DescribeOwner: _aio.UnaryUnaryMultiCallable[_custodian_pb2.DescribeOwnerRequest, _custodian_pb2.OwnerStatement]  # type: ignore[assignment]
-    """Signs which identity this custodian knows under an owner's name (docs/spec/grant.md)."""
 
 class CustodianServicer(metaclass=_abc_1.ABCMeta):
     """The calls of a coordinator to a custodian. Caller role: coordinator."""
@@ -130,14 +126,6 @@ class CustodianServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_custodian_pb2.GrantReceipt, _abc.Awaitable[_custodian_pb2.GrantReceipt]]:
         """Verifies and stores an owner's revocation of a grant (docs/spec/grant.md). Idempotent."""
-
-    @_abc_1.abstractmethod
-    def DescribeOwner(
-        self,
-        request: _custodian_pb2.DescribeOwnerRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_custodian_pb2.OwnerStatement, _abc.Awaitable[_custodian_pb2.OwnerStatement]]:
-        """Signs which identity this custodian knows under an owner's name (docs/spec/grant.md)."""
 
 def add_CustodianServicer_to_server(servicer: CustodianServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...
 

@@ -126,52 +126,6 @@ class GetJobDataResponse(_message.Message):
 Global___GetJobDataResponse: _TypeAlias = GetJobDataResponse  # noqa: Y015
 
 @_typing.final
-class FindOwnerResponse(_message.Message):
-    DESCRIPTOR: _descriptor.Descriptor
-
-    @_typing.final
-    class StatementsEntry(_message.Message):
-        DESCRIPTOR: _descriptor.Descriptor
-
-        KEY_FIELD_NUMBER: _builtins.int
-        VALUE_FIELD_NUMBER: _builtins.int
-        key: _builtins.str
-        value: _builtins.bytes
-        def __init__(
-            self,
-            *,
-            key: _builtins.str = ...,
-            value: _builtins.bytes = ...,
-        ) -> None: ...
-        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
-        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-        def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-    STATEMENTS_FIELD_NUMBER: _builtins.int
-    TEAM_FIELD_NUMBER: _builtins.int
-    team: _builtins.bytes
-    """For a delegate: the public identity of the owner that it acts for."""
-    @_builtins.property
-    def statements(self) -> _containers.ScalarMap[_builtins.str, _builtins.bytes]:
-        """By custodian: its signed statement. Custodians that did not answer are left out."""
-
-    def __init__(
-        self,
-        *,
-        statements: _abc.Mapping[_builtins.str, _builtins.bytes] | None = ...,
-        team: _builtins.bytes = ...,
-    ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
-    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["statements", b"statements", "team", b"team"]  # noqa: Y015
-    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
-
-Global___FindOwnerResponse: _TypeAlias = FindOwnerResponse  # noqa: Y015
-
-@_typing.final
 class AddGrantRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

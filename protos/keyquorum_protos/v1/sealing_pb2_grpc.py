@@ -52,11 +52,6 @@ class SealingStub:
                 request_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataRequest.SerializeToString,
                 response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataResponse.FromString,
                 _registered_method=True)
-        self.FindOwner = channel.unary_unary(
-                '/keyquorum.v1.Sealing/FindOwner',
-                request_serializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeOwnerRequest.SerializeToString,
-                response_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.FindOwnerResponse.FromString,
-                _registered_method=True)
         self.AddGrant = channel.unary_unary(
                 '/keyquorum.v1.Sealing/AddGrant',
                 request_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.AddGrantRequest.SerializeToString,
@@ -100,13 +95,6 @@ class SealingServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def FindOwner(self, request, context):
-        """Asks every custodian for the identity of an owner. The caller verifies the statements.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
     def AddGrant(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -144,11 +132,6 @@ def add_SealingServicer_to_server(servicer, server):
                     servicer.GetJobData,
                     request_deserializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataRequest.FromString,
                     response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataResponse.SerializeToString,
-            ),
-            'FindOwner': grpc.unary_unary_rpc_method_handler(
-                    servicer.FindOwner,
-                    request_deserializer=keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeOwnerRequest.FromString,
-                    response_serializer=keyquorum__protos_dot_v1_dot_sealing__pb2.FindOwnerResponse.SerializeToString,
             ),
             'AddGrant': grpc.unary_unary_rpc_method_handler(
                     servicer.AddGrant,
@@ -249,33 +232,6 @@ class Sealing:
             '/keyquorum.v1.Sealing/GetJobData',
             keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataRequest.SerializeToString,
             keyquorum__protos_dot_v1_dot_sealing__pb2.GetJobDataResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def FindOwner(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_unary(
-            request,
-            target,
-            '/keyquorum.v1.Sealing/FindOwner',
-            keyquorum__protos_dot_v1_dot_custodian__pb2.DescribeOwnerRequest.SerializeToString,
-            keyquorum__protos_dot_v1_dot_sealing__pb2.FindOwnerResponse.FromString,
             options,
             channel_credentials,
             insecure,

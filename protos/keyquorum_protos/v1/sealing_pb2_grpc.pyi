@@ -42,8 +42,6 @@ class SealingStub:
     """The header of a data set that is the caller's, or was granted to it."""
     GetJobData: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.GetJobDataRequest, _sealing_pb2.GetJobDataResponse]
     """The headers and grants that the custodians will get. Caller: the worker that holds the job."""
-    FindOwner: _grpc.UnaryUnaryMultiCallable[_custodian_pb2.DescribeOwnerRequest, _sealing_pb2.FindOwnerResponse]
-    """Asks every custodian for the identity of an owner. The caller verifies the statements."""
     AddGrant: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.AddGrantRequest, _sealing_pb2.AddGrantResponse]
     ListGrants: _grpc.UnaryUnaryMultiCallable[_sealing_pb2.ListGrantsRequest, _sealing_pb2.ListGrantsResponse]
     """The grants from the caller and to it."""
@@ -63,8 +61,6 @@ class SealingAsyncStub(SealingStub):
     """The header of a data set that is the caller's, or was granted to it."""
     GetJobData: _aio.UnaryUnaryMultiCallable[_sealing_pb2.GetJobDataRequest, _sealing_pb2.GetJobDataResponse]  # type: ignore[assignment]
     """The headers and grants that the custodians will get. Caller: the worker that holds the job."""
-    FindOwner: _aio.UnaryUnaryMultiCallable[_custodian_pb2.DescribeOwnerRequest, _sealing_pb2.FindOwnerResponse]  # type: ignore[assignment]
-    """Asks every custodian for the identity of an owner. The caller verifies the statements."""
     AddGrant: _aio.UnaryUnaryMultiCallable[_sealing_pb2.AddGrantRequest, _sealing_pb2.AddGrantResponse]  # type: ignore[assignment]
     ListGrants: _aio.UnaryUnaryMultiCallable[_sealing_pb2.ListGrantsRequest, _sealing_pb2.ListGrantsResponse]  # type: ignore[assignment]
     """The grants from the caller and to it."""
@@ -99,14 +95,6 @@ class SealingServicer(metaclass=_abc_1.ABCMeta):
         context: _ServicerContext,
     ) -> _typing.Union[_sealing_pb2.GetJobDataResponse, _abc.Awaitable[_sealing_pb2.GetJobDataResponse]]:
         """The headers and grants that the custodians will get. Caller: the worker that holds the job."""
-
-    @_abc_1.abstractmethod
-    def FindOwner(
-        self,
-        request: _custodian_pb2.DescribeOwnerRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_sealing_pb2.FindOwnerResponse, _abc.Awaitable[_sealing_pb2.FindOwnerResponse]]:
-        """Asks every custodian for the identity of an owner. The caller verifies the statements."""
 
     @_abc_1.abstractmethod
     def AddGrant(

@@ -16,6 +16,7 @@ def question_message(question: Question) -> pb.Question:
         history=question.history,
         keys=question.keys,
         subject=question.subject,
+        owner=question.owner,
         status=question.status,
         outlook=question.outlook,
         known_lists=question.known_lists,
@@ -33,5 +34,6 @@ def read_question(message: pb.Question) -> Question:
         status=message.status,
         outlook=message.outlook,
         subject=message.subject,
+        owner=message.owner,
         known_lists=tuple(message.known_lists),
     )

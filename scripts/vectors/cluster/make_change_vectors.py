@@ -140,6 +140,7 @@ def main() -> None:
     for name, statement, by, expect in (
         ("a statement", stated, signer, "current"),
         ("a statement about older epochs", holding, signer, "current"),
+        ("another question, about an owner", replace(stated, owner="bob", owners=("alice",)), signer, "invalid"),
         ("an old decision", replace(stated, decided_at=NOW - 86401), signer, "valid"),
         ("another nonce", replace(stated, nonce="01" * 16), signer, "invalid"),
         ("no topic", replace(stated, topics=()), signer, "invalid"),

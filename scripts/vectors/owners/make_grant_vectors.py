@@ -7,13 +7,12 @@ from dataclasses import replace
 
 from keyquorum_core.crypto.signing import sign
 from keyquorum_core.datasets.grant import GRANT_TYPE, GRANT_TYPE_V2, Grant
-from keyquorum_core.datasets.grantee import OwnerStatement
 from keyquorum_core.encoding import jcs
 from scripts.vectors.vector_files import NOW, VECTORS, b64, edited, identity, recipient, write
 
 
 def main() -> None:
-    alice, bob, custodian = identity("alice"), identity("bob"), identity("ch-1")
+    alice, bob = identity("alice"), identity("bob")
     data = json.loads((VECTORS / "data-set.json").read_text())["digest"]
     old = Grant(data, "bob", NOW, NOW + 60, "00" * 16, "c0de02" + "ab" * 29, ("eu",), {"mean.json": 100})
     least = replace(old, to_identity=bob.public.fingerprint)
@@ -24,7 +23,6 @@ def main() -> None:
     def signed(label: str, base: Grant, **members: object) -> bytes:
         return sign(alice, label, jcs.dumps(json.loads(base.payload()) | members))
 
-    known = OwnerStatement("demo", "11" * 16, "bob", bob.public.fingerprint)
     cases = {
         "grant": [
             ("valid", granted, ""),
@@ -40,11 +38,6 @@ def main() -> None:
             ("an unknown limit", signed(GRANT_TYPE_V2, least, hours=1), "MALFORMED"),
             ("a review key that is cut off", signed(GRANT_TYPE_V2, least, review_outputs=b64(key[:-1])), "MALFORMED"),
         ],
-        "owner": [
-            ("valid", known.sign(custodian), ""),
-            ("valid for an unknown name", replace(known, fingerprint="", others=("alice",)).sign(custodian), ""),
-            ("signed by the owner itself", known.sign(bob), "SIGNATURE"),
-        ],
     }
     write(
         "grant-v2",
@@ -54,10 +47,8 @@ def main() -> None:
             for kind, each in cases.items()
             for name, envelope, error in each
         ],
-        custodian=b64(custodian.public.to_bytes()),
         grant_id=grant.id,
         grant_payload=grant.payload().decode(),
-        owner_payload=known.payload().decode(),
     )
 
 

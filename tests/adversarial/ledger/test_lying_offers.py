@@ -114,6 +114,14 @@ def test_a_huge_statement_does_not_make_the_answer_too_large_to_send(scene):
     assert (size < 1000, problems) == (True, ["liar"])
 
 
+def test_a_worker_cannot_ask_about_owners(scene, monkeypatch):
+    monkeypatch.setattr(api, "peer_of", lambda _: SimpleNamespace(role="worker", name="gpu-1", delegation=None))
+    service = api.ChangesService(scene.changes, scene.fanout, scene.database, scene.clock, AsyncMock())
+    request = pb.StateRequest(question=question_message(Question("ab" * 16, owner="hospital")))
+    with pytest.raises(api.RefusedError, match="workers may not ask"):
+        asyncio.run(service.State(request, None))
+
+
 def test_only_what_a_quorum_names_is_fetched(scene, monkeypatch):
     real, tag = scene.withdrawal(), "cd" * 32
     digest, (liar, *honest) = name_of(real).digest, scene.committee.ids

@@ -6,17 +6,19 @@ import secrets
 import pytest
 
 from keyquorum_core.ceremony.plan import OrderedBy
+from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.cancellations import Cancellation
-from keyquorum_core.datasets.grantee import OwnerStatement
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.offload import on_the_spot
 from keyquorum_custodian.server.calls.data_sets import DataSetCalls
+from keyquorum_custodian.server.calls.statements import state
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.adversarial.ledger.test_documents_in_ledger import cluster  # noqa: F401
 from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, committee, five  # noqa: F401
 from tests.support.ceremonies import Destroy, Rebuild, refused
 from tests.support.renewing import NEXT, prepared
-from tests.support.scenes.changes import enter, show
+from tests.support.scenes.changes import enter, show, signed_statements
 from tests.support.scenes.restoring import enrol
 from tests.support.scenes.transitions import enter_offers, vouch
 
@@ -50,28 +52,31 @@ def test_a_custodian_on_the_old_roster_gives_no_seeds_to_replaced_keys(five, has
     refused(reason, repair.propose_one, "ch-1")
 
 
-@pytest.mark.parametrize(
-    ("name", "request_"),
-    [
-        ("Endorse", pb.EndorseRequest(key_id="key-1", epoch=1)),
-        ("DescribeOwner", pb.DescribeOwnerRequest(name="alice", nonce="00" * 16)),
-    ],
-    ids=["a sealing key", "an owner"],
-)
-def test_a_custodian_that_is_cut_off_vouches_for_nothing(committee, name, request_):
-    node = committee.nodes["ch-1"]
+def test_a_custodian_that_is_cut_off_endorses_no_sealing_key(committee):
+    node, request = committee.nodes["ch-1"], pb.EndorseRequest(key_id="key-1", epoch=1)
     committee.clock.now += 2 * DAY
-    refused(Reason.LEDGER_UNWITNESSED, call, node, name, request_)
+    refused(Reason.LEDGER_UNWITNESSED, call, node, "Endorse", request)
     show(committee)
-    assert call(node, name, request_).ByteSize()
+    assert call(node, "Endorse", request).ByteSize()
+
+
+def test_the_word_of_custodians_that_are_cut_off_names_no_owner(committee):
+    def stated():
+        question = Question(secrets.token_hex(16), owner="alice")
+        signed = signed_statements(committee, question, None)
+        return Statements(committee.roster, question, signed, {}).fingerprint_of("alice")
+
+    committee.clock.now += 2 * DAY
+    refused(Reason.NO_QUORUM, stated)
+    show(committee)
+    assert stated() == committee.owner.identity.public.fingerprint
 
 
 def test_a_custodian_names_no_revoked_owner(cluster):
     owner = cluster.committee.owner
 
     def stated():
-        request = pb.DescribeOwnerRequest(name=owner.name, nonce=secrets.token_hex(16))
-        return OwnerStatement.peek(call(cluster.node, "DescribeOwner", request).statement).fingerprint
+        return state(cluster.node, Question(secrets.token_hex(16), owner=owner.name)).owner_fingerprint
 
     assert stated() == owner.identity.public.fingerprint
     cluster.enter(cluster.change("revocations", cluster.body_revoking("a" * 64, stated())), decided=False)

@@ -7,9 +7,8 @@ import contextlib
 import dataclasses
 import io
 import os
-import secrets
 import shutil
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from rich.console import Console
@@ -34,13 +33,12 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind, Step
 from keyquorum_core.crypto.signing import Identity, sign_many
-from keyquorum_core.datasets.grantee import identity_of
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import Key
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_protos.v1.ledger_copies_pb2 import SignedStatement
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
 from tests.support.client_world import job_folder
 from tests.support.custodian import PASSPHRASE, build_committee, new_roster
@@ -430,18 +428,19 @@ async def test_a_huge_answer_of_one_custodian_is_not_passed_on(scene, monkeypatc
         found = honest(link)
         receipt = huge if link.id == "no-1" else b"receipt"
         found.RevokeGrant = AsyncMock(return_value=pb.GrantReceipt(receipt=receipt))
-        if link.id == "no-1":
-            found.DescribeOwner = AsyncMock(return_value=pb.OwnerStatement(statement=huge))
         return found
+
+    def copies(link, honest=Link.ledger_copies.fget):
+        return (
+            Mock(State=AsyncMock(return_value=SignedStatement(statement=huge))) if link.id == "no-1" else honest(link)
+        )
 
     monkeypatch.setattr(Link, "stub", property(stub))
     told = await tell_custodians(server.fanout, server.changes, pb.RevokeGrantRequest())
     outcome = [sorted(told.receipts), sorted(told.problems)]  # a failed assertion must not print the answer
+    monkeypatch.setattr(Link, "ledger_copies", property(copies))
     async with connect(scene) as client:
-        connection = client._session.connection("owner")
-        request = pb.DescribeOwnerRequest(name="alice", nonce=secrets.token_hex(16))
-        stated = dict(to_verify(await connection.unary(connection.sealing.FindOwner, request)).statements)
-    found = identity_of("alice", request.nonce, scene.committee.roster, stated)
+        found = (await client._session.changes("owner").about_owner("alice")).statements.fingerprint_of("alice")
     assert found == scene.committee.owner.identity.public.fingerprint
     assert outcome == [["ch-1", "is-1"], ["no-1"]]
 

@@ -53,6 +53,7 @@ async def test_an_operator_signs_exactly_what_the_page_showed(founded):  # noqa:
         await choose(older.digest)
         await page.get_by_role("checkbox").check()
         await press("Sign", "status", "Enough operators")
+        await expect(page.locator("main")).to_contain_text("It is not known to be in the ledger")  # only the board runs
         assert older.digest in console.said[-1]
         scene.deliver("ch-1")
         assert peek_bulletin((scene.root / "ch-1/bulletins/policy.json").read_bytes()).version == 2

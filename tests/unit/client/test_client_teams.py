@@ -13,26 +13,27 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.admin.inbox.planning import _issuer
+from keyquorum.cluster.changes import Reading
 from keyquorum.cluster.team import KnownDelegates, team_identity
 from keyquorum.cluster.workloads.settings import WorkloadSettings
 from keyquorum.cluster.workloads.sources import fetch_token
 from keyquorum.cluster.workloads.workload import Workload
 from keyquorum_coordinator.api.delegates import _NEEDS, Delegates
+from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
+from keyquorum_core.changes.statement import Question, Statement
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.datasets.grantee import OwnerStatement
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job.options import JobOptions
 from keyquorum_protos import v1
 from keyquorum_protos.v1 import changes_pb2, data_notices_pb2, data_store_pb2, sealing_pb2
 from keyquorum_protos.v1.coordinator_pb2 import DESCRIPTOR
-from keyquorum_runtime.rpc.claimed import as_claimed
 from keyquorum_runtime.rpc.guard import Peer
 from tests.support.ceremonies import refused
 from tests.support.fakes.fake_issuer import Issuer
-from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change
+from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, signed_statements
 from tests.support.scenes.gate import START, gates
 
 SECTION = {"acts_for": "lab", "name": "ci", "issuer": "github", "source": "github", "login": "127.0.0.1:1"}
@@ -45,17 +46,36 @@ def committee(tmp_path_factory):
         yield made
 
 
+def stated(committee, name, lying=0, **lie):
+    """The statements about an owner, of which the first ``lying`` are changed and signed again."""
+    question = Question(secrets.token_hex(16), owner=name)
+    signed = signed_statements(committee, question, None)
+    for each in committee.ids[:lying]:
+        signed[each] = replace(Statement.peek(signed[each]), **lie).sign(committee.nodes[each].identity)
+    return Statements(committee.roster, question, signed, {})
+
+
+def test_a_quorum_states_an_identity_although_a_custodian_lies(committee):
+    statements = stated(committee, "alice", 1, owner_fingerprint="bb" * 32)
+    assert statements.fingerprint_of("alice") == committee.owner.identity.public.fingerprint
+
+
+@pytest.mark.parametrize("lie", [{"nonce": "22" * 16}, {"owner": "bob"}, {"owner": ""}, {"cluster_id": "00" * 32}])
+def test_statements_for_another_question_name_no_identity(committee, lie):
+    refused(Reason.NO_QUORUM, stated(committee, "alice", len(committee.ids), **lie).fingerprint_of, "alice")
+
+
+def test_an_unknown_name_is_refused_with_the_names_that_a_quorum_knows(committee):
+    statements = stated(committee, "lab", 1, owners=("mallory",))
+    assert refused(Reason.UNKNOWN_OWNER, statements.fingerprint_of, "lab").expected == "alice"
+
+
 def test_the_coordinator_cannot_name_another_identity_as_the_team(committee):
     real = committee.owner.identity.public
 
     def told(identity):
-        async def unary(method, request):
-            statement = OwnerStatement("demo", request.nonce, "alice", real.fingerprint)
-            signed = {name: statement.sign(node.keystore.identity()) for name, node in committee.nodes.items()}
-            return as_claimed(sealing_pb2.FindOwnerResponse(statements=signed, team=identity.to_bytes()))
-
-        connection = SimpleNamespace(unary=unary, sealing=SimpleNamespace(FindOwner=None))
-        return asyncio.run(team_identity(connection, committee.roster, "alice"))
+        reading = Reading(stated(committee, "alice"), {}, team=identity.to_bytes())
+        return asyncio.run(team_identity(SimpleNamespace(about_owner=AsyncMock(return_value=reading)), "alice"))
 
     assert told(real) == real
     refused(Reason.UNKNOWN_OWNER, told, Identity.generate().public)

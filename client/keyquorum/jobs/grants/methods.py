@@ -23,14 +23,12 @@ from keyquorum.jobs.grants.named_data import GrantRecord, find_data, resolve
 from keyquorum.legacy.receipts import revoke_grant
 from keyquorum_core.datasets.code import code_digest, is_complete
 from keyquorum_core.datasets.grant import Grant
-from keyquorum_core.datasets.grantee import identity_of
 from keyquorum_core.datasets.header import DataSetHeader
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
-from keyquorum_core.errors import KeyquorumError, Reason, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.bundle_names import check_name
 from keyquorum_protos.v1 import sealing_pb2
-from keyquorum_protos.v1.custodian_pb2 import DescribeOwnerRequest
-from keyquorum_runtime.rpc.claimed import ignored, shown, to_verify
+from keyquorum_runtime.rpc.claimed import ignored, shown
 
 __all__ = ["GrantMethods"]
 
@@ -172,16 +170,15 @@ class GrantMethods:
             if (keys.role, keys.name) != ("owner", name):
                 raise wrong("identity", f"the public key file of owner {name}", f"that of {keys.role} {keys.name}")
             return keys.identity.fingerprint
-        connection, nonce = self._session.connection("owner"), secrets.token_hex(16)
-        try:
-            answer = to_verify(
-                await connection.unary(connection.sealing.FindOwner, DescribeOwnerRequest(name=name, nonce=nonce))
+        if (changes := self._session.changes("owner")) is None:
+            raise RefusedError(
+                Reason.ROSTER,
+                f"custodians do not state the identity of {name}, because the roster names no oldest release",
+                next_step=f"Ask the operators to raise it. For a grant, you can give {name}'s public key file with"
+                " --identity. If the cluster still runs release 0.2, it accepts only grants made with --legacy.",
             )
-        except KeyquorumError as error:
-            if error.reason is not Reason.UNSUPPORTED:
-                raise
-            answer = sealing_pb2.FindOwnerResponse()  # a coordinator of release 0.2; the next error explains it
-        return await asyncio.to_thread(identity_of, name, nonce, self._session.profile.roster, dict(answer.statements))
+        check(PRINCIPAL, name, "owner name")
+        return (await changes.about_owner(name)).statements.fingerprint_of(name)
 
     async def grant_digest(
         self, folder: str | os.PathLike[str], *, data: str | None = None, legacy: bool | None = None

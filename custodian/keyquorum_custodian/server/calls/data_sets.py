@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from itertools import islice
 from typing import Any
 
 from keyquorum_core.ceremony.certified import peek_certificate
-from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.datasets.grantee import MAX_NAMES, OwnerStatement
 from keyquorum_core.datasets.sealing_key import endorse, require_sealable
 from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.legacy.revocation_lists import revoked
@@ -62,30 +59,6 @@ class DataSetCalls:
             not_after=not_after,
         )
         return pb.EndorseResponse(endorsement=endorsement, public_keys=publics)
-
-    async def DescribeOwner(self, request: pb.DescribeOwnerRequest, context: _Context) -> pb.OwnerStatement:
-        node = self._node
-        node.restore_state.require_proved()  # a restored custodian may have the owners of an old backup
-        node.reader.require_current(int(node.clock()))
-        # Callers encrypt to this identity, and a revoked one may be stolen.
-        revocations = node.withdrawn.current()
-
-        def present(name: str) -> PublicIdentity | None:
-            try:
-                identity = node.control.identity(name)
-            except RefusedError:
-                return None
-            return None if node.owners.for_drills(name) or revocations.find("owner", identity.fingerprint) else identity
-
-        found = present(request.name)
-        statement = OwnerStatement(
-            cluster=node.config.cluster,
-            nonce=request.nonce,
-            name=request.name,
-            fingerprint=found.fingerprint if found else "",
-            others=() if found else tuple(islice(filter(present, sorted(node.owners.all())), MAX_NAMES)),
-        )
-        return pb.OwnerStatement(statement=await self._work(statement.sign, node.keystore.identity()))
 
     async def RevokeGrant(self, request: pb.RevokeGrantRequest, context: _Context) -> pb.GrantReceipt:
         revocation = self._node.gate.revoked_grants.add(request.revocation, int(self._node.clock()))

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 from keyquorum_core.changes.rules import NO_HISTORY
-from keyquorum_core.changes.statement import MAX_ASKED, Question, Statement
+from keyquorum_core.changes.statement import MAX_ASKED, MAX_OWNERS, Question, Statement
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_custodian.node import Node
 from keyquorum_custodian.server.calls.subjects import subjects
@@ -29,6 +31,7 @@ def state(node: Node, question: Question) -> Statement:
     # A caller must learn about the changes that it asked for, however many others wait.
     shown = sorted(held_back, key=lambda digest: digest not in indexes)[:MAX_ASKED]
     keys = {each: held for each in question.keys if (held := node.older_epochs.stated(each)) is not None}
+    fingerprint, owners = _owner(node, question.owner) if question.owner else ("", ())
     return Statement(
         cluster_id=changes.cluster_id,
         nonce=question.nonce,
@@ -51,7 +54,27 @@ def state(node: Node, question: Question) -> Statement:
         held_back=tuple(sorted(shown)),
         subject=question.subject,
         subjects=subjects(node, question.subject),
+        owner=question.owner,
+        owner_fingerprint=fingerprint,
+        owners=owners,
         waiting=node.waiting.ends(indexes),
         keys=keys,
         holds=tuple(each for each in keys if node.older_epochs.has_seeds(each)),
     )
+
+
+def _owner(node: Node, name: str) -> tuple[str, tuple[str, ...]]:
+    """The fingerprint of this owner, or else the names of some that exist."""
+    # Callers encrypt to this identity, and a revoked one may be stolen.
+    revocations = node.withdrawn.current()
+
+    def present(name: str) -> str:
+        try:
+            fingerprint = node.control.identity(name).fingerprint
+        except RefusedError:
+            return ""
+        return "" if node.owners.for_drills(name) or revocations.find("owner", fingerprint) else fingerprint
+
+    if found := present(name):
+        return found, ()
+    return "", tuple(islice(filter(present, sorted(node.owners.all())), MAX_OWNERS))
