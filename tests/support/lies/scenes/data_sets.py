@@ -145,6 +145,7 @@ DATA_SETS = [
             "data_set": lambda me: me.client.data_set(me.name).digest,
             "data_pull": lambda me: me.client.data_pull(me.name, me.path()).digest,
             "data pull": command("data pull {name} {out}", says("digest")),
+            "data show": command("data show {name}", says("digest")),
         },
     ),
     Changing(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from tests.support.lies.scenes.common import Scene, printed
-from tests.support.lies.scenes.files import encrypt
 from tests.support.lies.scenes.jobs import fetch_packed, pack, run_job, run_packed, unpack
 from tests.support.lies.stage import Person
 
@@ -33,7 +32,6 @@ _LOCAL = [
         prepare=_next_roster,
         ways={"roster follow": printed("roster follow {next} --from {root}/roster.json --out {out}")},
     ),
-    Scene(prepare=encrypt, ways={"data show": printed("data show {encrypted}")}),
     Scene(prepare=pack, ways={"job pack": printed("job pack {job} --to {to} --out {out} --job-key {out}.key")}),
     Scene(prepare=_fetched, ways={"job unpack": unpack}),
 ]
