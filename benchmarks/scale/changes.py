@@ -54,8 +54,10 @@ async def _ms(call: Awaitable[object]) -> float:
 async def _revoke(client: AsyncClient, subject: str, *, lift: bool = False) -> float:
     """The time for an operator's signed list."""
     held, now, signer = await client.revocations(), int(time.time()), await client._session.unlocked("operator")
-    how = {"now": now, "expires_at": now + 3600, "signers": [signer.identity], "lineage": held.lineage}
-    _, envelope = successor(held.document, CLUSTER, Revocation("worker", subject, "bench", now), lift=lift, **how)
+    entry, signers = Revocation("worker", subject, "bench", now), [signer.identity]
+    _, envelope = successor(
+        held.document, CLUSTER, entry, lift=lift, now=now, expires_at=now + 3600, signers=signers, lineage=held.lineage
+    )
     began = time.perf_counter()
     if not (await client.revoke(envelope)).is_confirmed:
         raise SystemExit("a list of revocations is not in force")
