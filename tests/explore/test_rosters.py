@@ -44,6 +44,7 @@ TELLING = [
 OTHER_CHECKS = {
     "new_log.accepted": "a test below; the search lets admins approve every continuation",
     "_present.introduce": "a reset disk keeps its keys: ASK_CUSTODIANS and ASK_WITNESSES in test_ledger_model.py",
+    "not served_before": "a newcomer with an old roster would skip the check above: test_roster_decisions.py",
     "_present.trust.decides": "a roster that only its predecessor's voters have cosigned would count as decided",
     "trust.decides(remaining)": "keeps what witnesses decided with a custodian that has stopped since",
     "peek_roster(leaf.content).log_key": "a newcomer would not need every custodian for a continuation",
