@@ -204,7 +204,11 @@ class Making(Driver):
             try:
                 return await self._steps(first)
             except KeyquorumError as error:
-                if not first.carried or isinstance(error, UnavailableError | OvertakenError):
+                if not first.carried or isinstance(error, OvertakenError):
+                    raise
+                # With a wrong key, a liar could make other custodians look unavailable, in this pass or the next.
+                await self._compute(self._checked_keys, first.carried)
+                if isinstance(error, UnavailableError):
                     raise
                 _log.warning("ceremony.needs_signatures", ceremony=self.plan.ceremony_id, message=error.message)
                 self.forget_answers()
@@ -353,16 +357,21 @@ class Making(Driver):
                 self.signed(each.envelope, each.payload_type, each.custodian, each.what)
 
     def _keys(self, proposed: Mapping[str, pb.ProposeResponse], way: _Pass) -> dict[str, str]:
-        """The digest of each custodian's key for this ceremony."""
-        keys = {}
+        """Carry each custodian's key for this ceremony. Returns their digests, unless the pass checks nothing."""
         for name, response in sorted(proposed.items()):
             said = _Carried(Step.PROPOSE, name, response.statement, CEREMONY_KEY_TYPE, "ceremony key")
             with blaming(Step.PROPOSE, name):
                 way.carry(said)
-                if not way.unsigned:
-                    keys[name] = CeremonyKey.parse(said.payload())
-                    # Only an equal key is at fault together with this one.
-                    check_keys(self.plan, {each: key for each, key in keys.items() if key.hpke == keys[name].hpke})
+        return {} if way.unsigned else self._checked_keys(way.carried)
+
+    def _checked_keys(self, carried: Iterable[_Carried]) -> dict[str, str]:
+        """The digests of the carried keys. Raises the error for the first wrong one."""
+        keys = {}
+        for name, said in ((each.custodian, each) for each in carried if each.step is Step.PROPOSE):
+            with blaming(Step.PROPOSE, name):
+                keys[name] = CeremonyKey.parse(said.payload())
+                # Only an equal key is at fault together with this one.
+                check_keys(self.plan, {each: key for each, key in keys.items() if key.hpke == keys[name].hpke})
         return {name: key.digest for name, key in keys.items()}
 
     def _deliveries(

@@ -99,9 +99,11 @@ class Readings:
     def _kind_of_rest(self, request: Request) -> tuple[object, ...]:
         """The requests of one second usually have the same action and context."""
         rest = request.action, "approvals" in request.context, request.context_text
-        if rest != self._last[0]:
-            self._last = rest, tuple([reading.kind(request.value(reading.path)) for reading in self._others])
-        return self._last[1]
+        last, kind = self._last  # read once: another thread could put in the kind of another request
+        if rest != last:
+            kind = tuple([reading.kind(request.value(reading.path)) for reading in self._others])
+            self._last = rest, kind
+        return kind
 
     def kind_of(self, head: str, entity: Entity) -> tuple[object, ...]:
         """The part of :meth:`kind` for the ``principal`` or the ``resource``. The entity keeps it."""

@@ -12,13 +12,16 @@ from keyquorum_core.ceremony import make as ceremony
 from keyquorum_core.ceremony.make import COMMITMENTS_TYPE, PARTS_TYPE, Commitments, PartsHeader
 from keyquorum_core.ceremony.parts import CEREMONY_KEY_TYPE, CeremonyKey, open_parts, parts_header, seal_parts
 from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.crypto import outer_kem
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.offload import at_once, on_the_spot
+from keyquorum_protos.v1 import custodian_pb2 as pb
 from tests.support.ceremonies import Make, free_epoch, refused
 from tests.support.custodian import build_committee, new_roster
+from tests.support.data_sets import FIVE
 from tests.support.direct import DirectFanout, end_of
 from tests.support.faults.ceremony_lies import cells
 from tests.support.faults.ceremony_twins import LIAR, Behaviour, Phase, Twin, links_with
@@ -42,6 +45,18 @@ def committee(older):
     new_roster(older, oldest_release=RELEASE)
     older.open_all()
     return older
+
+
+@pytest.fixture
+def five(tmp_path):
+    committee = build_committee(tmp_path / "five", FIVE, {"at_least": 3})
+    committee.open_all()
+    committee.generate()
+    committee.close()
+    new_roster(committee, oldest_release=RELEASE)
+    committee.open_all()
+    yield committee
+    committee.close()
 
 
 class Unsigned(Make):
@@ -140,6 +155,37 @@ def test_a_coordinator_that_opens_all_parts_and_seals_them_again_gets_no_certifi
     refused(Reason.CEREMONY, Make(committee, plan).share)
 
 
+def alone(make, name):
+    """Takes one custodian through a ceremony whose other participants are invented. Returns what it has signed."""
+    plan, quorum = make.plan, make.plan.quorum
+    make.propose_one(name)
+    others = [each for each in quorum.ids if each != name]
+    view = {each: CeremonyKey(plan.digest, each, RecipientKey.generate().public) for each in others}
+    view[name] = key_in(make.keys[name])
+    own = make.take(name, "share", make.id, [bare(CEREMONY_KEY_TYPE, each) for each in view.values()]).header
+    sealed = {each: seal_parts(plan, each, ceremony.new_parts(quorum, each), view) for each in others}
+    headers = [bare(PARTS_TYPE, parts_header(plan, each, view, blobs)) for each, blobs in sealed.items()]
+    parts = [part for blobs in sealed.values() for part in blobs if part.to == name]
+    said = commitments_in(make.take(name, "deliver", make.id, [*headers, own], parts))
+    values = dict.fromkeys(range(quorum.seed_count), bytes(32)) | dict(said.commitments)
+    stated = [
+        replace(said, custodian=each, commitments={index: values[index] for index in quorum.indices_of(each)})
+        for each in quorum.ids
+    ]
+    return make.take(name, "confirm", make.id, [bare(COMMITMENTS_TYPE, each) for each in stated])
+
+
+def test_seeds_from_invented_participants_never_become_active(five):
+    make = Unsigned.rotate(five, "key-1", present=[name for name in five.ids if name != ME])
+    lonely = alone(Unsigned(five, make.plan), ME)
+    whole = make.confirm().certificate
+    activate = five.open(ME).ceremonies.activate
+    refused(Reason.CEREMONY, activate, make.id, whole)
+    with pytest.raises(KeyquorumError):
+        activate(make.id, lonely)
+    assert five.open(ME).keystore.epoch("key-1", 2) is None
+
+
 def test_commitments_to_unsigned_headers_are_not_signed(committee):
     make = Unsigned.rotate(committee, "key-1").deliver()
     refused(Reason.SIGNATURE_MISSING, committee.open(ME).ceremonies.deliver, make.id, make.headers, make.parts(ME))
@@ -208,3 +254,33 @@ async def test_a_custodian_that_lies_is_named(committee, tmp_path, step):
             assert "needs the signatures" not in error.message, name
     finally:
         database.close()
+
+
+def in_the_name_of_an_absent_one(twin, answer):
+    return twin.proposes(answer, custodian=OTHER)
+
+
+def of_a_suite_that_no_one_has(twin, answer):
+    name = b"MLKEM768_X25519+FrodoKEM-976-AES"
+    return twin.proposes(answer, hpke=len(name).to_bytes(2, "big") + name + bytes(100))
+
+
+@pytest.mark.parametrize("lie", [in_the_name_of_an_absent_one, of_a_suite_that_no_one_has])
+async def test_a_wrong_key_does_not_make_others_look_unavailable(five, tmp_path, monkeypatch, lie):
+    monkeypatch.setattr(outer_kem, "_load_oqs", lambda: None)
+    monkeypatch.setattr("keyquorum_coordinator.ceremonies.driver._RETRIES", ())
+    make, database = Make.rotate(five, "key-1"), coordinator_database(five, tmp_path / "coordinator.db")
+
+    class Link(links_with(Twin(five, make.plan, Phase(Kind.ROTATE, Step.PROPOSE), lie))):
+        async def call(self, method, request):
+            """The liar's real custodian would refuse the false key, and so give the liar away."""
+            return pb.ShareResponse() if (self.id, method) == (LIAR, "Share") else await super().call(method, request)
+
+    fanout = DirectFanout(five, Link)
+    del fanout.links[OTHER]
+    try:
+        with pytest.raises(KeyquorumError) as caught:
+            await end_of(Ceremonies(database, fanout), make.envelope)
+    finally:
+        database.close()
+    assert caught.value.details["custodian"] == LIAR, caught.value.message
