@@ -139,7 +139,9 @@ class HeldEpochs:
         for (key_id, epoch), each in sorted(self.epochs().items()):
             if each.verified and (key_id not in newest or newest[key_id].epoch < epoch):
                 newest[key_id] = each.record
-        shown = {key_id: each.epoch if each.state == "retired" else MAX_INTEGER for key_id, each in newest.items()}
+        # The coordinator could show an earlier epoch as the newest, so that the whole key looks destroyed.
+        ended = ("retired", "destroyed")
+        shown = {key_id: each.epoch if each.state in ended else MAX_INTEGER for key_id, each in newest.items()}
         held = {
             name: {key_id for key_id, epoch in self.lists[digest].known if epoch > shown.get(key_id, 0)}
             for name, digest in self.list_of.items()

@@ -29,6 +29,7 @@ from keyquorum_core.encoding.members import (
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.encoding.strict_json import Fields
 from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_core.operators.bulletin import Bulletin, verify_bulletin
 
 if TYPE_CHECKING:
@@ -111,20 +112,29 @@ def judge_certificate(content: bytes, state: State) -> Effect:
     require_not_cancelled(ceremony_topic(plan.ceremony_id), state)
     before = state.newest(topic)
     marks = {ceremony_topic(plan.ceremony_id): COMPLETED, CATALOGUE: f"{plan.key_id}/{plan.epoch}"}
-    if before is None:
-        # The key is new, or older than the ledger's say. The signers have checked that it follows their newest epoch.
-        return Effect(topic, certificate.digest, str(Span(plan.epoch, plan.epoch)), marks)
-    span = Span.parse(before.means)
-    # The certificate of a ceremony that was given up must not replace a later epoch.
-    if plan.certificate != before.digest or plan.epoch <= span.last:
+    if before is not None:
+        span = Span.parse(before.means)
+        # The certificate of a ceremony that was given up must not replace a later epoch.
+        _require_follows(plan, span.last, before.digest)
+        return Effect(topic, certificate.digest, str(Span(span.first, plan.epoch)), marks)
+    imported = state.newest(old_key(plan.key_id))
+    if imported is not None and "/" in imported.means:
+        number, digest = imported.means.split("/")
+        # Custodians that missed a rotation of release 0.1 and corrupt ones could return to the epoch before it.
+        _require_follows(plan, int(number), digest)
+    # For a new or unconfirmed key, only the signers have checked that it follows their newest epoch.
+    return Effect(topic, certificate.digest, str(Span(plan.epoch, plan.epoch)), marks)
+
+
+def _require_follows(plan: CeremonyPlan, number: int, digest: str) -> None:
+    if plan.certificate != digest or plan.epoch <= number:
         raise RefusedError(
             Reason.ROLLBACK,
             f"epoch {plan.epoch} of key {plan.key_id} does not follow the newest epoch",
-            expected=f"an epoch after {span.last}, which names {before.digest}",
+            expected=f"an epoch after {number}, which names {digest}",
             actual=plan.certificate or "a first epoch",
             next_step="Order the ceremony again.",
         )
-    return Effect(topic, certificate.digest, str(Span(span.first, plan.epoch)), marks)
 
 
 # -- erasures ----------------------------------------------------------------------------------------------------------

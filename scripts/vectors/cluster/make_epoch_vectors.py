@@ -93,6 +93,20 @@ def lists() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ("the lists of a quorum", listed(b, kept, newest, missed), "ok", {Topic(KIND, b): FIRST.digest}),
         ("the last list", last, "ok", {Topic(KIND, c): FIRST.digest, **imported}),
         ("a list after the import", listed(b, later), "STATE", {}),
+        ("a certificate that skips the imported epoch", certificate(11, false, key_id="old"), "ROLLBACK", {}),
+        ("a certificate with the imported number", certificate(10, real, key_id="old"), "ROLLBACK", {}),
+        (
+            "a certificate after the imported epoch",
+            certificate(11, real, key_id="old"),
+            "ok",
+            {key_topic("old"): "11-11", **completed(11), CATALOGUE: "old/11"},
+        ),
+        (
+            "a certificate of an unconfirmed key",
+            certificate(2, real, key_id="other"),
+            "ok",
+            {key_topic("other"): "2-2", **completed(2), CATALOGUE: "other/2"},
+        ),
     ]
 
 

@@ -7,17 +7,22 @@ from __future__ import annotations
 
 import dataclasses
 import io
+import os
+from unittest.mock import AsyncMock
 
 import pytest
 
 from keyquorum.cluster import keys as keyring
+from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ledger.changes import Changes
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import Reason
 from keyquorum_core.legacy.epoch_lists import KIND
 from keyquorum_core.operators.roster import RELEASE
@@ -35,6 +40,8 @@ from tests.adversarial.promises.test_keys_as_stated import (
 )
 from tests.adversarial.promises.test_real_epochs import invent
 from tests.support.client_world import job_folder
+from tests.support.custodian import build_committee
+from tests.support.scenes.ceremony_scene import open_scene
 
 __all__ = ["older"]
 
@@ -214,3 +221,40 @@ async def test_a_custodian_without_an_older_epoch_objects_to_lies_about_it(older
             said = f"{epoch}/{peek_certificate(certificate).digest}"
             monkeypatch.setattr(liar, "stated", lambda _, said=said: said)
             await fails(Reason.EPOCH, client.key(key_id, epoch))
+
+
+async def test_a_destroyed_epoch_does_not_hide_the_later_ones(older, monkeypatch):
+    """``renew`` spares a destroyed key, so its stolen seeds would stay in use."""
+    await next_roster(older, oldest_release=RELEASE)
+    await older.generate("short", policy=KeyPolicy(retain_seconds=0))
+    await older.run(await older.plan(Kind.ROTATE, "short"))
+    await older.run(await older.plan(Kind.DESTROY, "short", 1, ordered_by=OrderedBy.POLICY))
+    never_got(older, "short", 2, ["no-1"])
+    deny_the_ledger(older, monkeypatch)
+    silence(monkeypatch)
+    ceremonies = older.running.server.ceremonies
+    shown = [await ceremonies.key("key-1"), await ceremonies.key("short", 1)]
+    monkeypatch.setattr(ceremonies, "keys", AsyncMock(return_value=shown))
+    async with connect(older) as client:
+        error = await fails(Reason.NO_QUORUM, client.keys())
+        assert "key short, or a later epoch" in str(error.actual)
+
+
+async def test_a_rotation_cannot_go_back_before_the_imported_epoch(tmp_path, monkeypatch):
+    """Release 0.1 has rotated with ``a``, ``d`` and ``e``. The corrupt ``d`` and ``e`` deny that after the import."""
+    monkeypatch.setattr(Tending, "forever", AsyncMock())
+    committee = build_committee(tmp_path / "custodians", [(f"{each}-1", "CH") for each in "abcde"], {"at_least": 3})
+    async with open_scene(committee, tmp_path / "coordinator") as scene:
+        await scene.generate(policy=KeyPolicy(absent_at_most=1))
+        await scene.run(await scene.plan(Kind.ROTATE, policy=KeyPolicy(absent_at_most=1, lease_seconds=1800)))
+        never_got(scene, "key-1", 2, ["b-1", "c-1"])
+        await next_roster(scene, oldest_release=RELEASE)
+        back = dataclasses.replace(await scene.plan(Kind.ROTATE, epoch=1), epoch=3)
+        async with connect(scene) as client:
+            imported = await client.key("key-1")
+            assert (imported.epoch, imported.state) == (2, "active")
+            made = EpochCertificate(back, tuple(os.urandom(32) for _ in range(committee.quorum.seed_count)), ("a-1",))
+            signers = [committee.nodes[name].keystore.identity() for name in made.signers]
+            certificate = sign_many(signers, CERTIFICATE_TYPE, made.to_payload())
+            assert not await scene.running.server.changes.settle(certificate)
+            assert await client.key("key-1") == imported

@@ -50,6 +50,9 @@ export function certificate(envelope, state) {
   const [first, last] = before ? before.means.split("-").map(Number) : [plan.epoch, 0];
   need(!before || plan.certificate === before.digest, "ROLLBACK", "the plan does not name the newest certificate");
   need(plan.epoch > last, "ROLLBACK", "the epoch's number does not rise");
+  const [number, imported] = before ? [] : (state.get("old-key", plan.key_id)?.means.split("/") ?? []);
+  const follows = !imported || (plan.certificate === imported && plan.epoch > Number(number));
+  need(follows, "ROLLBACK", "the plan does not follow the imported epoch");
   const own = mark("key", plan.key_id, null, `${first}-${plan.epoch}`);
   return { marks: [own, completion(state, plan.ceremony_id), catalogue(`${plan.key_id}/${plan.epoch}`)] };
 }
