@@ -6,22 +6,19 @@ A signature counts only for exactly the key and message for which it was made. A
 from __future__ import annotations
 
 import hashlib
-import threading
 from typing import Final
 
 __all__ = ["is_own", "remember"]
 
 _KEPT: Final = 64
 _made: Final[dict[bytes, tuple[bytes, bytes]]] = {}
-_changing: Final = threading.Lock()
 
 
 def remember(public: bytes, message: bytes, signature: bytes) -> None:
     """Only the holder of the private key may call this, for a signature that it has just made."""
-    with _changing:
-        _made[signature] = public, hashlib.sha256(message).digest()
-        if len(_made) > _KEPT:
-            del _made[next(iter(_made))]
+    _made[signature] = public, hashlib.sha256(message).digest()
+    for oldest in list(_made)[:-_KEPT]:  # a copy, because another thread can change the entries meanwhile
+        _made.pop(oldest, None)
 
 
 def is_own(public: bytes, message: bytes, signature: bytes) -> bool:
