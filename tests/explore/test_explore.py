@@ -138,7 +138,7 @@ def test_no_order_of_losses_and_returns_breaks_a_promise(committee, made_after, 
 
 def test_without_signed_numbers_it_finds_an_epoch_made_twice(committee, monkeypatch):
     """A custodian that was told to cancel goes on to sign another certificate for the same epoch number."""
-    monkeypatch.setattr(make_checks, "_check_number", lambda seat, plan: None)
+    monkeypatch.setattr(make_checks, "_check_number", lambda seat, plan, newest: None)
     monkeypatch.setattr(SeedRecords, "sign_epoch", SeedRecords.take_epoch)
     with pytest.raises(Violation, match="epoch 2 was made 2 times"):
         search(committee, (2, 2)).run()
