@@ -23,7 +23,7 @@ from keyquorum_coordinator.custodians.fanout import Arrival, Fanout, Release
 from keyquorum_coordinator.jobs.admission import AdmittedRequest, facts_of
 from keyquorum_coordinator.jobs.releasing.evidence import keep
 from keyquorum_coordinator.jobs.releasing.grants import Grants
-from keyquorum_coordinator.jobs.releasing.runs import enter_runs, lacks_only_runs, new_runs
+from keyquorum_coordinator.jobs.releasing.runs import decide_runs, lacks_only_runs, runs_of
 from keyquorum_coordinator.jobs.stored import seats
 from keyquorum_coordinator.jobs.stored.records import StoredJob
 from keyquorum_coordinator.jobs.stored.states import JobState
@@ -223,9 +223,12 @@ class Releases:
         )
         quorum = await self.rule(job.key_id, job.epoch)
         await self._show_start(job, request)
-        runs = await new_runs(self._sequencer, data, leaf)
-        if runs and await lacks_only_runs(await self._witnesses.release(entry, request, quorum), quorum):
-            await enter_runs(self._sequencer, self._witnesses, runs)
+
+        async def may_spend() -> bool:
+            return await lacks_only_runs(await self._witnesses.release(entry, request, quorum), quorum)
+
+        has_begun = job.state not in (JobState.CLAIMED, JobState.ATTESTING)
+        if await decide_runs(self._sequencer, self._witnesses, runs_of(data, leaf), may_spend, has_begun=has_begun):
             entry, shown = await self._enter(leaf)  # the same place, under a checkpoint that has the runs
         release = await self._witnesses.release(entry, request, quorum, None if late is None else partial(late, leaf))
         record = _Record(job, leaf, entry.index, evidence, quorum)

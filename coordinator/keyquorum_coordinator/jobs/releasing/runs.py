@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from keyquorum_coordinator.custodians.fanout import Release
 from keyquorum_coordinator.ledger.outbox import request_id
@@ -17,20 +17,16 @@ from keyquorum_core.release.protocol import Leaf
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_status
 
-__all__ = ["enter_runs", "lacks_only_runs", "new_runs"]
+__all__ = ["decide_runs", "lacks_only_runs", "runs_of"]
 
 
-async def new_runs(sequencer: Sequencer, data: Iterable[pb.DataInput], release: bytes) -> list[Run]:
-    """The runs that the release with this leaf begins: one for each grant that limits them. A renewal has none."""
-    runs = []
-    for grant in (Grant.peek(each.grant) for each in data if each.grant):
-        if not grant.runs:
-            continue
-        leaf = Leaf.parse(release)
-        run = Run(grant_id=grant.id, job_id=leaf.job_id, recipient_sha256=leaf.run, time=leaf.time)
-        if await sequencer.find(_request_id(run)) is None:
-            runs.append(run)
-    return runs
+def runs_of(data: Iterable[pb.DataInput], release: bytes) -> list[Run]:
+    """The runs to which the release with this leaf belongs: one for each grant that limits them."""
+    limiting = [grant for grant in (Grant.peek(each.grant) for each in data if each.grant) if grant.runs]
+    if not limiting:
+        return []
+    leaf = Leaf.parse(release)
+    return [Run(grant_id=each.id, job_id=leaf.job_id, recipient_sha256=leaf.run, time=leaf.time) for each in limiting]
 
 
 async def lacks_only_runs(trial: Release, quorum: Quorum) -> bool:
@@ -50,8 +46,16 @@ async def lacks_only_runs(trial: Release, quorum: Quorum) -> bool:
     return False
 
 
-async def enter_runs(sequencer: Sequencer, witnesses: Witnesses, runs: Sequence[Run]) -> None:
-    """Append the leaves, and wait a few seconds at most until custodians have read and cosigned them."""
+async def decide_runs(
+    sequencer: Sequencer,
+    witnesses: Witnesses,
+    runs: Sequence[Run],
+    may_spend: Callable[[], Awaitable[bool]],
+    *,
+    has_begun: bool,
+) -> bool:
+    """Append the leaves that the ledger lacks, if the request ``may_spend`` them. Then wait a few seconds at most until
+    custodians have read and cosigned them all. Returns whether it did. A job that ``has_begun`` has decided ones."""
 
     async def enter(run: Run) -> None:
         try:
@@ -60,8 +64,13 @@ async def enter_runs(sequencer: Sequencer, witnesses: Witnesses, runs: Sequence[
             if error.reason is not Reason.EXISTS:  # otherwise another request of this worker was faster
                 raise
 
-    await asyncio.gather(*map(enter, runs))
+    new = [each for each in runs if await sequencer.find(_request_id(each)) is None]
+    # Without new leaves, another rank of this job may have entered them a moment ago.
+    if not (await may_spend() if new else runs and not has_begun):
+        return False
+    await asyncio.gather(*map(enter, new))
     await witnesses.decide()
+    return True
 
 
 def _request_id(run: Run) -> bytes:
