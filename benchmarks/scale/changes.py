@@ -2,8 +2,8 @@
 
 A revocation must be in force within two round trips and 100 ms. Each figure is the time until the method has verified
 the statement of every custodian. It is measured without distance, with distant custodians, and with a distant caller;
-the round trips are the added time, divided by one round trip. A list of revocations that has ever lifted something
-also needs a decision.
+the round trips are the added time, divided by one round trip. Lists keep their lifts, so a revocation is also
+measured after one.
 
 The floor of a change is one question to all custodians, with their signed statements. The floor of reading is hashing
 the same leaves into a tree. The time for reading begins when the coordinator is ready, and so includes connecting.
@@ -59,7 +59,7 @@ async def _revoke(client: AsyncClient, subject: str, *, lift: bool = False) -> f
         held.document, CLUSTER, entry, lift=lift, now=now, expires_at=now + 3600, signers=signers, lineage=held.lineage
     )
     began = time.perf_counter()
-    if not (await client.revoke(envelope)).is_confirmed:
+    if not (await client.revoke(envelope, after=held)).is_confirmed:
         raise SystemExit("a list of revocations is not in force")
     return 1000 * (time.perf_counter() - began)
 

@@ -1076,13 +1076,16 @@ class SyncMethods(ABC):
         """
         return self._run(self._async.subjects(target, text))
 
-    def revoke(self, document: bytes) -> HeldRevocations:
+    def revoke(self, document: bytes, *, after: HeldRevocations | None = None) -> HeldRevocations:
         """Put a signed revocation document in force. For operators.
+
+        ``after`` is the list from which it was made, as :meth:`revocations` returned it. This saves a round trip if
+        that list has lifted something, and the new one lifts nothing more.
 
         Raises ``NO_QUORUM`` unless a quorum of custodians states that it is the ledger's newest. Under a roster without
         a cluster id, raises :class:`MalformedError` (``BULLETIN``) if the coordinator answers with another document.
         """
-        return self._run(self._async.revoke(document))
+        return self._run(self._async.revoke(document, after=after))
 
     def certificate_offers(self) -> CertificateOffers:
         """Return the new TLS certificates that custodians and the coordinator want in the next roster, verified.

@@ -278,14 +278,19 @@ class AdminMethods:
             raise wrong("target", f"one of {', '.join(TARGETS)}", target)
         return await resolve(self._session, target, await asyncio.to_thread(typed, target, text))
 
-    async def revoke(self, document: bytes) -> HeldRevocations:
+    async def revoke(self, document: bytes, *, after: HeldRevocations | None = None) -> HeldRevocations:
         """Put a signed revocation document in force. For operators.
+
+        ``after`` is the list from which it was made, as :meth:`revocations` returned it. This saves a round trip if
+        that list has lifted something, and the new one lifts nothing more.
 
         Raises ``NO_QUORUM`` unless a quorum of custodians states that it is the ledger's newest. Under a roster without
         a cluster id, raises :class:`MalformedError` (``BULLETIN``) if the coordinator answers with another document.
         """
-        send = hand_over if self._session.profile.roster.cluster_id else send_list
-        return await send(self._session.connection("operator"), self._session.profile, document)
+        connection, profile = self._session.connection("operator"), self._session.profile
+        if not profile.roster.cluster_id:
+            return await send_list(connection, profile, document)
+        return await hand_over(connection, profile, document, after)
 
     async def certificate_offers(self) -> CertificateOffers:
         """Return the new TLS certificates that custodians and the coordinator want in the next roster, verified.

@@ -376,3 +376,44 @@ async def test_a_list_without_an_id_is_not_confirmed(cluster, monkeypatch):
     assert not held.is_confirmed
     with pytest.raises(gate.KeyquorumError, match="has no cluster id"):
         await revocations.hand_over(connection, profile, pilots)
+
+
+@pytest.mark.parametrize(
+    "case", ["an old lift", "a new lift", "an undecided lift", "a list between", "no earlier list"]
+)
+async def test_an_undecided_list_with_lifts_is_in_force_only_if_its_lifts_are(cluster, monkeypatch, case):
+    committee, (a, b, c) = cluster.committee, (each * 64 for each in "abc")
+
+    async def ask(topics, asked, contents=False):
+        return Reading(changes.ask(committee, topics, asked), {})
+
+    def enter_undecided(content):
+        committee.ledger.enter(content)
+        for node in committee.nodes.values():
+            node.witness.update(committee.ledger.update(node.witness.size))
+
+    async def hand_in(content, topics, restricts):
+        enter_undecided(content)
+        digest = peek_bulletin(content).digest
+        return digest, await ask(topics, [digest])
+
+    first = cluster.change("revocations", cluster.body_revoking(a, b))
+    changes.enter(committee, first)
+    last = cluster.change("revocations", cluster.body_revoking(a, lifted=[b]), after=first)
+    enter_undecided(last)
+    if case != "an undecided lift":
+        changes.show(committee)
+    monkeypatch.setattr(revocations, "Changes", lambda *_: Mock(ask=ask, hand_in=hand_in))
+    connection = Mock(unary=AsyncMock(return_value=RevocationsState(document=last)))
+    profile = Mock(roster=committee.roster, cluster="demo")
+    before = None if case == "no earlier list" else await revocations.fetch(connection, profile)
+    body = cluster.body_revoking(c, lifted=[a, b]) if case == "a new lift" else cluster.body_revoking(a, c, lifted=[b])
+    if case == "a list between":
+        last = cluster.change("revocations", cluster.body_revoking(a, b), after=last)
+        changes.enter(committee, last)
+    held = await revocations.hand_over(connection, profile, cluster.change("revocations", body, after=last), before)
+    assert held.is_confirmed == (case == "an old lift")
+    is_applied = [
+        node.withdrawn.current().revoked.keys() == held.revocations.revoked.keys() for node in committee.nodes.values()
+    ]
+    assert all(is_applied) == (case in ("an old lift", "no earlier list"))

@@ -193,7 +193,17 @@ async def fetch(connection: Connection, profile: Profile) -> HeldRevocations:
     return _stated(held, reading.statements)
 
 
-def _stated(held: HeldRevocations, statements: Statements) -> HeldRevocations:
+def _only_restricts(held: HeldRevocations, after: HeldRevocations | None = None) -> bool:
+    """Whether all of this list applies before it is decided. Its lifts do not, unless they are in force already."""
+    if not held.revocations.lifted:
+        return True
+    # Another change between the two could have revoked what this one lifts.
+    if after is None or not (after.document and held.document) or after.document.digest != held.document.replaces:
+        return False
+    return after.is_confirmed and after.revocations.revoked.keys() <= held.revocations.revoked.keys()
+
+
+def _stated(held: HeldRevocations, statements: Statements, after: HeldRevocations | None = None) -> HeldRevocations:
     """``held`` with what the custodians state, in place of what the coordinator reports."""
     document = held.document
     if document is None:
@@ -201,7 +211,7 @@ def _stated(held: HeldRevocations, statements: Statements) -> HeldRevocations:
     if not document.cluster_id:
         _LOG.warning("warning: this list is of release 0.2, and only the coordinator says that it is the newest")
         return held
-    found = newest_outcome(statements, document.digest, restricts=not held.revocations.lifted)
+    found = newest_outcome(statements, document.digest, restricts=_only_restricts(held, after))
     custodians = []
     for name in sorted({*statements.valid, *statements.problems}):
         state = statements.valid[name].topic(_TOPIC.tag) if name in statements.valid else None
@@ -210,7 +220,9 @@ def _stated(held: HeldRevocations, statements: Statements) -> HeldRevocations:
     return replace(held, custodians=tuple(custodians), confirmation=found)
 
 
-async def hand_over(connection: Connection, profile: Profile, envelope: bytes) -> HeldRevocations:
+async def hand_over(
+    connection: Connection, profile: Profile, envelope: bytes, after: HeldRevocations | None = None
+) -> HeldRevocations:
     """Have the document entered in the ledger, like every other change. The roster must have a cluster id.
 
     Raises the coordinator's error if it refuses the document, and ``NO_QUORUM`` unless a quorum states that it is the
@@ -223,10 +235,10 @@ async def hand_over(connection: Connection, profile: Profile, envelope: bytes) -
         "Look at `keyquorum revoke list` later. If it is urgent, give the list in your profile's state/unconfirmed to"
         " each custodian's admin: `keyquorum-custodian install FILE --dir DIR`."
     )
-    changes, restricts = Changes(connection, profile), not held.revocations.lifted
+    changes, restricts = Changes(connection, profile), _only_restricts(held, after)
     with Report(Needs.LEDGER, step, warns=False) as report:  # the caller gets the outcome with the list
         reading = await report.enter_as_newest(changes, envelope, sent.name, _TOPIC, restricts=restricts)
-    return _stated(replace(held, jobs=tuple(job[:26] for job in reading.stopped_jobs)), reading.statements)
+    return _stated(replace(held, jobs=tuple(job[:26] for job in reading.stopped_jobs)), reading.statements, after)
 
 
 async def document_in(found: Claimed[pb.RevocationsState], profile: Profile) -> Bulletin | None:

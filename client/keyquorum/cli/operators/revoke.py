@@ -185,9 +185,9 @@ def send(
 
     envelope = read_bytes(file, "document", max_bytes=MAX_BULLETIN_ENVELOPE)
     with output.client_of(profile, passphrase_file) as client:
-        before = client.revocations().revocations
-        held = client.revoke(envelope)
-    _show_sent(before, held, as_json)
+        before = client.revocations()
+        held = client.revoke(envelope, after=before)
+    _show_sent(before.revocations, held, as_json)
 
 
 def show(
@@ -312,7 +312,7 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
         _show_unsent(before, made, max(0, missing), as_json)
         return
     with output.client_of(profile, passphrase_file) as client:
-        held = client.revoke(envelope)
+        held = client.revoke(envelope, after=present)
     if is_listed and held.confirmation is not None:
         message = f"this {wish.target} is listed already. The list was signed again, and {in_words(held.confirmation)}"
         step = "Once it is decided or in force, no lift that was signed earlier can follow."
