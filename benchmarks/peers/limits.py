@@ -87,9 +87,8 @@ async def _items(
         await _median(call, pause, rest)  # this opens the connections
     rows = []
     for _ in range(turns):
-        row = [await _median(partial(bare.run, step), pause) for step in steps if step < Step.OTHERS]
+        row = [await _median(partial(bare.run, step), pause) for step in steps if step != Step.OTHERS]
         row.append(await by_role("bare", partial(bare.run, Step.OTHERS), bare.servers, 0.05))
-        row += [await _median(partial(bare.run, step), pause, count=_LONG) for step in steps if step > Step.OTHERS]
         row.append(await by_role("ours", ours.call, ours.servers, rest))
         rows.append([*row, await _median(floor, pause)])
     floor_ms = 1e3 * statistics.median(row[-1] for row in rows)
@@ -104,7 +103,7 @@ async def _items(
             for name, why, before, ratio in zip(names, reasons, [0, *ratios], ratios, strict=False)
         },
         "libraries_over_floor": ratios[list(steps).index(LIBRARIES_ONLY)],
-        "forced_over_floor": min(ratios[list(steps).index(Step.OTHERS) : -1]),  # later steps only change the order
+        "forced_over_floor": ratios[-2],
         "ours_over_floor": ratios[-1],
         "cpu_ms": cpu,
     }

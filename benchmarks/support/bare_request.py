@@ -22,7 +22,6 @@ import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from enum import IntEnum
-from functools import lru_cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -62,7 +61,6 @@ class Step(IntEnum):
     POLICY = 7
     SHARES = 8
     OTHERS = 9
-    AHEAD = 10
 
 
 LIBRARIES_ONLY: Final = Step.COMMITS
@@ -77,7 +75,6 @@ KEY_REQUEST: Final = {
     Step.POLICY: "four policy decisions, each with its digest for auditors",
     Step.SHARES: "contributions are computed, compared and combined",
     Step.OTHERS: "the other two custodians check and record it in groups, so that a thief gets only one quota",
-    Step.AHEAD: "no new work: the three custodians verify the request while the coordinator writes the ledger",
 }
 RELEASE: Final = {
     Step.CALLS: "one message to each of three custodians and back",
@@ -157,11 +154,6 @@ def _leaf(document: bytes, recipient: bytes, evidence: bytes = b"") -> bytes:
     return Leaf(job_id(document), asked, key, shown, "bench", 1, 1, "worker" if evidence else "owner").to_bytes()
 
 
-@lru_cache(maxsize=1)
-def _verified(envelope: bytes) -> KeyRequest:
-    return KeyRequest.verify(envelope, _OWNER.public)
-
-
 def _admit(step: int, envelope: bytes) -> KeyRequest | None:
     """What the coordinator and each custodian do with a key request."""
     if step < Step.SIGNATURE:
@@ -169,7 +161,7 @@ def _admit(step: int, envelope: bytes) -> KeyRequest | None:
     if step < Step.PARSING:
         open_envelope(envelope, KEY_REQUEST_TYPE, _OWNER.public, "request")
         return None
-    request = _verified(envelope) if step >= Step.AHEAD else KeyRequest.verify(envelope, _OWNER.public)
+    request = KeyRequest.verify(envelope, _OWNER.public)
     if step >= Step.POLICY:
         _ENGINE.decide(_SITUATION.release(JobFacts.of(request), None, logged=True))
     return request
@@ -189,7 +181,7 @@ def _keep(database: sqlite3.Connection, note: bytes) -> None:
 
 
 class _Custodians:
-    """Asks a quorum. From :attr:`Step.OTHERS` on, the others get full groups of requests."""
+    """Asks a quorum. With the last step, the others get full groups of requests."""
 
     def __init__(self, floor: Floor) -> None:
         self._floor = floor
@@ -284,9 +276,6 @@ async def _custodian(directory: Path) -> None:
     async def release(messages: AsyncIterator[bytes], context: object) -> AsyncIterator[bytes]:
         async for message in messages:
             number, group = _unpack(message)
-            if isinstance(group, bytes):
-                _verified(group)
-                continue
             for each in group:
                 _check(asked := _Asked(*each), with_checkpoint=each is group[-1])
             if asked.step >= Step.COMMITS:
@@ -334,10 +323,7 @@ async def _coordinator(directory: Path) -> None:
 
         async def derive(message: bytes, context: object) -> AsyncIterator[bytes]:
             step, envelope, recipient = _unpack(message)
-            request = _admit(step, envelope)
-            if step >= Step.AHEAD:
-                await floor.tell(marshal.dumps((0, envelope)), range(_FIRST))
-            shown = enter(step, request)
+            shown = enter(step, _admit(step, envelope))
             if step >= Step.COMMITS:
                 _keep(store, shown.checkpoint)
             answers = await custodians.ask(_Asked(step, envelope, b"", recipient, tuple(shown)))

@@ -115,11 +115,6 @@ class Floor:
             await self._streams[server].send(request, answers)
         return answers
 
-    async def tell(self, message: bytes, servers: Iterable[int]) -> None:
-        """As :meth:`send`, for a message that gets no answer."""
-        for server in servers:
-            await self._streams[server].send(message, None)
-
 
 class _Stream:
     """One ordered stream. Answers arrive in the order of the requests."""
@@ -130,10 +125,9 @@ class _Stream:
         self._writing = asyncio.Lock()  # gRPC allows only one write at a time
         self._reader = asyncio.create_task(self._read())
 
-    async def send(self, request: bytes, answers: asyncio.Queue[bytes] | None) -> None:
+    async def send(self, request: bytes, answers: asyncio.Queue[bytes]) -> None:
         async with self._writing:
-            if answers is not None:
-                self._waiting.put_nowait(answers)
+            self._waiting.put_nowait(answers)
             await self._call.write(request)
 
     async def _read(self) -> None:

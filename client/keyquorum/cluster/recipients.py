@@ -1,4 +1,4 @@
-"""Makes the HPKE keys to which custodians seal their answers. A key is only in memory, and only for a second."""
+"""Makes the HPKE keys to which custodians seal their answers. Each key is for one request, and only in memory."""
 
 from __future__ import annotations
 
@@ -9,28 +9,35 @@ from keyquorum_core.crypto.hpke import RecipientKey
 
 __all__ = ["Recipients"]
 
-_SECONDS: Final = 1.0
+_WHILE_WAITING: Final = 0.003
+"""Seconds until the next key is made. By then, the request has usually left."""
 
 
 class Recipients:
-    """The requests of one second share a key. Each answer is still sealed for the leaf of its own request."""
+    """From a session's second request on, the next key is made while the caller waits for the answers."""
 
     def __init__(self) -> None:
-        self._key: RecipientKey | None = None
-        self._ending: asyncio.TimerHandle | None = None
+        self._used = False
+        self._ready: RecipientKey | None = None
+        self._making: asyncio.TimerHandle | None = None
 
     async def take(self, suite: str) -> RecipientKey:
-        """The present key, or a new one. Raises as :meth:`RecipientKey.generate`."""
-        if self._key is not None and self._key.suite == suite:
-            return self._key
-        # A nested key can take a second.
-        key = await asyncio.to_thread(RecipientKey.generate, suite) if "+" in suite else RecipientKey.generate(suite)
+        """A key that was not given out before. Raises as :meth:`RecipientKey.generate`."""
+        if "+" in suite:  # a nested key can take a second
+            return await asyncio.to_thread(RecipientKey.generate, suite)
+        ready, repeated = self._ready, self._used
         self.forget()
-        self._key, self._ending = key, asyncio.get_running_loop().call_later(_SECONDS, self.forget)
+        self._used = True
+        key = ready if ready is not None and ready.suite == suite else RecipientKey.generate(suite)
+        if repeated:
+            self._making = asyncio.get_running_loop().call_later(_WHILE_WAITING, self._make, suite)
         return key
 
     def forget(self) -> None:
-        """Drop the present key. Requests that are under way keep it until they end."""
-        if self._ending is not None:
-            self._ending.cancel()
-        self._key = self._ending = None
+        """Drop the key that is ready."""
+        if self._making is not None:
+            self._making.cancel()
+        self._ready = self._making = None
+
+    def _make(self, suite: str) -> None:
+        self._ready = RecipientKey.generate(suite)

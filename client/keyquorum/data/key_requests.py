@@ -4,7 +4,7 @@ Such a key must be the same every time, otherwise the data is lost. The client c
 contributions to a new key. So a new key is confirmed only if a quorum agrees on each contribution. The client stores
 the key check of each confirmed key, which is public. From then on, the answers of any quorum are enough.
 
-Custodians seal their answers to an HPKE key that is used for one second and never stored. So a thief who later gets
+Custodians seal their answers to an HPKE key that is used for one request and never stored. So a thief who later gets
 the owner's key file cannot open recorded answers.
 """
 

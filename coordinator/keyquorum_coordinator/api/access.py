@@ -168,7 +168,6 @@ class JobRequests:
     async def submit_and_open(self, peer: Peer, given: Submission) -> AsyncGenerator[tuple[ProvenLeaf, Arrival]]:
         """:meth:`submit`, then :meth:`open`. Their two leaves share one write of the ledger."""
         job, enter_leaf = await self._store_new(peer, given)
-        await self.fanout.send_ahead(job.manifest, to_all=True)
         async with aclosing(self._open(peer, _owned(peer, job), enter_leaf)) as answers:
             async for each in answers:
                 yield each
@@ -238,7 +237,6 @@ class JobRequests:
         except RefusedError as error:
             await self.denials.of_submission(request, peer.name, error)
             raise
-        await self.fanout.send_ahead(request, to_all=not checked)
         decision = partial(self.outbox.append, request_id(JobSubmitted.TYPE, admitted.job_id), admitted.leaf.to_bytes())
         late = partial(self.denials.hear, admitted) if checked else None
         async with aclosing(self.releases.of_key(admitted, decision, header=header, grant=grant, late=late)) as answers:

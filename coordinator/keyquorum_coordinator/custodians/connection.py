@@ -245,11 +245,6 @@ class Link:
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(self._hedge_after(), self._overdue)
 
-    def send_ahead(self, data: bytes) -> None:
-        """Send a serialised ReleaseRequest with ``ahead``, if the custodian understands it and has nothing to do."""
-        if self._primary is not None and not self._pending and self.described and self.described.reads_ahead:
-            self._primary.send_ahead(data)
-
     def release(self, request_id: str) -> None:
         """Forget the caller of a request. The answer is still awaited, for latency statistics only."""
         pending = self._pending.get(request_id)

@@ -43,7 +43,6 @@ Again = Callable[[str, int], Awaitable[bytes]]
 """(custodian, number of ledger leaves that it has seen) → a new request for this custodian."""
 
 _PATIENCE = 3.0  # seconds that a caller waits for a custodian to be reached
-_MAX_AHEAD = 1 << 16
 HOLD = 0.05
 """Seconds after which a caller that still waits for the fastest quorum gets the other custodians asked, too."""
 _MARGIN = 0.005
@@ -378,18 +377,6 @@ class Fanout:
             if rest is None or link.id not in rest.custodians:
                 link.ask(request_id, data + (updates or {}).get(link.id, b""), release)
         return release
-
-    async def send_ahead(self, envelope: bytes, *, to_all: bool) -> None:
-        """Let all custodians, or the fastest quorum, verify an admitted request while it enters the ledger.
-
-        This costs a further message, so it is left out while other releases are under way."""
-        if self._running or self.precedence.under_way or not 0 < len(envelope) <= _MAX_AHEAD:
-            return
-        data, spare = pb.ReleaseRequest(ahead=envelope).SerializeToString(), () if to_all else self.beyond()
-        for link in self.links.values():
-            if link.id not in spare:
-                link.send_ahead(data)
-        await asyncio.sleep(0)  # the messages leave before another thread competes for the interpreter
 
     def beyond(self, quorum: Quorum | None = None) -> list[str]:
         """The custodians that are not needed for the fastest quorum that is connected."""

@@ -30,23 +30,23 @@ class Precedence:
     ) -> None:
         self._clock = clock
         self._sleep = sleep
-        self.under_way = 0
+        self._under_way = 0
         self._ended = float("-inf")
         self._step = 0.0
 
     @contextlib.contextmanager
     def release(self) -> Iterator[None]:
         """Mark a release as running."""
-        self.under_way += 1
+        self._under_way += 1
         try:
             yield
         finally:
-            self.under_way -= 1
+            self._under_way -= 1
             self._ended = self._clock()
 
     @property
     def _busy(self) -> bool:
-        return self.under_way > 0 or self._clock() - self._ended < _LATELY
+        return self._under_way > 0 or self._clock() - self._ended < _LATELY
 
     @contextlib.asynccontextmanager
     async def step(self) -> AsyncIterator[None]:

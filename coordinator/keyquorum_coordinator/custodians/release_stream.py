@@ -44,20 +44,11 @@ class Lane:
         self._on_answer = on_answer
         self._group = max(1, min(group, MAX_GROUP))
         self._queue: deque[bytes] = deque()
-        self._ahead = b""
         self._wake: asyncio.Future[None] | None = None
         self.started = time.monotonic()
 
     def send(self, data: bytes) -> None:
         self._queue.append(data)
-        self._rouse()
-
-    def send_ahead(self, data: bytes) -> None:
-        """Send a message that only saves time, and gets no answer. It is dropped if a request is waiting."""
-        self._ahead = data
-        self._rouse()
-
-    def _rouse(self) -> None:
         wake = self._wake
         if wake is not None and not wake.done():
             wake.set_result(None)
@@ -90,10 +81,9 @@ class Lane:
         write = self._call.write
         loop = asyncio.get_running_loop()
         while True:
-            while queue or self._ahead:
-                ahead, self._ahead = self._ahead, b""
+            while queue:
                 # This raises if the stream is broken. The reader then also fails, and returns the reason.
-                await write(self._next() if queue else ahead)
+                await write(self._next())
             self._wake = loop.create_future()
             await self._wake
 

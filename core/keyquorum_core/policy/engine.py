@@ -99,10 +99,6 @@ class PolicyEngine:
         """The people whom the policies for this request name as approvers."""
         return frozenset(name for each, names in self._approving if self._may_matter(each, request) for name in names)
 
-    def read_ahead(self, resource: Entity) -> None:
-        """Make later decisions about this resource quicker."""
-        self._readings.kind_of("resource", resource)
-
     def decide(self, request: Request) -> Decision:
         """Decide a request. This does not raise errors: a policy that fails denies the request."""
         key = self._readings.kind(request)

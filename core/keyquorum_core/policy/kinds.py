@@ -91,8 +91,8 @@ class Readings:
         return (
             request.action,
             request.principal.type,
-            self.kind_of("principal", request.principal),
-            self.kind_of("resource", request.resource),
+            self._kind_of("principal", request.principal),
+            self._kind_of("resource", request.resource),
             self._kind_of_rest(request),
         )
 
@@ -105,7 +105,7 @@ class Readings:
             self._last = rest, kind
         return kind
 
-    def kind_of(self, head: str, entity: Entity) -> tuple[object, ...]:
+    def _kind_of(self, head: str, entity: Entity) -> tuple[object, ...]:
         """The part of :meth:`kind` for the ``principal`` or the ``resource``. The entity keeps it."""
         readings, kind = entity.read
         if readings is not self._of[head]:

@@ -112,11 +112,6 @@ class PolicySeat:
             self.decide(partial(Situation.egress, job=job, destination=destination))
         return self.decide(lambda situation: situation.release(job, worker, logged=logged), approvals)
 
-    def read_ahead(self, job: JobFacts) -> None:
-        """Do the part of later decisions that depends only on the job. Raises as :meth:`Documents.engine`."""
-        if (engine := self._documents.engine()) is not None:
-            engine.read_ahead(job.entity)
-
     def check_ceremony(
         self,
         action: str,

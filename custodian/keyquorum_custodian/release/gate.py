@@ -281,14 +281,6 @@ class Gate:
                 error.details["custodian"] = self.custodian_id
                 raise
 
-    def read_ahead(self, envelope: bytes) -> None:
-        """Verify a manifest or key request before its release is in the ledger. Raises as the check ``manifest``.
-
-        This only fills caches. The release must still pass every check."""
-        case = _Case(ReleaseRequest(envelope, b"", b""), int(self._clock()))
-        self._check_manifest(case)
-        self._policy.read_ahead(case.verified.facts)
-
     def require_ready(self) -> None:
         """Raise the error that every request would get now, because of the roster, the revocations or the policy."""
         case = _Case(ReleaseRequest(b"", b"", b""), int(self._clock()))

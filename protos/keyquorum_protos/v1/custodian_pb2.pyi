@@ -43,7 +43,6 @@ class ReleaseRequest(_message.Message):
     FIRST_LEAF_INDEX_FIELD_NUMBER: _builtins.int
     FIRST_INCLUSION_PROOF_FIELD_NUMBER: _builtins.int
     UNHEARD_FIELD_NUMBER: _builtins.int
-    AHEAD_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     manifest: _builtins.bytes
@@ -68,11 +67,6 @@ class ReleaseRequest(_message.Message):
     unheard: _builtins.bool
     """The recipient has left. The custodian checks, counts and records the release as any other, but its share has no
     ciphertext and no signature. Custodians of earlier releases ignore this.
-    """
-    ahead: _builtins.bytes
-    """Instead of all other fields: the envelope of a manifest or key request whose release will probably follow. The
-    custodian verifies it while the coordinator writes the ledger. It decides nothing, and does not answer. This is
-    never a member of a group, and is only for a custodian with DescribeResponse.reads_ahead.
     """
     @_builtins.property
     def inclusion_proof(self) -> _containers.RepeatedScalarFieldContainer[_builtins.bytes]:
@@ -112,12 +106,11 @@ class ReleaseRequest(_message.Message):
         first_leaf_index: _builtins.int = ...,
         first_inclusion_proof: _abc.Iterable[_builtins.bytes] | None = ...,
         unheard: _builtins.bool = ...,
-        ahead: _builtins.bytes = ...,
         data: _abc.Iterable[Global___DataInput] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["ahead", b"ahead", "data", b"data", "evidence", b"evidence", "first_inclusion_proof", b"first_inclusion_proof", "first_leaf", b"first_leaf", "first_leaf_index", b"first_leaf_index", "group", b"group", "inclusion_proof", b"inclusion_proof", "leaf", b"leaf", "leaf_index", b"leaf_index", "manifest", b"manifest", "presentation", b"presentation", "request_id", b"request_id", "tree_size", b"tree_size", "unheard", b"unheard", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "evidence", b"evidence", "first_inclusion_proof", b"first_inclusion_proof", "first_leaf", b"first_leaf", "first_leaf_index", b"first_leaf_index", "group", b"group", "inclusion_proof", b"inclusion_proof", "leaf", b"leaf", "leaf_index", b"leaf_index", "manifest", b"manifest", "presentation", b"presentation", "request_id", b"request_id", "tree_size", b"tree_size", "unheard", b"unheard", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -493,7 +486,6 @@ class DescribeResponse(_message.Message):
     SCHEME_FIELD_NUMBER: _builtins.int
     REGIONS_FIELD_NUMBER: _builtins.int
     RELEASE_GROUP_FIELD_NUMBER: _builtins.int
-    READS_AHEAD_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
     LEDGER_DECIDED_AT_FIELD_NUMBER: _builtins.int
     MAX_DECISION_AGE_FIELD_NUMBER: _builtins.int
@@ -537,8 +529,6 @@ class DescribeResponse(_message.Message):
     """How the keystore is unsealed: passphrase, slip39, pkcs11, pkcs11-seeds."""
     release_group: _builtins.int
     """The most release requests in one message. 0 if the custodian does not support groups."""
-    reads_ahead: _builtins.bool
-    """Whether it understands ReleaseRequest.ahead."""
     restored: _builtins.bool
     """The custodian was restored from a backup. It does not release, cosign or take part in ceremonies until its peers
     have confirmed that its state is current (restoration.proto).
@@ -611,7 +601,6 @@ class DescribeResponse(_message.Message):
         scheme: _builtins.str = ...,
         regions: _abc.Iterable[_builtins.str] | None = ...,
         release_group: _builtins.int = ...,
-        reads_ahead: _builtins.bool = ...,
         restored: _builtins.bool = ...,
         ledger_decided_at: _builtins.int = ...,
         max_decision_age: _builtins.int = ...,
@@ -630,7 +619,7 @@ class DescribeResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "reads_ahead", b"reads_ahead", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

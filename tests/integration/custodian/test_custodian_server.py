@@ -115,27 +115,6 @@ async def test_requests_on_one_stream_are_each_answered_in_order(
     assert shares[0] == shares[1] == shares[2]
 
 
-async def test_what_comes_ahead_gets_no_answer_and_replaces_no_check(
-    committee: Committee, channel: grpc.aio.Channel
-) -> None:
-    stub = rpc.CustodianStub(channel)
-    assert (await stub.Describe(pb.DescribeRequest(), timeout=5)).reads_ahead
-    request = committee.owner_request()
-    envelope = json.loads(request.manifest)
-    envelope["signatures"].pop()
-    unsigned = dataclasses.replace(request, manifest=json.dumps(envelope).encode())
-    unproved = dataclasses.replace(request, inclusion=dataclasses.replace(request.inclusion, size=0))
-    call = stub.Release()
-    for ahead in (b"no envelope", unsigned.manifest, request.manifest):
-        await call.write(pb.ReleaseRequest(ahead=ahead))
-    for each in (unsigned, unproved, request):
-        await call.write(committee.message(NAME, each, "1"))
-    await call.done_writing()
-    *refused, last = [answer async for answer in call]
-    assert [from_status(each.refusal).details["check"] for each in refused] == ["manifest", "ledger"]
-    assert last.HasField("share")
-
-
 async def test_a_group_is_answered_in_one_message_each_request_by_itself(
     committee: Committee, channel: grpc.aio.Channel
 ) -> None:

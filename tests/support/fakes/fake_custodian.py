@@ -52,7 +52,6 @@ class Behaviour:
     - ``reverse``: collect this many requests, then answer them in reverse order.
     - ``sealed``: the size of a share.
     - ``group``: how many requests it claims to accept in one message. Each request of a group gets the usual answer.
-      With groups, it also claims to read ahead.
     """
 
     delay: float = 0.0
@@ -84,7 +83,6 @@ class FakeCustodian(rpc.CustodianServicer):
         self.revocations = 0, ""
         self.requests: list[pb.ReleaseRequest] = []
         self.updates: list[pb.CheckpointUpdate] = []  # updates that came without a request
-        self.ahead: list[bytes] = []
         self.groups: list[int] = []
         self.streams = 0
         self.asked: dict[int, list[str]] = {}  # request ids by stream, streams numbered from 1 as they were opened
@@ -138,9 +136,6 @@ class FakeCustodian(rpc.CustodianServicer):
         held: list[pb.ReleaseRequest] = []
         count = 0
         async for request in request_iterator:
-            if request.ahead:
-                self.ahead.append(request.ahead)
-                continue
             if request.group:
                 self.groups.append(len(request.group))
                 self.requests += request.group
@@ -211,7 +206,6 @@ class FakeCustodian(rpc.CustodianServicer):
             revocations_version=self.revocations[0],
             revocations_digest=self.revocations[1],
             release_group=self.behaviour.group,
-            reads_ahead=self.behaviour.group > 0,
         )
 
     async def Revoke(self, request: pb.RevokeRequest, context: Any) -> pb.RevokeResponse:

@@ -300,11 +300,8 @@ async def test_rewrapping_to_an_unconfirmed_key_keeps_the_way_back(coordinator: 
     assert (tmp_path / "out").read_bytes() == (tmp_path / "last").read_bytes() == SIZE
 
 
-async def test_key_requests_name_a_new_recipient_when_its_time_is_over(
-    coordinator: Rotating, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_each_key_request_names_a_new_recipient(coordinator: Rotating, tmp_path: Path) -> None:
     """A thief who later steals the owner's key file cannot open any of the recorded answers."""
-    monkeypatch.setattr("keyquorum.cluster.recipients._SECONDS", 0)
     async with connected(coordinator, tmp_path) as client:
         for _ in range(2):
             await client.derive_key("data", "files", key="demo", classification="personal")

@@ -84,27 +84,6 @@ async def test_one_alone_goes_as_it_is(committee: FakeCommittee, fanout: Fanout)
     assert all(custodian.groups == [] for custodian in committee.custodians.values())
 
 
-async def test_only_custodians_that_understand_it_get_a_request_ahead(committee: FakeCommittee, fanout: Fanout) -> None:
-    await fanout.send_ahead(b"to all", to_all=True)
-    spare = fanout.beyond()
-    await fanout.send_ahead(b"to a quorum", to_all=False)
-    await ask(fanout, 1)
-    for name, custodian in committee.custodians.items():
-        assert len(custodian.requests) == 1
-        assert (b"to all" in custodian.ahead) == (name != "ch-1")
-        assert b"to a quorum" not in custodian.ahead or name not in (*spare, "ch-1")
-
-
-async def test_nothing_goes_ahead_that_is_large_or_would_delay_others(committee: FakeCommittee, fanout: Fanout) -> None:
-    await fanout.send_ahead(BIG, to_all=True)
-    with fanout.precedence.release():
-        await fanout.send_ahead(b"while another enters the ledger", to_all=True)
-    async with fanout.release(pb.ReleaseRequest(manifest=b"manifest", leaf=b"leaf")):
-        await fanout.send_ahead(b"while another is asked", to_all=True)
-    await ask(fanout, 1)
-    assert not any(custodian.ahead for custodian in committee.custodians.values())
-
-
 async def test_a_group_is_bounded_in_bytes(committee: FakeCommittee, fanout: Fanout) -> None:
     outcomes = await ask(fanout, COUNT, BIG)
     assert all(set(answers) == set(committee.custodians) for _, answers in outcomes)

@@ -1,4 +1,4 @@
-"""Tests that requests share a key for the custodians' answers only for a moment."""
+"""Tests that a key for the custodians' answers is given out once, also if it was made ahead."""
 
 from __future__ import annotations
 
@@ -13,23 +13,25 @@ from keyquorum_core.crypto.hpke import Suite
 FIRST, SECOND = Suite
 
 
-async def test_requests_of_one_suite_share_a_key_until_it_is_forgotten() -> None:
-    made = Recipients()
-    first = await made.take(FIRST)
-    assert await made.take(FIRST) is first
-    second = await made.take(SECOND)
-    assert second.suite == SECOND
-    made.forget()
-    assert (await made.take(SECOND)).public != second.public
-    made.forget()
+async def ready(made: Recipients) -> bytes:
+    while made._ready is None:  # noqa: ASYNC110
+        await asyncio.sleep(0)
+    return made._ready.public
 
 
-async def test_a_key_ends_although_it_is_in_constant_use(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(recipients, "_SECONDS", 0.01)
+async def test_a_key_that_was_made_ahead_serves_one_request_of_its_suite(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recipients, "_WHILE_WAITING", 0)
     made = Recipients()
-    first = await made.take(FIRST)
-    async with asyncio.timeout(30):
-        while await made.take(FIRST) is first:  # noqa: ASYNC110
-            await asyncio.sleep(0)
-        while made._key is not None:  # noqa: ASYNC110 - and without a further request, nothing stays in memory
-            await asyncio.sleep(0.005)
+    taken = [await made.take(FIRST)]
+    assert made._making is None, "a command with one request makes one key"
+    taken.append(await made.take(FIRST))
+    ahead = await ready(made)
+    taken += await asyncio.gather(made.take(FIRST), made.take(FIRST))
+    assert taken[2].public == ahead
+    assert len({each.public for each in taken}) == 4
+
+    await ready(made)
+    assert (await made.take(SECOND)).suite == SECOND
+    ahead = await ready(made)
+    made.forget()
+    assert (await made.take(SECOND)).public != ahead

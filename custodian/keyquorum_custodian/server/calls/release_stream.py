@@ -6,7 +6,6 @@ The gate and the witness make all decisions. Neighbouring releases of one messag
 
 from __future__ import annotations
 
-import contextlib
 import secrets
 import time
 from collections.abc import Sequence
@@ -50,11 +49,6 @@ class Answering:
         if len(request.group) > MAX_GROUP:
             return self._refuse(request, _group_too_large(len(request.group)))
         return pb.ReleaseAnswer(group=self._answers(request.group))
-
-    def read_ahead(self, envelope: bytes) -> None:
-        """:meth:`Gate.read_ahead`. This never raises: the request itself gets the refusal, if it comes."""
-        with contextlib.suppress(Exception):
-            self._node.gate.read_ahead(envelope)
 
     async def answer_with_token(self, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
         """:meth:`answer` for releases whose seeds are in a hardware module. The event loop continues while the module

@@ -68,9 +68,6 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
                     request = await stream.next()
                 except StopAsyncIteration:
                     break
-                if request is not None and request.ahead:
-                    self._answering.read_ahead(request.ahead)
-                    continue
                 if request is not None and self._node.keystore.token_seeds is not None:
                     request, slow = for_token(request)
                     if slow is not None:
