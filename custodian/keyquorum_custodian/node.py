@@ -338,7 +338,9 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
     appraisals = Appraisals(bulletins, config.id, windows, store, Tpms(store), config.attestation_services, collateral)
     quarantine = Quarantine(store, _say_quarantined)
     leases = Leases(store, appraisals, quarantine)
-    older_list = OlderList(reader.changes, bulletins, store, served_before=served_before(store, roster, config.id))
+    older_list = OlderList(
+        reader.changes, bulletins, store, restore_state, served_before=served_before(store, roster, config.id)
+    )
     withdrawn = Withdrawn(bulletins, leases, store, older_list.require_known)
     canary = Canary()
     owners = Owners(config.path(config.owners), partial(require_member, bulletins))

@@ -52,9 +52,8 @@ class Reader:
         self._log = witness.log
         query = "SELECT leaves, hashes, decided, since FROM ledger_reading WHERE log = ?"
         if not keystore.select(query, self._log):
-            continues = bool(keystore.select("SELECT 1 FROM ledgers WHERE log <> ?", self._log))
             with keystore.transaction():
-                row = self._log, now if continues else 0
+                row = self._log, _changed_logs_at(keystore, self._log, cluster_id, now)
                 keystore.change("INSERT INTO ledger_reading VALUES (?, 0, x'', 0, ?, 0)", *row)
         ((read, hashes, decided, since),) = keystore.select(query, self._log)
         self._tree = CompactRange.restore(0, number(read), _split(hashes))
@@ -216,6 +215,17 @@ class Reader:
         for listener in self.changes.listeners:
             listener()
         self._told = True
+
+
+def _changed_logs_at(keystore: Keystore, log: str, cluster_id: str, now: int) -> int:
+    """When this custodian left another log for this one, which it begins to read ``now``. 0 if it knows no other."""
+    ((last_used,),) = keystore.select("SELECT max(accepted_at) FROM ledgers WHERE log <> ?", log)
+    if last_used is None:
+        return 0
+    # A restored custodian has read no log, and has missed that moment. Like a new one, it also takes the rosters' word.
+    if cluster_id and not keystore.select("SELECT 1 FROM ledger_reading"):
+        return number(last_used)
+    return now
 
 
 def _parse(kind: type[_Leaf], leaf: bytes) -> _Leaf | None:

@@ -12,6 +12,7 @@ from keyquorum_core.changes.topics import UPGRADED, Topic
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.legacy.revocation_lists import OPERATORS_COVERED
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_custodian.keystore.restore_state import RestoreState
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.bulletins import Bulletins
@@ -24,7 +25,10 @@ _KNOWN: Final = "older-revocations-known"
 class OlderList:
     """``served_before``: this custodian had the same keys before the ledger decided. Methods can raise ``STORAGE``."""
 
-    def __init__(self, changes: Changes, bulletins: Bulletins, keystore: Keystore, *, served_before: bool) -> None:
+    def __init__(
+        self, changes: Changes, bulletins: Bulletins, keystore: Keystore, restore: RestoreState, *, served_before: bool
+    ) -> None:
+        self._restore = restore
         self._changes = changes
         self._bulletins = bulletins
         self._keystore = keystore
@@ -47,17 +51,23 @@ class OlderList:
         # Before it has read the first roster, the custodian releases nothing.
         if self._settled or changes.roster is None:
             return
-        if changes.newest(UPGRADED) is not None and changes.decided(OPERATORS_COVERED) is None and not self._knows():
+        if changes.newest(UPGRADED) is None or changes.decided(OPERATORS_COVERED) is not None or self._knows():
+            self._settled = True
+        # A backup's list is in use while its admin does without some testimonies, but only until a change replaces it.
+        elif not self._bulletins.is_own(REVOCATIONS):
             raise RefusedError(
                 Reason.STALE,
                 "this custodian joined after the upgrade, and does not know what the operators revoked before it",
                 next_step="Ask the operators to sign their revocations again; see docs/guides/operator/upgrading.md.",
             )
-        self._settled = True
 
     def _knows(self) -> bool:
-        """A list from its backup or from its own operator also counts. Later versions must keep its entries."""
-        if not self._known and self._bulletins.is_own(REVOCATIONS):
+        """A list from its own operator also counts, and one from its backup that the testimonies have confirmed.
+        Later versions must keep its entries."""
+        # A backup's list may be old. Testimonies would not show that once a change with a higher version replaces it.
+        is_unproven = self._restore.restored or self._restore.unheard
+        has_list = self._bulletins.is_by_hand if is_unproven else self._bulletins.is_own
+        if not self._known and has_list(REVOCATIONS):
             with self._keystore.transaction():
                 self._keystore.put_meta(_KNOWN, b"1")
             self._known = True

@@ -224,6 +224,10 @@ class Bulletins:
         slot = self._slots[kind.name]
         return slot.version > 0 and (not slot.is_change or self._is_by_hand(slot))
 
+    def is_by_hand(self, kind: BulletinKind[object]) -> bool:
+        """Whether this custodian's admin has installed that document, under a roster with a cluster id."""
+        return self._is_by_hand(self._slots[kind.name])
+
     def accepted(self, kind: BulletinKind[T]) -> Accepted[T] | None:
         """The last accepted document of ``kind``, even if it has expired. Use it for display only, not for
         decisions."""

@@ -66,6 +66,7 @@ class Delivery:
         config, register = self._config, self.register()
         if not self._review.file(MEMBERS).exists() and (noted := self._memory.get(MEMBERS)):
             replace_file(self._review.file(MEMBERS), noted)
+        self._drop_restored_owners()
         new = self._new(register)
         for document in new:
             if document.kind != ROSTER:
@@ -119,6 +120,18 @@ class Delivery:
             replace_file(self._review.file(document.kind, BOARD), document.envelope)
         elif self._review.approved(document.kind, document.digest):
             replace_file(self._review.file(document.kind), document.envelope)
+
+    def _drop_restored_owners(self) -> None:
+        """A backup without a list of members, as from release 0.2, does not say which owners' files were from the
+        board. They would all count as added by hand, also those of owners that the operators have removed since."""
+        config = self._config
+        # A restore writes only the earlier rosters, and the custodian cannot start before it gets the present one.
+        is_restored = not config.path(config.roster).exists() and any(config.path(config.rosters).glob("*.json"))
+        if not is_restored or self._installed(MEMBERS) is not None:
+            return
+        for file in sorted(config.path(config.owners).glob("*.json")):
+            file.unlink()
+            logger().warning("an owner from the backup counts only if the list of members has it", owner=file.stem)
 
     def _install_owners(self, register: Register) -> None:
         """Copies the keys of the installed list's owners. Each is added once, so this custodian's admin can remove

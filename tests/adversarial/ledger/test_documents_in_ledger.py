@@ -303,7 +303,7 @@ def test_a_lift_in_a_refused_list_does_not_undo_a_revocation_in_force():
 def joined_later(cluster, name):
     """The check of a custodian that has read the same ledger, but has no memory of the time before it."""
     node = cluster.committee.nodes[name]
-    return OlderList(node.changes, node.bulletins, node.keystore, served_before=False).require_known
+    return OlderList(node.changes, node.bulletins, node.keystore, node.restore_state, served_before=False).require_known
 
 
 def test_a_new_custodian_waits_until_it_knows_what_the_operators_revoked_before_the_upgrade(cluster):

@@ -1,5 +1,6 @@
 """The coordinator and one operator of three try to hide what a document changes, or to keep it from a custodian."""
 
+import io
 import json
 import re
 import shutil
@@ -18,13 +19,17 @@ from keyquorum.cluster.files.keyfiles import unlock
 from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.collateral.bundle import CUSTODIANS, Signers, open_bundle, sign_bundle
+from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.keywrap import save_keys
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.joining.documents import COORDINATORS_POLICY, CUSTODIANS_POLICY, MEMBERS, Document
 from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import Revocation
+from keyquorum_custodian.backup.create import write_backup
+from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.enrolment import initialise
+from keyquorum_custodian.trust.owners import add_owner, load_operators
 from keyquorum_runtime.joining.dialogue import introduce
 from keyquorum_runtime.joining.differences import differences
 from keyquorum_runtime.joining.member import Member
@@ -451,6 +456,29 @@ def test_owner_files_of_release_0_2_come_under_the_list(founded, tmp_path):
         scene.deliver("ch-1")
         with scene.custodian("ch-1") as node:
             assert node.owners.all().keys() == node.owners.requests().keys() == {"alice", "drill"}
+
+
+@pytest.mark.parametrize("release", ["0.2", "present"])
+def test_a_backup_brings_no_removed_owner_back(scene, release):
+    folder, sink, key = scene.root / "ch-1", io.BytesIO(), RecipientKey.generate()
+    add_owner(folder / "owners", scene.request("bob").parts["public"])
+    with scene.custodian("ch-1") as node:
+        if release == "0.2":  # only `joining.db` knew the list, and which files were from it
+            with node.keystore.transaction():
+                node.keystore.change("DELETE FROM bulletins WHERE kind = ?", MEMBERS)
+            for file in (folder / "owners").iterdir():
+                file.write_text(json.dumps({k: v for k, v in json.loads(file.read_text()).items() if k != "request"}))
+        write_backup(sink, node.keystore, node.config, [key.public], int(time.time()))
+    pins = folder.rename(scene.root / "lost") / "operators.json"
+    how = {"now": int(time.time()), "opslimit": 1, "memlimit": 8 << 10}
+    address = scene.request("lost").custodian.address
+    backup = io.BytesIO(sink.getvalue())
+    restore(backup, key, folder, PASSPHRASE, load_operators(pins), pins.read_bytes(), address=address, **how)
+    scene.join("custodian", "ch-1")
+    agree(scene, owners=["alice"], classifications=["research", "medical"])
+    JoiningStore(folder).trust(scene.request("olga"), scene.board.register.roster.digest)
+    scene.deliver("ch-1")
+    assert owners_at(scene) == (["alice"] if release == "0.2" else ["alice", "bob"])
 
 
 def test_each_signer_types_the_words_of_an_owner_with_other_keys(scene):

@@ -1,0 +1,203 @@
+"""A custodian comes back from an old backup or disk. The coordinator tries to use what has ended since."""
+
+import shutil
+
+import pytest
+
+from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.owners import DataSetValue, ListedGrant, Withdrawal
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
+from keyquorum_core.errors import Reason
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from tests.support.ceremonies import refused
+from tests.support.custodian import THREE
+from tests.support.data_sets import FIVE, Scene
+from tests.support.scenes import restoring
+from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change
+from tests.support.scenes.transitions import DAY, approve, asked, continue_log, knowing_decided, serving, vouch
+
+ME = "ch-1"
+
+
+@pytest.fixture
+def scene(tmp_path, request):
+    made = Scene(tmp_path / "cluster", *getattr(request, "param", (THREE, 2)))
+    yield made
+    made.committee.close()
+
+
+def restore(scene, backup):
+    """An honest restore, with all approvals and testimonies."""
+    committee = scene.committee
+    missed, envelope = f"rosters/{committee.roster.version}.json", committee.roster_envelope
+    restoring.wreck_and_restore(committee, ME, backup)
+    (committee.directory(ME) / missed).write_bytes(envelope)
+    committee.ledger.enter(committee.roster_envelope)
+    for name in committee.ids:
+        committee.open(name, shown=False)
+    offers(committee)  # a coordinator can ask for them before it shows the ledger
+    vouch(committee)
+    scene.node = committee.nodes[ME]
+    approve(scene.node, "restore")
+    nonce, _ = scene.node.restoration.challenge()
+    scene.node.restoration.vouch(nonce, restoring.all_say(committee, ME, nonce))
+    for node in committee.nodes.values():
+        if asked(node, "lost-custodian"):
+            approve(node, "lost-custodian")
+    vouch(committee)
+    assert serving(committee) == set(committee.ids)
+    scene.evidence = committee.evidence(scene.worker, Identity.generate())
+    return scene.node
+
+
+def copy_disk(committee, to):
+    committee.nodes.pop(ME).close()
+    shutil.copytree(committee.directory(ME), to)
+    committee.open(ME)
+    return to
+
+
+def reset_disk(committee, copy):
+    committee.nodes.pop(ME).close()
+    shutil.rmtree(committee.directory(ME))
+    shutil.copytree(copy, committee.directory(ME))
+    return committee.open(ME, shown=False)
+
+
+def listed(scene, **limits):
+    committee, hospital = scene.committee, scene.hospital.identity
+    grant = scene.grant(to_identity=committee.owner.identity.public.fingerprint, listed=True, **limits)
+    about, grants = {"owner": "hospital", "identity": hospital.public}, (ListedGrant.of(Grant.peek(grant)),)
+    value = DataSetValue(**about, name="cohort", digest=scene.header.digest, grants=grants)
+    enter(committee, owners_change(committee, hospital, value))
+    return grant
+
+
+def withdrawal(scene, grant):
+    hospital = scene.hospital.identity
+    ending = Withdrawal(owner="hospital", identity=hospital.public, ends=(Grant.peek(grant).id,))
+    return owners_change(scene.committee, hospital, ending)
+
+
+def offers(committee):
+    return [content for node in committee.nodes.values() for each in node.changes.offers for content in each()]
+
+
+# -- backups -----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("made", ["before the upgrade", "after it"])
+def test_a_restored_custodian_serves_the_grants_in_force_and_no_others(scene, made):
+    committee = scene.committee
+    backup = restoring.back_up(committee, ME)
+    let_ledger_decide(committee)
+    enter(committee, *offers(committee))
+    revoked = listed(scene)
+    backup = restoring.back_up(committee, ME) if made == "after it" else backup
+    enter(committee, withdrawal(scene, revoked))
+    replaced, present = listed(scene), listed(scene)
+    node = restore(scene, backup)
+    for grant in (revoked, replaced):
+        scene.refuses(scene.request(grant=grant), "REVOKED")
+    assert node.gate.release(scene.request(grant=present)).custodian == ME
+
+
+def revoking(committee, version, *owners, replaces=""):
+    """The operators' list. It is a change once the roster has a cluster id."""
+    now, about = committee.clock.now, {"cluster_id": committee.roster.cluster_id, "replaces": replaces}
+    entries = [{"target": "owner", "subject": each, "reason": "test", "at": 1} for each in owners]
+    made = Bulletin("demo", "revocations", version, now, now + DAY, {"revoked": entries, "lifted": []}, **about)
+    return sign_bulletin(made, [committee.operator.identity])
+
+
+def install(committee, document):
+    for node in committee.nodes.values():
+        node.bulletins.accept(document)
+
+
+def test_a_list_in_a_backup_counts_if_the_testimonies_confirm_it(scene):
+    committee = scene.committee
+    install(committee, revoking(committee, 1, "a" * 64))
+    backup = restoring.back_up(committee, ME)
+    let_ledger_decide(committee)
+    node = restore(scene, backup)
+    assert node.gate.release(committee.owner_request()).custodian == ME
+    enter(committee, revoking(committee, 2, "a" * 64, "b" * 64))
+    assert node.gate.release(committee.owner_request()).custodian == ME
+
+
+@pytest.mark.parametrize("way_out", ["the ledger", "its admin"])
+def test_an_old_list_in_a_backup_hides_no_revocation_from_before_the_upgrade(scene, way_out):
+    committee = scene.committee
+    alice = committee.owner.identity.public.fingerprint
+    install(committee, revoking(committee, 1, "a" * 64))
+    backup = restoring.back_up(committee, ME)
+    install(committee, revoking(committee, 2, "a" * 64, alice))
+    let_ledger_decide(committee)
+    # The operators were shown the first list. The custodians refuse this change, but the ledger takes it.
+    enter(committee, first := revoking(committee, 3, "a" * 64, "b" * 64))
+    node = restore(scene, backup)
+    enter(committee, *offers(committee))
+    refused(Reason.STALE, node.gate.release, committee.owner_request())
+    complete = revoking(committee, 4, "a" * 64, "b" * 64, alice, replaces=name_of(first).digest)
+    if way_out == "its admin":
+        node.bulletins.accept(complete)
+    else:
+        enter(committee, complete)
+        enter(committee, *offers(committee))
+    refused(Reason.REVOKED, node.gate.release, committee.owner_request())
+
+
+@pytest.mark.parametrize("made", ["before the continuation", "after it"])
+def test_a_restore_after_a_continuation_ends_no_grant_with_runs(scene, made):
+    committee = scene.committee
+
+    def counted():
+        now, identity = committee.clock.now, committee.owner.identity.public.fingerprint
+        return Grant("ab" * 32, "alice", now, now + DAY, "cd" * 16, runs=1, to_identity=identity)
+
+    let_ledger_decide(committee)
+    earlier, backup = counted(), restoring.back_up(committee, ME)
+    committee.clock.now += 600
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
+    vouch(committee)
+    later, backup = counted(), restoring.back_up(committee, ME) if made == "after it" else backup
+    committee.clock.now += 600
+    runs = restore(scene, backup).gate.runs
+    runs.require_left(later, "a" * 26, "2" * 64)
+    refused(Reason.GRANT, runs.require_left, earlier, "a" * 26, "2" * 64)
+
+
+# -- disks: these tests show the stated limits -------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("scene", [(FIVE, 3)], indirect=True)
+def test_a_reset_disk_counts_as_corrupt_until_it_has_caught_up(scene, tmp_path):
+    committee, log = scene.committee, scene.committee.ledger
+    _, honest, away, *corrupt = committee.ids
+    let_ledger_decide(committee)
+    grant = listed(scene)
+    copy, fork, ending = copy_disk(committee, tmp_path / "copy"), log.fork(log.size), withdrawal(scene, grant)
+    log.enter(ending)
+    vouch(committee, [ME, honest, *corrupt])
+    digest = name_of(ending).digest
+    assert ask(committee, changes=[digest]).confirmation(digest).outcome is Outcome.DECIDED
+    reset_disk(committee, copy)
+    committee.clock.now += 3 * DAY
+    vouch(committee, [ME, away], corrupt, fork)
+    assert serving(committee, [ME, honest, away]) == {ME, away}
+    assert knowing_decided(committee, ending) == {honest, *corrupt}
+
+
+def test_a_disk_from_before_the_upgrade_reads_no_changes(scene, tmp_path):
+    committee = scene.committee
+    grant, copy = scene.grant(not_after=committee.clock.now + 9 * DAY), copy_disk(committee, tmp_path / "copy")
+    let_ledger_decide(committee)
+    enter(committee, withdrawal(scene, grant))
+    scene.node = reset_disk(committee, copy)
+    committee.clock.now += 3 * DAY
+    scene.evidence = committee.evidence(scene.worker, Identity.generate())
+    assert scene.node.gate.release(scene.request(grant=grant)).custodian == ME
+    assert ME not in ask(committee).valid
