@@ -420,7 +420,10 @@ class AsyncMethods:
         return await self._reviews.grant_approve(item_id, digest, review_outputs=review_outputs)
 
     async def grant_refuse(self, item_id: str, reason: str) -> None:
-        """Refuse a request or a held result. Only its sender can read ``reason``."""
+        """Refuse a request or a held result. Only its sender can read ``reason``.
+
+        Raises ``STATE`` while a grant for the request is in force, also one whose approval ended with an error.
+        """
         return await self._reviews.grant_refuse(item_id, reason)
 
     async def grant_show(self, job_id: str, *, to: str) -> None:

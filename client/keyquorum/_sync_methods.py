@@ -358,7 +358,10 @@ class SyncMethods(ABC):
         return self._run(self._async.grant_approve(item_id, digest, review_outputs=review_outputs))
 
     def grant_refuse(self, item_id: str, reason: str) -> None:
-        """Refuse a request or a held result. Only its sender can read ``reason``."""
+        """Refuse a request or a held result. Only its sender can read ``reason``.
+
+        Raises ``STATE`` while a grant for the request is in force, also one whose approval ended with an error.
+        """
         return self._run(self._async.grant_refuse(item_id, reason))
 
     def grant_show(self, job_id: str, *, to: str) -> None:

@@ -25,6 +25,7 @@ from keyquorum_core.changes.owners import (
     ServiceValue,
     Withdrawal,
     ended,
+    granted,
     withdrawn,
 )
 from keyquorum_core.changes.topics import UPGRADED, Topic
@@ -32,6 +33,7 @@ from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import DataSetHeader
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import Manifest
 
@@ -145,6 +147,27 @@ class Listing:
         with _report() as report:
             await self._update(report, self._data_set(header), change, f"grant {grant.id}", [mark])
         return report.decided, tuple(replaced)
+
+    async def grants_to(self, data: str, to: str) -> list[ListedGrant]:
+        """The grants to this owner that have not ended, of the data set with this name or digest."""
+        found = list[ListedGrant]()
+        for identity in (self._owner.owner_identity, *await self._inherited()):
+            topic = Topic(DataSetValue.KIND, data, identity)
+            if SHA256_HEX.fullmatch(data):
+                # The coordinator could deny that it has this data set. The change of this mark has its name.
+                if (listing := await self._data_set_in(granted(identity, data, to))) is None:
+                    continue
+                topic = listing.topic
+            value = await self._data_set_in(topic)
+            if listed := [each for each in self._in_date(value.grants if value else ()) if each.to == to]:
+                marks = (await self._changes.read([ended(identity, each.id) for each in listed])).statements
+                found += [each for each in listed if not marks.newest(ended(identity, each.id)).digest]
+        return found
+
+    async def _data_set_in(self, topic: Topic) -> DataSetValue | None:
+        reading = await self._changes.read([topic], contents=True)
+        stated = reading.statements.newest(topic)
+        return DataSetValue.of(reading.content(stated)) if stated.digest else None
 
     async def end(self, report: Report, ids: Iterable[str], what: str) -> None:
         """Withdraw grants or services by their ids."""

@@ -116,6 +116,9 @@ class _Pass:
 class Making(Driver):
     """One generate or rotate ceremony."""
 
+    _left_out = ""
+    """For the note at the end: on whose word custodians that answered took no part."""
+
     async def run(self) -> None:
         certificate = self.certificate
         if certificate:
@@ -128,7 +131,7 @@ class Making(Driver):
         self._pass_statements_on(certificate, asked, len(found.signers))
         await self._finish(certificate, found, late)
         stale = sorted({*found.absent, *late})
-        note = f"stale custodians that need a repair: {', '.join(stale)}" if stale else ""
+        note = f"stale custodians that need a repair: {', '.join(stale)}{self._left_out}" if stale else ""
         total = len(found.signers)
         done = total - len(late)
         self.tell(CeremonyProgress(self.plan.ceremony_id, Step.DONE, "", done, total, certificate, note=note))
@@ -322,18 +325,45 @@ class Making(Driver):
         older = self.outdated(answers)
         if older:
             raise stopped(Step.PROPOSE, older)
-        # A custodian that was asked ahead names itself, also if the others went on without it.
-        named = (set(each.went_by) for _, each in sorted(answers.items()) if each.went_by)
-        went_by = min(named, key=len, default=set(settled))
+        went_by, saying = self._went_by(answers)
         absent = {name: error for name, error in asked.errors.items() if _may_be_absent(self.plan.kind, error)}
         if len(absent) != len(asked.errors) or went_by - set(answers):
-            raise stopped(Step.PROPOSE, asked.errors or {"": _lost(went_by - set(answers))})
+            # Without the word of these custodians, the ceremony might have gone on.
+            lost = _lost(went_by - set(answers), saying)
+            needing = dict.fromkeys(saying, lost) if went_by - set(answers) else {}
+            raise stopped(Step.PROPOSE, {**asked.errors, **needing} or {"": lost})
         present = {name: each for name, each in answers.items() if not went_by or name in went_by}
         try:
             check_present(self.plan, present)
         except KeyquorumError as error:
             raise stopped(Step.PROPOSE, absent or {error.details.get("custodians", ""): error}) from None
+        if saying and (left_out := sorted(answers.keys() - present.keys())):
+            self._left_out = f". {', '.join(saying)} said that the ceremony had begun without {', '.join(left_out)}"
         return present
+
+    def _went_by(self, answers: Mapping[str, pb.ProposeResponse]) -> tuple[set[str], list[str]]:
+        """The participants, if they are fixed; and the custodians that are the only source of this. No one can verify
+        their word, so every error that follows from it names them."""
+        named = {name: set(each.went_by) for name, each in sorted(answers.items()) if each.went_by}
+        for name, group in named.items():
+            with blaming(Step.PROPOSE, name):
+                self._check_group(name, group)
+        # A custodian that was asked ahead names itself, also if the others went on without it.
+        went_by = min(named.values(), key=len, default=set(self.settled))
+        # Honest custodians would refuse to share with another group, and so look like the cause.
+        if any(group != went_by for name, group in named.items() if name in went_by):
+            suspects = {name: group for name, group in named.items() if group != set(self.settled)}
+            raise stopped(Step.PROPOSE, {name: _other_group(group) for name, group in suspects.items()})
+        return went_by, [name for name, group in named.items() if group == went_by != set(self.settled)]
+
+    def _check_group(self, name: str, group: set[str]) -> None:
+        """An honest custodian shares only with a group that has itself, and that may make the epoch."""
+        try:
+            check_present(self.plan, group)
+        except KeyquorumError:
+            raise _other_group(group) from None
+        if name not in group:
+            raise _other_group(group)
 
     def _may_go_on(self, answers: Mapping[str, bytes]) -> bool:
         """Whether the custodians that answered can make the epoch alone, and no other custodian took part before."""
@@ -467,9 +497,18 @@ def _may_be_absent(kind: Kind, error: KeyquorumError) -> bool:
     return kind is Kind.ROTATE and (isinstance(error, UnavailableError) or "stale" in error.details)
 
 
-def _lost(names: set[str]) -> KeyquorumError:
+def _other_group(group: set[str]) -> KeyquorumError:
+    return RefusedError(
+        Reason.CEREMONY,
+        f"it says that the ceremony has begun with {', '.join(sorted(group))[:200]!a}, which does not fit",
+        next_step="Start a new ceremony. If this repeats, a custodian that is named here lies",
+    )
+
+
+def _lost(names: set[str], saying: Sequence[str]) -> KeyquorumError:
+    source = f"by the word of {', '.join(saying)}, " if saying else ""
     return UnavailableError(
         Reason.UNAVAILABLE,
-        f"the ceremony needs the parts of {', '.join(sorted(names))}, which can't be reached",
+        f"{source}the ceremony needs the parts of {', '.join(sorted(names))}, which can't be reached",
         next_step="Make these custodians reachable again, or cancel the ceremony",
     )

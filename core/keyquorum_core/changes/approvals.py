@@ -20,6 +20,7 @@ __all__ = [
     "MAX_APPROVERS",
     "MAX_DOCUMENT",
     "REFUSED",
+    "REPLACED",
     "Approval",
     "ApprovalRequest",
     "Asker",
@@ -33,6 +34,8 @@ MAX_DOCUMENT: Final = 512 << 10
 APPROVED: Final = "approved"
 REFUSED: Final = "refused: "
 """A decision means :data:`APPROVED`, or this text with the reason after it."""
+REPLACED: Final = "replaced: "
+"""An approval means this, and the digest of another request, once its signer has approved that one for the scope."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +126,14 @@ class Approval(OwnerValue):
             raise MalformedError(Reason.MALFORMED, "an approval needs a scope and a reason")
         before = state.newest(self.topic)
         # The coordinator could hold an approval back, and enter it after its signer has taken it back.
-        if before is not None and before.means != APPROVED:
+        if before is not None and before.means.startswith(REFUSED):
             raise RefusedError(Reason.REVOKED, "its signer has refused this request")
         require_in_time(change, state)
-        return Effect(self.topic, change.digest, APPROVED, {approved(self.identity, self.scope): ""})
+        mark = approved(self.identity, self.scope)
+        marks = {mark: ""}
+        if (last := state.newest(mark)) is not None and (earlier := Approval.of(last.content)).request != self.request:
+            # Custodians count only the newest approval of a scope. The earlier one must not look as if it counted.
+            decided = state.newest(earlier.topic)
+            if decided is not None and decided.means == APPROVED:
+                marks[earlier.topic] = REPLACED + self.request
+        return Effect(self.topic, change.digest, APPROVED, marks)

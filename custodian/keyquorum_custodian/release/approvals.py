@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from keyquorum_core.changes.approvals import APPROVED, Approval, Asker, approved
+from keyquorum_core.changes.approvals import REFUSED, Approval, Asker, approved
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.facts import Approvals, JobFacts
@@ -67,6 +67,6 @@ class Approvers:
             return None
         newest = self.changes.newest(approval.topic)
         # The approver may have taken it back.
-        if newest is None or newest.means != APPROVED:  # check
+        if newest is None or newest.means.startswith(REFUSED):  # check
             return None
         return approval

@@ -60,6 +60,8 @@ def approvals() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     request, scope = owned(asked), asked.asker.for_period(**period)
     refusal = Approval(owner="bob", identity=bob, request=name_of(request).digest, refusal="no")
     given = replace(refusal, scope=scope, reason="audit", not_after=NOW + 60, refusal="")
+    second, third = replace(given, request="44" * 32), replace(given, request="55" * 32)
+    mark = {approved(bob, scope): ""}
     return [
         ("a request for approvals", request, "ok", {asked.topic: ""}),
         ("an approval without a reason", owned(replace(given, reason=""), "bob"), "MALFORMED", {}),
@@ -68,6 +70,13 @@ def approvals() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ("an approval", owned(given, "bob"), "ok", {given.topic: "approved", approved(bob, scope): ""}),
         ("a refusal", owned(refusal, "bob"), "ok", {given.topic: "refused: no"}),
         ("an approval after the refusal", owned(given, "bob", last_moment=NOW + 1), "REVOKED", {}),
+        ("an approval of another request", owned(second, "bob"), "ok", {second.topic: "approved", **mark}),
+        (
+            "an approval that replaces it",
+            owned(third, "bob"),
+            "ok",
+            {third.topic: "approved", second.topic: f"replaced: {third.request}", **mark},
+        ),
     ]
 
 

@@ -15,7 +15,7 @@ from keyquorum_core.ceremony.states import Kind, Step
 from keyquorum_core.crypto import outer_kem
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import open_envelope, peek_payload, sign_many
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.offload import at_once, on_the_spot
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -48,15 +48,20 @@ def committee(older):
 
 
 @pytest.fixture
-def five(tmp_path):
+def older_five(tmp_path):
     committee = build_committee(tmp_path / "five", FIVE, {"at_least": 3})
     committee.open_all()
     committee.generate()
-    committee.close()
-    new_roster(committee, oldest_release=RELEASE)
-    committee.open_all()
     yield committee
     committee.close()
+
+
+@pytest.fixture
+def five(older_five):
+    older_five.close()
+    new_roster(older_five, oldest_release=RELEASE)
+    older_five.open_all()
+    return older_five
 
 
 class Unsigned(Make):
@@ -283,4 +288,57 @@ async def test_a_wrong_key_does_not_make_others_look_unavailable(five, tmp_path,
             await end_of(Ceremonies(database, fanout), make.envelope)
     finally:
         database.close()
+    assert caught.value.details["custodian"] == LIAR, caught.value.message
+
+
+async def rotation_with(committee, tmp_path, link, away=()):
+    """``link`` gets the plan. Returns the last report."""
+    make = Make.rotate(committee, "key-1", epoch=free_epoch(committee, "key-1"))
+    database = coordinator_database(committee, tmp_path / f"{make.id}.db")
+    fanout = DirectFanout(committee, link(make.plan))
+    for name in away:
+        del fanout.links[name]
+    try:
+        return await end_of(Ceremonies(database, fanout), make.envelope)
+    finally:
+        database.close()
+
+
+def saying_it_went_by(committee, group):
+    def lie(twin, answer):
+        return pb.ProposeResponse(statement=answer.statement, ceremony_keys=True, went_by=group)
+
+    return lambda plan: links_with(Twin(committee, plan, Phase(Kind.ROTATE, Step.PROPOSE), lie))
+
+
+async def test_a_custodian_that_invents_the_participants_is_named(five, tmp_path):
+    for group, away in (
+        ([*five.ids, "stranger"], ()),
+        ([LIAR], ()),
+        ([name for name in five.ids if name != LIAR], ()),
+        (five.ids, [OTHER]),
+    ):
+        with pytest.raises(KeyquorumError) as caught:
+            await rotation_with(five, tmp_path, saying_it_went_by(five, group), away)
+        assert caught.value.details["custodian"] == LIAR, caught.value.message
+
+
+async def test_a_custodian_on_whose_word_another_is_left_out_is_named(older_five, tmp_path):
+    others = [name for name in older_five.ids if name != OTHER]
+    done = await rotation_with(older_five, tmp_path, saying_it_went_by(older_five, others))
+    assert f"{LIAR} said that the ceremony had begun without {OTHER}" in done.note
+
+
+async def test_a_smaller_group_in_the_pass_with_signatures_does_not_make_others_look_like_liars(five, tmp_path):
+    class Link(links_with(None)):
+        async def call(self, method, request):
+            if (self.id, method) == (LIAR, "Deliver"):
+                raise RefusedError(Reason.SIGNATURE_MISSING, "it wants signatures")
+            answer = await super().call(method, request)
+            if (self.id, method) == (LIAR, "Propose") and answer.went_by:
+                answer.went_by.remove(OTHER)
+            return answer
+
+    with pytest.raises(KeyquorumError) as caught:
+        await rotation_with(five, tmp_path, lambda plan: Link)
     assert caught.value.details["custodian"] == LIAR, caught.value.message

@@ -215,6 +215,25 @@ def test_approving_a_request_again_adds_no_runs(room, monkeypatch):
     assert {each.id for each in room.lab.grants()} - before == {granted}
 
 
+@pytest.mark.parametrize("named", ["by name", "by digest"])
+def test_a_request_is_not_refused_while_its_grant_is_in_force(room, monkeypatch, named):
+    """The coordinator keeps the grant, reports a failure, and hides the grant. The owner then decides otherwise."""
+    data, now = "ward/set" if named == "by name" else f"ward/{room.digests['ward']}", time.time()
+    monkeypatch.setattr(room.lab._async._session, "clock", lambda: now)
+    folders = (room.job(f"{START}# {each} {named}", f'"{data}" = "/data/a"') for each in ("granted", "other"))
+    asked, of_that_second = (room.lab.grant_request(data, each).id for each in folders)
+    with monkeypatch.context() as lying:
+        lying.setattr(methods.ReviewMethods, "_decide", AsyncMock(side_effect=UnavailableError(Reason.UNAVAILABLE, "")))
+        refused(Reason.UNAVAILABLE, room.approve, room.ward, asked)
+    (granted,) = (each.id for each in room.lab.grants() if each.grant.nonce == asked)
+    with monkeypatch.context() as lying:
+        lying.setattr(methods.GrantMethods, "grants", AsyncMock(return_value=()))
+        assert granted in refused(Reason.STATE, room.ward.grant_refuse, asked, "no").next_step
+    room.ward.grant_refuse(of_that_second, "no")
+    room.ward.grant_revoke(granted)
+    room.ward.grant_refuse(asked, "no")
+
+
 def test_a_request_from_the_future_gets_no_grant(room, monkeypatch):
     """Its grant would outlive the check that ends older grants at a restored custodian."""
     later = time.time() + 3600

@@ -5,11 +5,16 @@ import io
 import json
 import resource
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
+import typer
 
 from keyquorum import aio
 from keyquorum.cli import run
+from keyquorum.cli.owners.data_store import rewrap_stored
+from keyquorum.data.sealed.file import read_sealed
+from keyquorum.data.store import Entry, Store
 from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC
 from keyquorum_core.errors import KeyquorumError
 from tests.support.processes.data_store import sealed_file
@@ -41,6 +46,33 @@ def flip(path, at=100):
         byte = file.read(1)[0]
         file.seek(at)
         file.write(bytes([byte ^ 1]))
+
+
+def test_rewrapping_all_does_not_pass_off_a_removed_data_set_as_the_present_one(client, tmp_path, capsys, monkeypatch):
+    client.key_create("attic")
+    (tmp_path / "plain").write_text("patients")
+
+    def pushed(file):
+        client.encrypt("attic", tmp_path / "plain", tmp_path / file, classification="research", name="maps")
+        return client.data_push(tmp_path / file)
+
+    removed = pushed("first.kqs")
+    header = read_sealed(tmp_path / "first.kqs")
+    client.data_remove("maps")
+    present = pushed("second.kqs")
+    client.key_rotate("attic")
+    with monkeypatch.context() as lying:
+        lying.setattr(type(client), "data_sets", lambda _: (removed,))
+        for stored in (Store.get, AsyncMock(return_value=Entry(header, removed))):
+            lying.setattr(Store, "get", stored)
+            with pytest.raises(typer.Exit):
+                rewrap_stored(client, "attic", 0, None, as_json=True)
+            said = json.loads(capsys.readouterr().out)
+            assert (said["rewrapped"], [each["error"]["reason"] for each in said["failed"]]) == ([], ["DIGEST"])
+    rewrap_stored(client, "attic", 0, None, as_json=False)
+    assert "The coordinator lists 1 under key attic." in capsys.readouterr().out
+    moved = client.data_remove("maps")
+    assert (moved.digest, moved.epoch) == (present.digest, 2)
 
 
 def test_a_data_set_is_pushed_rewrapped_pulled_and_removed(running, client, tmp_path, capsys):

@@ -130,6 +130,33 @@ def test_a_period_with_the_commands(people, guarded, capsys, monkeypatch):
     refused(derive, alice)
 
 
+def test_an_approval_that_a_later_one_has_replaced_is_not_shown_as_approved(people, caplog):
+    alice, _, hospital, _ = people
+    older, newer = (alice.approval_ask("hospital", why, key=KEY, classification="research").digest for why in "ab")
+
+    def shown(client, digest):
+        return next(
+            (each.state, each.approved_by, each.replaced) for each in client.approvals() if each.digest == digest
+        )
+
+    hospital.approve(older)
+    hospital.approve(newer)
+    hospital.approve(newer, refuse="a mistake")
+    refused(derive, alice)
+    assert shown(alice, older) == ("asked", (), {"hospital": newer})
+    assert shown(hospital, older) == ("replaced", (), {"hospital": newer})
+    assert hospital.approve(older).state == "approved"
+    assert shown(hospital, newer) == ("refused", (), {})
+    derive(alice)
+
+    last = alice.approval_ask("hospital", "c", key=KEY, classification="research").digest
+    hospital.approve(last)
+    hospital.approve(older, refuse="done")
+    assert f"your approval of request {last} has replaced this one" in caplog.text
+    hospital.approve(last, refuse="done")
+    refused(derive, alice)
+
+
 @needs_chromium
 async def test_the_console_approves_and_takes_back(people, guarded):
     alice = people[0]

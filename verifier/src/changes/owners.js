@@ -135,7 +135,12 @@ function approval(change, state) {
   need(body.scope && body.reason, "MALFORMED", "an approval lacks its scope or reason");
   // The coordinator could hold an approval back until its signer has changed its mind.
   need(!state.get("approval", name)?.means.startsWith("refused"), "REVOKED", "the approver has refused");
-  return { free: true, marks: [mark("approval", name, null, "approved"), mark("approved", body.scope, owner)] };
+  const marks = [mark("approval", name, null, "approved"), mark("approved", body.scope, owner, "", name)];
+  const earlier = state.get("approved", body.scope, owner)?.kept;
+  if (earlier && earlier !== name && state.get("approval", earlier).means === "approved") {
+    marks.push(mark("approval", earlier, null, `replaced: ${body.request}`));
+  }
+  return { free: true, marks };
 }
 
 export const OWNER_RULES = {

@@ -102,3 +102,5 @@ def _show_state(record: ApprovalRecord) -> None:
     output.line(f"Asked: {', '.join(record.to)}. Approved by: {', '.join(record.approved_by) or 'no one yet'}.")
     for name, why in record.refusals.items():
         output.line(f"  REFUSED by {name}: {why!r}")
+    for name, later in record.replaced.items():
+        output.line(f"  The approval of {name} no longer counts. That of request {later} has replaced it.")

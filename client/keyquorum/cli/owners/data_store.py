@@ -11,6 +11,7 @@ import typer
 
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.bars import bars
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 
 if TYPE_CHECKING:
@@ -108,22 +109,44 @@ def rewrap_stored(client: Client, key: str, epoch: int, to_epoch: int | None, as
     record = client.key(key, to_epoch)
     record.require_confirmed()
     target = record.epoch
+    listed = [each for each in client.data_sets() if each.key_id == key and not each.earlier_identity]
     done, failed = [], []
-    for each in client.data_sets():
-        if each.earlier_identity or each.key_id != key or each.epoch >= target or epoch not in (0, each.epoch):
+    for each in listed:
+        if each.epoch >= target or epoch not in (0, each.epoch):
             continue
         try:
-            done.append(client.data_rewrap(each.digest, to_epoch=target).as_dict())
-            output.note(f"{each.name} is now under epoch {target}")
+            what = _confirmed_name(client, each)
+            moved = client.data_rewrap(each.digest, to_epoch=target)
+            done.append({**moved.as_dict(), "complete": each.complete})
+            output.note(f"{what} is now under epoch {target}")
         except KeyquorumError as error:
             failed.append({"name": each.name, "error": error.as_dict()})
             output.note(f"{each.name}: {error.for_people()}")
     if as_json:
-        output.emit({"rewrapped": done, "failed": failed})
+        output.emit({"rewrapped": done, "failed": failed, "listed_by_coordinator": [each.name for each in listed]})
     else:
         output.line(f"Stored data sets: {len(done)} rewrapped, {len(failed)} failed.")
+        output.line(f"The coordinator lists {len(listed)} under key {key}. It can leave some out.")
     if failed:
         raise typer.Exit(1)
+
+
+def _confirmed_name(client: Client, listed: DataSet) -> str:
+    """What to call a listed data set. It has its name only if a quorum confirms that. Raises ``DIGEST``."""
+    if not listed.complete:
+        return f"the unfinished upload {listed.digest}"
+    if SHA256_HEX.fullmatch(listed.name):  # it would be looked up as a digest
+        return f"data set {listed.digest}"
+    meant = client.data_set(listed.name)
+    # The coordinator could list a removed data set, and leave the present one under a stolen epoch.
+    if not meant.complete or meant.digest != listed.digest:
+        raise RefusedError(
+            Reason.DIGEST,
+            "the coordinator lists a data set that does not have this name",
+            actual=listed.digest,
+            next_step=f"Run `keyquorum data rewrap {listed.name}`.",
+        )
+    return listed.name
 
 
 def show_data_set(found: DataSet, as_json: bool) -> None:

@@ -17,7 +17,15 @@ from keyquorum.cluster.session import Session
 from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, open_request
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.methods import JobMethods
-from keyquorum_core.changes.approvals import APPROVED, MAX_APPROVERS, MAX_DOCUMENT, Approval, ApprovalRequest, decision
+from keyquorum_core.changes.approvals import (
+    MAX_APPROVERS,
+    MAX_DOCUMENT,
+    REFUSED,
+    REPLACED,
+    Approval,
+    ApprovalRequest,
+    decision,
+)
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.statement import MAX_ASKED
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
@@ -100,12 +108,21 @@ class ApprovalMethods:
                 raise RefusedError(Reason.APPROVAL, "you cannot approve your own request", next_step=step)
             value = replace(value, scope=opened.scope, reason=request.reason, not_after=request.not_after)
         statements, now = (await changes.read([value.topic])).statements, int(self._session.clock())
-        if refuse is None and statements.newest(value.topic).means not in ("", APPROVED):
+        before = statements.newest(value.topic).means
+        if refuse is None and before.startswith(REFUSED):
             raise StateError(Reason.STATE, "you have refused this request", next_step="Its asker must ask again.")
         last = 0 if refuse else max(now, statements.reached(lambda each: each.ledger_time)) + PATIENCE
-        content = await asyncio.to_thread(value.signed, me.identity, self._session.profile.roster, now, "", last)
+        # In the same second, a repeated approval would be the one that was replaced, and void.
+        after = statements.newest(value.topic).digest if before.startswith(REPLACED) else ""
+        content = await asyncio.to_thread(value.signed, me.identity, self._session.profile.roster, now, after, last)
         with Report(Needs.DECISION, "Repeat the command.") as report:
             await report.enter(changes, content, "your refusal" if refuse else "your approval", restricts=bool(refuse))
+        # The coordinator could hide the later request, so that this refusal seems to end the releases.
+        if refuse and before.startswith(REPLACED):
+            _LOG.warning(
+                "warning: your approval of request %s has replaced this one. To end the releases, refuse that one too",
+                before.removeprefix(REPLACED),
+            )
         if opened is None:  # a refusal needs only the digest, because the coordinator could hide the request
             return ApprovalRecord(
                 digest, "a request that is not shown", (), "refused", "", 0, (), (), {name: value.refusal}
@@ -133,11 +150,13 @@ class ApprovalMethods:
                 seen = opened.record("", (await self._decisions([opened], fingerprints))[opened.digest])
             for name in seen.refusals.keys() - before.refusals.keys():
                 _LOG.warning("%s has refused: %r", name, seen.refusals[name])
-            if set(seen.approved_by) - set(before.approved_by):
+            # An approval that replaces this one is for the same document.
+            approving = {*seen.approved_by, *seen.replaced}
+            if approving - {*before.approved_by, *before.replaced}:
                 yield True
-            if len(seen.approved_by) == len(fingerprints):
+            if len(approving) == len(fingerprints):
                 return
-            if len(seen.approved_by) + len(seen.refusals) >= len(fingerprints) or self._session.clock() >= end:
+            if len(approving) + len(seen.refusals) >= len(fingerprints) or self._session.clock() >= end:
                 raise _not_approved(seen)
 
     async def _ask(
@@ -201,7 +220,7 @@ class ApprovalMethods:
         return found
 
     async def _decisions(self, requests: Sequence[Opened], people: Mapping[str, str]) -> dict[str, dict[str, str]]:
-        """For each request, what the decision of each person means. An approval counts once it is decided."""
+        """For each request, what the decision of each person means. Only a refusal counts before it is decided."""
         topics = {
             (each.digest, name): decision(each.digest, people[name])
             for each in requests
@@ -212,7 +231,7 @@ class ApprovalMethods:
         found: dict[str, dict[str, str]] = {each.digest: {} for each in requests}
         for (digest, name), topic in topics.items():
             means = statements.newest(topic).means
-            if means == APPROVED:
+            if means and not means.startswith(REFUSED):
                 means = statements.decided(topic).means
             if means:
                 found[digest][name] = means
@@ -220,7 +239,7 @@ class ApprovalMethods:
 
 
 def _not_approved(seen: ApprovalRecord) -> RefusedError:
-    silent = [name for name in seen.to if name not in seen.approved_by and name not in seen.refusals]
+    silent = [name for name in seen.to if name not in (*seen.approved_by, *seen.replaced, *seen.refusals)]
     said = [f"{name} refused: {why!r}" for name, why in seen.refusals.items()]
     said += [f"{name} did not decide in time" for name in silent]
     return RefusedError(

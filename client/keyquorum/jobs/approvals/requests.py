@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Final, Literal
 
-from keyquorum_core.changes.approvals import APPROVED, ApprovalRequest
+from keyquorum_core.changes.approvals import APPROVED, REFUSED, REPLACED, ApprovalRequest
 from keyquorum_core.changes.owners import open_owners
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.encoding.members import write_given
@@ -35,7 +35,7 @@ class ApprovalRecord:
     title: str
     changes: tuple[str, ...]
     """Lines that say what an approval permits."""
-    state: Literal["waiting", "approved", "refused", "asked"]
+    state: Literal["waiting", "approved", "replaced", "refused", "asked"]
     """The caller's own decision, or ``asked`` for a request of the caller."""
     reason: str
     not_after: int
@@ -43,6 +43,8 @@ class ApprovalRecord:
     approved_by: tuple[str, ...] = ()
     refusals: Mapping[str, str] = field(default_factory=dict)
     """The reason of each person who has refused."""
+    replaced: Mapping[str, str] = field(default_factory=dict)
+    """For each person whose approval no longer counts: the request whose approval has taken its place."""
 
     def as_dict(self) -> dict[str, object]:
         """The record as JSON values."""
@@ -63,16 +65,30 @@ class Opened:
         request = self.request
         who = f"{request.delegate} for {request.owner}" if request.delegate else request.owner
         approving = tuple(name for name, means in decisions.items() if means == APPROVED)
-        refusals = {name: means.partition(" ")[2] for name, means in decisions.items() if means != APPROVED}
-        state: Literal["waiting", "approved", "refused", "asked"] = "waiting" if me in request.to else "asked"
+        refusals, replaced = _beginning_with(REFUSED, decisions), _beginning_with(REPLACED, decisions)
+        state: Literal["waiting", "approved", "replaced", "refused", "asked"]
+        state = "waiting" if me in request.to else "asked"
         if me in decisions:
-            state = "approved" if me in approving else "refused"
+            state = "approved" if me in approving else "replaced" if me in replaced else "refused"
         end = f"  until: {utc(min(request.not_after, LAST_SECOND))} UTC"
         lines = (*self.lines, end, f"  reason: {request.reason!r}")
         title = f"request of {who} for approvals"
         return ApprovalRecord(
-            self.digest, title, lines, state, request.reason, request.not_after, request.to, approving, refusals
+            self.digest,
+            title,
+            lines,
+            state,
+            request.reason,
+            request.not_after,
+            request.to,
+            approving,
+            refusals,
+            replaced,
         )
+
+
+def _beginning_with(word: str, decisions: Mapping[str, str]) -> dict[str, str]:
+    return {name: means.removeprefix(word) for name, means in decisions.items() if means.startswith(word)}
 
 
 def open_request(content: bytes, cluster_id: str) -> Opened:

@@ -17,6 +17,7 @@ from keyquorum.cluster.files.keyfiles import read_public_keys
 from keyquorum.cluster.ledger.data_uses import DataUse, find_uses
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.session import Session
+from keyquorum.data.listing import Listing
 from keyquorum.data.mailbox import publish_mailbox
 from keyquorum.jobs.folders.attachments.packages import wheels_for
 from keyquorum.jobs.folders.code import exactly
@@ -220,7 +221,10 @@ class ReviewMethods:
         return ReviewItem(item_id, review.kind, review.sender, me.name, "approved", answer)
 
     async def grant_refuse(self, item_id: str, reason: str) -> None:
-        """Refuse a request or a held result. Only its sender can read ``reason``."""
+        """Refuse a request or a held result. Only its sender can read ``reason``.
+
+        Raises ``STATE`` while a grant for the request is in force, also one whose approval ended with an error.
+        """
         if not 0 < len(reason) <= 500:
             raise wrong("reason", "1 to 500 characters", reason[:80])
         if JOB_ID.fullmatch(item_id):
@@ -230,6 +234,7 @@ class ReviewMethods:
         else:
             request = await self._request_to_me(item_id)
             subject, to, hpke = request.digest, request.sender, request.sender_hpke
+            await self._require_no_grant(request)
             try:
                 await self._require_sender(request)
             except RefusedError:  # a forged request can be refused too, but its key gets no text
@@ -309,6 +314,21 @@ class ReviewMethods:
         if signer != known:
             why = f"{request.sender} did not sign this request"
             raise RefusedError(Reason.UNKNOWN_OWNER, why, expected=known, actual=signer)
+
+    async def _require_no_grant(self, request: GrantRequest) -> None:
+        """The coordinator could keep the grant of an approval, report a failure, and then accept a refusal."""
+        if (listing := await Listing.of(self._session)) is None:
+            return
+        listed = await listing.grants_to(request.data, request.sender)
+        if ids := {each.id for each in listed if each.issued_at == request.issued_at}:
+            # An id is the digest of its grant. So the coordinator can prove that a grant is for something else.
+            ids -= {each.id for each in await self._grants.grants() if each.grant.nonce != request.id}
+        if ids:
+            raise StateError(
+                Reason.STATE,
+                f"you have approved this request, and the ledger lists grant {min(ids)}",
+                next_step=f"End it with `keyquorum grant revoke {min(ids)}`.",
+            )
 
     def _require_timely(self, request: GrantRequest, terms: Terms) -> None:
         now, step = self._session.clock(), "Ask for a new request."
