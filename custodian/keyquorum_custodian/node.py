@@ -415,6 +415,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         approvals=ceremonies.approvals,
         bulletins=bulletins,
         kinds=tuple(kind.name for kind in (*BULLETIN_KINDS, REVOCATIONS)),
+        own_kinds=POLICY_KINDS if config.policy_signers != config.operators else (),
         epochs=epochs,
         witness=witness,
         changes=reader.changes,

@@ -28,8 +28,10 @@ from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_core.times import moment
 
-__all__ = ["Proof", "UnprovenError", "judge", "open_testimony"]
+__all__ = ["OPTIONAL_KINDS", "Proof", "UnprovenError", "judge", "open_testimony"]
 
+OPTIONAL_KINDS: Final = ("export-list", "issuers", "members", "policy", "sanctions-list")
+"""The kinds of document that not every custodian takes from the operators. They are compared only if both have one."""
 _MAX_TESTIMONIES: Final = 256
 _MAX_ENVELOPE: Final = 2 * MAX_TESTIMONY
 _MAX_APART: Final = MAX_SKIPPED // 2
@@ -214,6 +216,8 @@ def _check_ledger(name: str, theirs: Known, mine: Known) -> None:
 
 def _check_documents(name: str, theirs: Known, mine: Known) -> None:
     for kind, (version, digest) in sorted(theirs.documents.items()):
+        if kind in OPTIONAL_KINDS and kind not in mine.documents:
+            continue
         own = mine.documents.get(kind, (0, ""))
         if version > own[0]:
             raise _behind(

@@ -26,13 +26,14 @@ from keyquorum_core.backup.testimony import (
     Testimony,
     sign_testimony,
 )
-from keyquorum_core.backup.testimony_checks import Proof, UnprovenError, judge
+from keyquorum_core.backup.testimony_checks import OPTIONAL_KINDS, Proof, UnprovenError, judge
 from keyquorum_core.cache import Cache
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster
+from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.times import duration
 from keyquorum_custodian.backup.unproven import approved_without, ask_without, withdraw_question
 from keyquorum_custodian.keys.epochs import Epochs
@@ -57,7 +58,7 @@ class Restoration:
     """One custodian's part in the return of restored custodians: its own return, and its testimony to others.
 
     Used from the keystore's thread. ``kinds`` are the kinds of documents that the cluster's operators sign for all
-    custodians. ``clock`` returns unix seconds.
+    custodians. ``own_kinds`` need signers of this custodian's own instead. ``clock`` returns unix seconds.
     """
 
     def __init__(
@@ -71,6 +72,7 @@ class Restoration:
         approvals: Approvals,
         bulletins: Bulletins,
         kinds: Sequence[str],
+        own_kinds: Sequence[str],
         epochs: Epochs,
         witness: Witness,
         changes: Changes,
@@ -86,6 +88,7 @@ class Restoration:
         self._approvals = approvals
         self._bulletins = bulletins
         self._kinds = tuple(kinds)
+        self._own_kinds = tuple(own_kinds)
         self._epochs = epochs
         self._witness = witness
         self._clock = clock
@@ -250,7 +253,7 @@ class Restoration:
                 actual=f"{len(nonce)} bytes from {subject}",
             )
         now = int(self._clock())
-        known = self.known()
+        known = self.known(subject)
         if version < TESTIMONY_VERSION:
             known = dataclasses.replace(known, signed=None)
         unproven = self._restore_state.restored or bool(self._restore_state.unheard)
@@ -268,8 +271,8 @@ class Restoration:
 
     # -- this custodian's knowledge --------------------------------------------------------------------------------
 
-    def known(self) -> Known:
-        """This custodian's view of rosters, epochs, documents and the ledger."""
+    def known(self, subject: str = "") -> Known:
+        """This custodian's view of rosters, epochs, documents and the ledger, for ``subject`` or for itself."""
         epochs = {
             (row.key_id, row.epoch): KnownEpoch(
                 DESTROYED if (row.key_id, row.epoch) in self._restore_state.withheld else row.state,
@@ -283,7 +286,7 @@ class Restoration:
             self._roster.version,
             self._roster.digest,
             epochs,
-            self._documents(),
+            self._documents() | self._outside_ledger(subject or self._me),
             self._witness.log,
             size,
             self._witness.root.hex() if size else "",
@@ -294,6 +297,25 @@ class Restoration:
         self._bulletins.refresh_now()
         found = {kind: self._keystore.bulletin(kind) for kind in self._kinds}
         return {kind: (row[0], row[1]) for kind, row in found.items() if row is not None}
+
+    def _outside_ledger(self, subject: str) -> dict[str, tuple[int, str]]:
+        """The operators' other documents that are from before the upgrade, and that ``subject`` can use.
+
+        Neither the ledger nor the board brings them, so an older version in a backup would stay in force."""
+        # A custodian of an older release would wait for kinds that it never takes.
+        if not self._roster.cluster_id:
+            return {}
+        found = {}
+        for kind in OPTIONAL_KINDS:
+            row = self._keystore.bulletin(kind)
+            if row is None or kind in self._own_kinds:
+                continue
+            document = peek_bulletin(row[2])
+            named = document.body.get("custodians")
+            is_for_subject = kind != POLICY_KIND or (isinstance(named, list) and subject in named)
+            if is_for_subject and not document.cluster_id:
+                found[kind] = row[0], row[1]
+        return found
 
     def _digest(self, ceremony_id: str, certificate: bytes) -> str:
         if ceremony_id not in self._digests:

@@ -31,6 +31,7 @@ __all__ = ["Delivery", "follow_board"]
 
 _POLL_SECONDS: Final = 3.0
 _BULLETINS: Final = ("reference-values", "inventory", "revocations", "issuers", MEMBERS)
+_ADDED: Final = "added owners"
 _POLICIES: Final = (CUSTODIANS_POLICY, "export-list", "sanctions-list")
 
 
@@ -66,7 +67,7 @@ class Delivery:
         config, register = self._config, self.register()
         if not self._review.file(MEMBERS).exists() and (noted := self._memory.get(MEMBERS)):
             replace_file(self._review.file(MEMBERS), noted)
-        self._drop_restored_owners()
+        self._sort_restored_owners()
         new = self._new(register)
         for document in new:
             if document.kind != ROSTER:
@@ -121,17 +122,25 @@ class Delivery:
         elif self._review.approved(document.kind, document.digest):
             replace_file(self._review.file(document.kind), document.envelope)
 
-    def _drop_restored_owners(self) -> None:
-        """A backup without a list of members, as from release 0.2, does not say which owners' files were from the
-        board. They would all count as added by hand, also those of owners that the operators have removed since."""
+    def _sort_restored_owners(self) -> None:
+        """A backup lacks the notes about which owners' files were from the board. No removed owner may come back."""
         config = self._config
         # A restore writes only the earlier rosters, and the custodian cannot start before it gets the present one.
         is_restored = not config.path(config.roster).exists() and any(config.path(config.rosters).glob("*.json"))
-        if not is_restored or self._installed(MEMBERS) is not None:
+        if not is_restored:
             return
-        for file in sorted(config.path(config.owners).glob("*.json")):
-            file.unlink()
-            logger().warning("an owner from the backup counts only if the list of members has it", owner=file.stem)
+        folder, members = config.path(config.owners), self._installed(MEMBERS)
+        if members is None:
+            # As from release 0.2. All files would count as added by hand, also if the operators have removed the owner.
+            for file in sorted(folder.glob("*.json")):
+                file.unlink()
+                logger().warning("an owner from the backup counts only if the list of members has it", owner=file.stem)
+        elif not self._memory.get(_ADDED):
+            # The board would add the owners again that this custodian's admin has removed.
+            gone = sorted(each for each in listed_owners(members.body) if not (folder / f"{each[0]}.json").exists())
+            self._memory.note(**{_ADDED: json.dumps([digest for _, digest in gone]).encode()})
+            for name, _ in gone:
+                logger().warning("the backup lacks a listed owner, so only `owner add` adds it", owner=name)
 
     def _install_owners(self, register: Register) -> None:
         """Copies the keys of the installed list's owners. Each is added once, so this custodian's admin can remove
@@ -143,7 +152,7 @@ class Delivery:
         entries, listed = read_members(members.body), {digest for _, digest in owners}
         # By the digest of the request: the files of release 0.2, which do not name it.
         unnamed: dict[str, str] = json.loads(self._memory.get("owners") or "{}")
-        added = listed.intersection(json.loads(self._memory.get("added owners") or "[]"))
+        added = listed.intersection(json.loads(self._memory.get(_ADDED) or "[]"))
         for digest, name in (*unnamed.items(), *((d, name) for name, d in Owners(folder).requests().items())):
             if (name, digest) not in owners:
                 (folder / f"{name}.json").unlink(missing_ok=True)
@@ -162,7 +171,7 @@ class Delivery:
                         raise
                     logger().error("an admitted owner was not added", **error.as_dict())
         left = {digest: name for digest, name in unnamed.items() if digest in listed - added}
-        self._memory.note(owners=json.dumps(left).encode(), **{"added owners": json.dumps(sorted(added)).encode()})
+        self._memory.note(owners=json.dumps(left).encode(), **{_ADDED: json.dumps(sorted(added)).encode()})
 
     def _note_identities(self, register: Register, new: set[str], members: Document) -> None:
         """An owner keeps its keys when it joins, also if it has joined before or was added by hand."""

@@ -11,12 +11,16 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.policy.bundle import PolicyBundle
+from keyquorum_core.policy.lists import ControlledList, ListEntry
 from tests.support.ceremonies import refused
 from tests.support.custodian import THREE
 from tests.support.data_sets import FIVE, Scene
+from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change
 from tests.support.scenes.transitions import DAY, approve, asked, continue_log, knowing_decided, serving, vouch
+from tests.support.vendor import bulletin
 
 ME = "ch-1"
 
@@ -28,8 +32,8 @@ def scene(tmp_path, request):
     made.committee.close()
 
 
-def restore(scene, backup):
-    """An honest restore, with all approvals and testimonies."""
+def bring_back(scene, backup):
+    """An honest restore up to the testimonies. Returns the call that brings them."""
     committee = scene.committee
     missed, envelope = f"rosters/{committee.roster.version}.json", committee.roster_envelope
     restoring.wreck_and_restore(committee, ME, backup)
@@ -42,7 +46,13 @@ def restore(scene, backup):
     scene.node = committee.nodes[ME]
     approve(scene.node, "restore")
     nonce, _ = scene.node.restoration.challenge()
-    scene.node.restoration.vouch(nonce, restoring.all_say(committee, ME, nonce))
+    return lambda: scene.node.restoration.vouch(nonce, restoring.all_say(committee, ME, nonce))
+
+
+def restore(scene, backup):
+    """An honest restore, with all approvals and testimonies."""
+    committee = scene.committee
+    bring_back(scene, backup)()
     for node in committee.nodes.values():
         if asked(node, "lost-custodian"):
             approve(node, "lost-custodian")
@@ -148,6 +158,41 @@ def test_an_old_list_in_a_backup_hides_no_revocation_from_before_the_upgrade(sce
         enter(committee, complete)
         enter(committee, *offers(committee))
     refused(Reason.REVOKED, node.gate.release, committee.owner_request())
+
+
+def without_id(committee, kind, version, custodians=None):
+    """A document from before the upgrade. Version 3 refuses the owner."""
+    refuses = version == 3
+    if kind == "policy":
+        text = ALLOW_ALL + '@id("closed") forbid (principal, action, resource);' * refuses
+        body = PolicyBundle.make("custodian", custodians or committee.ids, {"a.cedar": text}).body()
+    else:
+        body = ControlledList(version, [ListEntry("owner", committee.owner.name, ())] * refuses).body()
+    return sign_bulletin(bulletin(kind, body, version), [committee.operator.identity])
+
+
+@pytest.mark.parametrize("kind", ["policy", "sanctions-list"])
+def test_a_backup_brings_back_no_document_that_was_replaced_before_the_upgrade(scene, kind):
+    committee = scene.committee
+    install(committee, without_id(committee, kind, 2))
+    backup = restoring.back_up(committee, ME)
+    install(committee, stricter := without_id(committee, kind, 3))
+    let_ledger_decide(committee)
+    testify = bring_back(scene, backup)
+    assert refused(Reason.RESTORED, testify).details["subject"] == kind
+    refused(Reason.RESTORED, scene.node.gate.release, committee.owner_request())
+    scene.node.bulletins.accept(stricter)
+    assert testify().missing == ()
+
+
+def test_documents_that_a_restored_custodian_does_not_use_do_not_delay_it(scene):
+    committee = scene.committee
+    backup, other = restoring.back_up(committee, ME), committee.ids[1]
+    committee.nodes[other].bulletins.accept(without_id(committee, "policy", 3, [other]))
+    committee.nodes[other].bulletins.accept(without_id(committee, "sanctions-list", 3))
+    let_ledger_decide(committee)
+    enter(committee, *offers(committee))
+    assert restore(scene, backup).gate.release(committee.owner_request()).custodian == ME
 
 
 @pytest.mark.parametrize("made", ["before the continuation", "after it"])

@@ -458,10 +458,12 @@ def test_owner_files_of_release_0_2_come_under_the_list(founded, tmp_path):
             assert node.owners.all().keys() == node.owners.requests().keys() == {"alice", "drill"}
 
 
-@pytest.mark.parametrize("release", ["0.2", "present"])
-def test_a_backup_brings_no_removed_owner_back(scene, release):
+@pytest.mark.parametrize(("release", "by_admin"), [("0.2", False), ("present", False), ("present", True)])
+def test_a_backup_brings_no_removed_owner_back(scene, release, by_admin):
     folder, sink, key = scene.root / "ch-1", io.BytesIO(), RecipientKey.generate()
     add_owner(folder / "owners", scene.request("bob").parts["public"])
+    if by_admin:  # she stays in the operators' list
+        (folder / "owners/mallory.json").unlink()
     with scene.custodian("ch-1") as node:
         if release == "0.2":  # only `joining.db` knew the list, and which files were from it
             with node.keystore.transaction():
@@ -475,7 +477,7 @@ def test_a_backup_brings_no_removed_owner_back(scene, release):
     backup = io.BytesIO(sink.getvalue())
     restore(backup, key, folder, PASSPHRASE, load_operators(pins), pins.read_bytes(), address=address, **how)
     scene.join("custodian", "ch-1")
-    agree(scene, owners=["alice"], classifications=["research", "medical"])
+    agree(scene, owners=["alice", "mallory"] if by_admin else ["alice"], classifications=["research", "medical"])
     JoiningStore(folder).trust(scene.request("olga"), scene.board.register.roster.digest)
     scene.deliver("ch-1")
     assert owners_at(scene) == (["alice"] if release == "0.2" else ["alice", "bob"])

@@ -86,6 +86,32 @@ def test_a_peer_that_was_restored_itself_does_not_stand_in_for_the_one_who_knows
         refused(Reason.RESTORED, releases(committee, node))
 
 
+def test_two_that_return_without_each_other_prove_nothing_to_each_other(tmp_path):
+    """Their predecessors and two liars were a deciding set, so what these decided can be lost."""
+    with open_committee(tmp_path, 5) as (committee, _):
+        backups = {name: back_up(committee, name) for name in ("is-1", ME)}
+        wreck_and_restore(committee, "is-1", backups["is-1"])
+        second = (committee.folder / "roster.json").read_bytes()
+        wreck_and_restore(committee, ME, backups[ME])
+        (committee.directory(ME) / "rosters" / "2.json").write_bytes(second)
+        committee.open_all()
+
+        def vouch(name):
+            nonce, _ = committee.nodes[name].restoration.challenge()
+            return committee.nodes[name].restoration.vouch(nonce, all_say(committee, name, nonce))
+
+        for name, other in ((ME, "is-1"), ("is-1", ME)):
+            approvals = committee.nodes[name].ceremonies.approvals
+            approve(committee.nodes[name])
+            refused(Reason.RESTORED, vouch, name)
+            (question,) = approvals.pending()
+            approvals.decide(question.request_id, question.subject, approve=True)
+            assert vouch(name).missing == (other,)
+        for name in backups:
+            assert "is still missing" in refused(Reason.RESTORED, vouch, name).message
+            assert releases(committee, committee.nodes[name])().custodian == name
+
+
 def test_an_approval_covers_exactly_the_missing_testimonies_and_they_are_heard_later(tmp_path):
     with open_committee(tmp_path, 5) as (committee, _):
         backup = back_up(committee, ME)
