@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Protocol
+from typing import Final, Protocol
 
 from keyquorum_core.datasets.body import BodyCipher
 from keyquorum_core.datasets.header import DataSetHeader
@@ -26,6 +26,7 @@ from keyquorum_runtime.caller.transfer import Waits
 
 __all__ = ["mount_data_set"]
 
+_PAGE_VISITS: Final = 4  # FUSE looks up each page that it copies, so huge pages are worth their cost this much earlier
 _SERVING: set[asyncio.Task[None]] = set()  # the event loop keeps only weak references
 
 
@@ -63,7 +64,8 @@ async def mount_data_set(
     cipher = BodyCipher(key, header.description.body_size)
     transfer = Transfer(link, header, partial(patient, until), waits, job_id=job_id)
     layout, ended, errors = transfer.layout, asyncio.Event(), list[KeyquorumError]()
-    fetched, digests, plain = bytearray(layout.count), list[bytes](), Buffers(layout.body_size)
+    fetched, digests = bytearray(layout.count), list[bytes]()
+    plain = Buffers(_PAGE_VISITS * layout.body_size)
     on_disk = await asyncio.to_thread(kept.digests)
 
     def from_disk(index: int) -> memoryview | None:

@@ -14,7 +14,6 @@ import stat
 import struct
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from enum import IntEnum
 from functools import lru_cache, partial
 from pathlib import Path
@@ -28,6 +27,8 @@ __all__ = ["Server"]
 
 _IN: Final = struct.Struct("=IIQQIIII")
 _OUT: Final = struct.Struct("=IiQ")
+_RANGE: Final = struct.Struct("=8xQI")
+_NOTHING: Final[Sequence[bytes | memoryview]] = ()
 _ATTRIBUTES: Final = struct.Struct("=6Q10I")
 _THREADS: Final = 4
 _FOREVER: Final = 1 << 31  # seconds for which the kernel may keep an answer: nothing ever changes
@@ -53,6 +54,10 @@ class _Op(IntEnum):
     INTERRUPT = 36
     DESTROY = 38
     BATCH_FORGET = 42
+
+
+_READ: Final = int(_Op.READ)
+_UNANSWERED: Final = frozenset(map(int, (_Op.FORGET, _Op.BATCH_FORGET, _Op.INTERRUPT)))
 
 
 class Server:
@@ -94,23 +99,29 @@ class Server:
             except OSError:
                 return
             _, operation, unique, number, _, _, process, _ = _IN.unpack_from(request)
-            if operation in (_Op.FORGET, _Op.BATCH_FORGET, _Op.INTERRUPT):
+            if operation in _UNANSWERED:
                 continue
+            node = self._nodes[number - 1] if 0 < number <= len(self._nodes) else Node()
+            error, answer = 0, _NOTHING
             try:
-                error, answer = 0, self._answer(operation, number, request[_IN.size :], process)
+                # Each copy empties the processor's cache, so every line that a read passes is slow.
+                if operation == _READ:
+                    offset, size = _RANGE.unpack_from(request, _IN.size)
+                    size = min(size, node.size - offset)
+                    answer = self._window.read(node.offset + offset, size, partial(_killed, process))
+                else:
+                    answer = self._answer(operation, number, node, request[_IN.size :])
             except AbandonedError:
-                error, answer = errno.EIO, []
+                error = errno.EIO
             except OSError as refusal:
-                error, answer = refusal.errno or errno.EIO, []
-            with suppress(OSError):  # the reader may be gone
+                error = refusal.errno or errno.EIO
+            try:
                 os.writev(self._device, [_OUT.pack(_OUT.size + sum(map(len, answer)), -error, unique), *answer])
+            except OSError:  # the reader may be gone
+                continue
 
-    def _answer(self, operation: int, number: int, body: bytes, process: int) -> Sequence[bytes | memoryview]:
-        node = self._nodes[number - 1] if 0 < number <= len(self._nodes) else Node()
+    def _answer(self, operation: int, number: int, node: Node, body: bytes) -> Sequence[bytes]:
         match operation:
-            case _Op.READ:
-                _, offset, size = struct.unpack_from("=QQI", body)
-                return self._window.read(node.offset + offset, min(size, node.size - offset), partial(_killed, process))
             case _Op.LOOKUP:
                 found = (node.children or {}).get(body.rstrip(b"\0"))
                 if found is None:

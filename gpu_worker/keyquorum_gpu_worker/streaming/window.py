@@ -14,7 +14,10 @@ from keyquorum_core.datasets.body import plaintext_before
 __all__ = ["AHEAD", "AbandonedError", "Window"]
 
 AHEAD: Final = 6
-"""How many blocks are fetched before a reader that goes forward needs them."""
+"""How many blocks are fetched before a reader that goes forward needs them, at first."""
+_GROWTH: Final = 32  # after this many blocks in a row, it is one more
+_MOST_AHEAD: Final = 12  # more than there are connections, so that the others go on while one is slow
+_BEHIND: Final = 2
 _KEPT: Final = 16
 _LOOK_SECONDS: Final = 0.2
 _NONE: Final = (0, memoryview(b""))
@@ -34,6 +37,10 @@ class Window:
     def __init__(self, load: Callable[[int], Future[memoryview]], count: int, size: int) -> None:
         self._load, self._count, self.size = load, count, size
         self._blocks: OrderedDict[int, Future[memoryview]] = OrderedDict()
+        self._reached: set[int] = set()
+        """Those of the blocks that a reader has reached."""
+        self._front, self._run, self._jumped = 0, 0, False
+        """Where reading is, how many blocks in a row led there, and whether it has ever been somewhere else."""
         self._loading: set[Future[memoryview]] = set()
         self._lock = threading.Lock()
         self._closed = threading.Event()
@@ -69,20 +76,33 @@ class Window:
             if self._closed.is_set():
                 raise AbandonedError
             block = self._begin(index)
-            self._blocks.move_to_end(index)
+            ahead = self._reach(index)
             if index - 1 in self._blocks:
-                for following in range(index + 1, min(index + 1 + AHEAD, self._count)):
-                    if len(self._loading) <= AHEAD:
+                for following in range(index + 1, min(index + 1 + ahead, self._count)):
+                    if following in self._blocks or len(self._loading) <= ahead:
                         self._begin(following)
-            while len(self._blocks) > _KEPT:
-                self._blocks.popitem(last=False)
+            # New memory is slower than the network, and a single pass has no use for old blocks.
+            while len(self._blocks) > (_KEPT if self._jumped else ahead + 1 + _BEHIND):
+                self._reached.discard(self._blocks.popitem(last=False)[0])
             return block
+
+    def _reach(self, index: int) -> int:
+        """Note that a reader is at this block. Returns how many further ones it may have in memory."""
+        if index == self._front + 1:
+            self._front, self._run = index, self._run + 1
+        elif not self._front - 1 <= index <= self._front:  # the kernel's requests can overtake each other
+            self._front, self._run, self._jumped = index, 0, True
+        self._reached.add(index)
+        readers = sum(each + 1 not in self._reached for each in self._reached)
+        # Readers share the room. Otherwise each would push out the blocks that the others are about to read.
+        return max(1, min(AHEAD + self._run // _GROWTH, _MOST_AHEAD, _KEPT // readers - 2))
 
     def _begin(self, index: int) -> Future[memoryview]:
         if index not in self._blocks:
             self._blocks[index] = block = self._load(index)
             self._loading.add(block)
             block.add_done_callback(self._loading.discard)
+        self._blocks.move_to_end(index)
         return self._blocks[index]
 
     def _wait(self, block: Future[memoryview], abandoned: Callable[[], bool]) -> memoryview:

@@ -17,7 +17,6 @@ from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
 from keyquorum_core.datasets.body import BLOCK_BYTES
-from keyquorum_core.encoding.streams import fill
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.artifact import SEGMENT_BYTES
 from keyquorum_runtime.blocks.buffers import Buffers
@@ -31,6 +30,7 @@ _CONNECT_SECONDS: Final = 10.0
 _STALL_SECONDS: Final = 30.0
 _SEND_BYTES: Final = 256 << 10
 _WAKE_BYTES: Final = 512 << 10
+_TLS_HELD_BYTES: Final = 128 << 10  # more than TLS can have taken from the kernel, but not yet given to its reader
 _PUT_HEADERS: Final = {"x-ms-blob-type": "BlockBlob"}  # Azure requires it; other stores ignore it
 _tls = cache(ssl.create_default_context)
 
@@ -55,7 +55,7 @@ class StoreConnection:
 
         def read(connected: socket.socket, response: HTTPResponse) -> bytes | memoryview:
             if data is None and size == BLOCK_BYTES:
-                return _receive(connected, response, self._buffers.take())
+                return _Body(connected, response).fill(self._buffers.take())
             return response.read(size)
 
         return self._insist(partial(self._exchange, url, path, size, data, read))
@@ -67,8 +67,8 @@ class StoreConnection:
         self._segment = self._segment or memoryview(bytearray(SEGMENT_BYTES))
 
         def segments(connected: socket.socket, response: HTTPResponse) -> Iterator[memoryview]:
-            left = size
-            while piece := _receive(connected, response, self._segment[:left]):
+            body, left = _Body(connected, response), size
+            while piece := body.fill(self._segment[:left]):
                 left -= len(piece)
                 yield piece
 
@@ -146,15 +146,43 @@ def _send(connected: socket.socket, data: memoryview) -> None:
         data = data[connected.send(data[:most]) :]
 
 
-def _receive(connected: socket.socket, response: HTTPResponse, buffer: memoryview) -> memoryview:
-    """Fill ``buffer``. While much is still to come, the kernel wakes this thread only for large pieces."""
-    count, bulk = 0, min((response.length or 0) - 2 * _WAKE_BYTES, len(buffer))
-    if bulk > 0 and sys.platform == "linux":
-        connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, _WAKE_BYTES)
-        count = fill(response, buffer[:bulk])
-        if not response.isclosed():
-            connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-    return buffer[: count + fill(response, buffer[count:])]
+class _Body:
+    """An answer's body, straight from the socket. The kernel wakes the reading thread only for large pieces."""
+
+    def __init__(self, connected: socket.socket, response: HTTPResponse) -> None:
+        self._connected, self._response, self._wake = connected, response, 1
+        self._with_head = len(response.peek()) if response.length else 0
+        self._held = _TLS_HELD_BYTES if isinstance(connected, ssl.SSLSocket) else 0
+
+    def fill(self, buffer: memoryview) -> memoryview:
+        """The start of ``buffer`` with the next bytes. It is shorter only at the body's end."""
+        filled = 0
+        while filled < len(buffer) and (count := self._receive(buffer[filled:])):
+            filled += count
+        return buffer[:filled]
+
+    def _receive(self, buffer: memoryview) -> int:
+        left = self._response.length
+        if not left:  # it has ended, or does not say how long it is
+            return self._response.readinto(buffer)
+        if self._with_head:
+            count = self._response.readinto(buffer[: self._with_head])
+            self._with_head -= count
+            return count
+        self._wake_for(left - self._held)
+        count = self._connected.recv_into(buffer[:left])
+        self._response.length = left - count
+        if count == left:
+            self._wake_for(1)
+            self._response.close()
+        return count
+
+    def _wake_for(self, coming: int) -> None:
+        """Never wait for more bytes than are ``coming``."""
+        wake = min(_WAKE_BYTES, max(1, coming))
+        if wake != self._wake and sys.platform == "linux":
+            self._connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, wake)
+            self._wake = wake
 
 
 def _failed(why: str) -> UnavailableError:

@@ -16,10 +16,12 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from keyquorum.cluster.ledger import http as ledger_http
 from keyquorum_coordinator.ledger.restoring.auditors_copy import AuditorsCopy
+from keyquorum_core.datasets.body import BLOCK_BYTES
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_gpu_worker.enrolment import kubernetes_secret
+from keyquorum_runtime.blocks import signed_urls
 from keyquorum_runtime.web.blocking import request
 from keyquorum_runtime.web.route import Route
 from keyquorum_runtime.web.streams import HttpStream
@@ -244,3 +246,49 @@ def test_an_auditors_copy_on_a_server_is_limited_and_verified(status, size, reas
     with server(answer) as address, pytest.raises(KeyquorumError) as caught:
         AuditorsCopy(f"http://{address}", LogSigner.generate("demo/log").keys)
     assert caught.value.reason is reason
+
+
+def read_block(connection, url):
+    return connection.read_through(url, "block", BLOCK_BYTES, lambda segments: b"".join(map(bytes, segments)))
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_blocks_of_any_size_follow_each_other_on_one_connection(monkeypatch, certificate, scheme):
+    blocks = [os.urandom(size) for size in (BLOCK_BYTES, 0, 1, 8192, (1 << 20) + 1, 600_000, BLOCK_BYTES)]
+    own = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    own.load_cert_chain(certificate)
+    monkeypatch.setattr(signed_urls, "_tls", lambda: ssl.create_default_context(cafile=certificate))
+
+    def store(connected):
+        with own.wrap_socket(connected, server_side=True) if scheme == "https" else connected as inside:
+            for block in blocks:
+                head(inside)
+                inside.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(block), block))
+            inside.recv(1)  # hanging up would wake a reader that waits for too many bytes
+
+    with server(store) as address, closing(signed_urls.StoreConnection()) as connection:
+        url = f"{scheme}://{address.replace('127.0.0.1', 'localhost')}/block?signed"
+        assert [read_block(connection, url) == block for block in blocks[:-1]] == [True] * 6
+        assert connection.exchange(url, "block", BLOCK_BYTES, None) == blocks[-1]
+
+
+@pytest.mark.parametrize(
+    ("sent", "size"),
+    [
+        (b"Transfer-Encoding: chunked\r\n\r\n2\r\n\0\0\r\n0\r\n\r\n", 2),
+        (b"\r\n" + bytes(70_000), 70_000),
+        (b"Connection: close\r\nContent-Length: 700000\r\n\r\n" + bytes(700_000), 700_000),
+        (b"Content-Length: 2\r\n\r\n" + bytes(9), 2),
+        (b"Content-Length: 70000\r\n\r\n" + bytes(70_009), 70_000),
+        (b"Content-Length: 700000\r\n\r\n" + bytes(70_000), 70_000),
+        (b"Content-Length: 9000000\r\n\r\n" + bytes(9_000_000), BLOCK_BYTES),
+    ],
+    ids=["chunks", "no length", "last answer", "more with the head", "more later", "cut off", "too long"],
+)
+def test_a_block_ends_with_its_answer_or_at_its_size(sent, size):
+    def store(connected):
+        head(connected)
+        connected.sendall(b"HTTP/1.1 200 OK\r\n" + sent)
+
+    with server(store) as address, closing(signed_urls.StoreConnection()) as connection:
+        assert read_block(connection, f"http://{address}/block?signed") == bytes(size)

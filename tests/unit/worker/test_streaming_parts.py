@@ -30,7 +30,8 @@ def tree(entries, content):
     return read_tree("folder", len(plain), lambda at, size: [plain[at : at + size]]), plain
 
 
-def test_a_window_reads_ahead_and_forgets_old_blocks():
+def recording(count):
+    """A window whose blocks come at once, and the list of those that it has loaded."""
     loaded, zeros = [], memoryview(bytearray(plaintext_before(2) - plaintext_before(1)))
 
     def load(index):
@@ -39,13 +40,47 @@ def test_a_window_reads_ahead_and_forgets_old_blocks():
         done.set_result(zeros[: plaintext_before(index + 1) - plaintext_before(index)])
         return done
 
-    window = Window(load, 100, plaintext_before(100))
+    return Window(load, count, plaintext_before(count)), loaded
+
+
+def test_a_window_reads_ahead_and_forgets_old_blocks():
+    window, loaded = recording(100)
     assert [len(each) for each in window.read(plaintext_before(1) - 3, 10, bool)] == [3, 7]
     assert loaded == list(range(2 + AHEAD))
     for index in range(100):
         window.read(plaintext_before(index), 1, bool)
     window.read(0, 1, bool)
     assert loaded == [*range(100), 0]
+
+
+def test_a_reader_that_goes_on_gets_further_ahead_up_to_a_limit():
+    window, loaded = recording(1000)
+    ahead = []
+    for index in range(900):
+        window.read(plaintext_before(index), 1, bool)
+        ahead.append(loaded[-1] - index)
+    assert ahead == sorted(ahead)
+    assert (ahead[1], ahead[-1]) == (AHEAD, 12)
+    assert loaded == list(range(912))
+
+
+@pytest.mark.parametrize("readers", [2, 3, 4, 5])
+def test_readers_of_several_parts_do_not_push_out_each_others_blocks(readers):
+    window, loaded = recording(1000)
+    for step in range(50):
+        for index in range(step, readers * 100, 100):
+            assert step < 2 or index in loaded
+            window.read(plaintext_before(index), 1, bool)
+    assert len(loaded) == len(set(loaded))
+
+
+@pytest.mark.parametrize("behind", [1, 2, 4, 7])
+def test_a_reader_that_follows_another_one_uses_its_blocks(behind):
+    window, loaded = recording(1000)
+    for step in range(400):
+        window.read(plaintext_before(step), 1, bool)
+        window.read(plaintext_before(max(0, step - behind)), 1, bool)
+    assert len(loaded) == len(set(loaded))
 
 
 def test_a_closed_window_gives_no_bytes_of_the_block_that_was_read_last():
