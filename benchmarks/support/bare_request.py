@@ -2,8 +2,8 @@
 
 Each request names the last :class:`Step` that it includes. So the difference between two steps is the cost of one item,
 measured in place: with cold caches, and on shared cores. Messages have their real size at every step, and travel over
-gRPC with mutual TLS. No implementation with the same libraries can be faster than :data:`LIBRARIES_ONLY`. The later
-steps call keyquorum's own functions, so faster code could make them cheaper, but not remove them.
+open gRPC streams with mutual TLS. No implementation with the same libraries can be faster than :data:`LIBRARIES_ONLY`.
+The later steps call keyquorum's own functions, so faster code could make them cheaper, but not remove them.
 
 These are left out: callers' roles and limits, owners, rosters, revocations, quotas, evidence, leases, cosigning, copies
 of leaves, retries, metrics, and threads that keep a slow disk from stopping other calls. The keys here protect nothing.
@@ -65,7 +65,7 @@ class Step(IntEnum):
 
 LIBRARIES_ONLY: Final = Step.COMMITS
 KEY_REQUEST: Final = {
-    Step.CALLS: "one call to the coordinator, and one message to each of three custodians and back",
+    Step.CALLS: "one message to the coordinator, and one to each of three custodians and back",
     Step.SEALING: "three shares are sealed, signed, verified and opened: only the owner may read them",
     Step.SIGNATURE: "the owner signs; the coordinator and three custodians verify, because none trusts another",
     Step.CHECKPOINT: "the log signs; three custodians and the owner verify, so that no release is secret",
@@ -218,24 +218,24 @@ async def bare_key_requests(scratch: Path) -> AsyncIterator[Bare]:
     recipients, payload = Recipients(), _key_request(_RECIPIENT.public).payload()
     signed = sign(_OWNER, KEY_REQUEST_TYPE, payload)
     async with Floor("coordinator", 1, scratch, module=__name__) as coordinator:
-        derive: Any = coordinator.channels[0].unary_stream("/floor.Floor/Derive")
+        call: Any = coordinator.channels[0].stream_stream("/floor.Floor/Derive")()
 
         async def request(step: Step) -> None:
             recipient = await recipients.take(_RECIPIENT.suite) if step >= Step.SEALING else _RECIPIENT
             document = _key_request(recipient.public).payload() if step >= Step.PARSING else payload
             envelope = sign(_OWNER, KEY_REQUEST_TYPE, document) if step >= Step.SIGNATURE else signed
-            call = derive(marshal.dumps((int(step), envelope, recipient.public)))
+            await call.write(marshal.dumps((int(step), envelope, recipient.public)))
             shown = _Shown(*_unpack(await call.read()))
             if step >= Step.CHECKPOINT:
                 open_checkpoint(shown.checkpoint, _LOG.keys)
             if step >= Step.PROOFS:
                 shown.check_leaf()
             await _combine(step, recipient, call.read)
-            call.cancel()
 
         (pid,) = coordinator.pids
         custodians = (scratch / "custodians" / "pids").read_text().split()
         yield Bare(request, {"coordinator": [pid], "custodians": list(map(int, custodians))})
+        call.cancel()
         recipients.forget()
 
 
@@ -321,18 +321,19 @@ async def _coordinator(directory: Path) -> None:
         (directory / "custodians" / "pids").write_text(" ".join(map(str, floor.pids)))
         custodians = _Custodians(floor)
 
-        async def derive(message: bytes, context: object) -> AsyncIterator[bytes]:
-            step, envelope, recipient = _unpack(message)
-            shown = enter(step, _admit(step, envelope))
-            if step >= Step.COMMITS:
-                _keep(store, shown.checkpoint)
-            answers = await custodians.ask(_Asked(step, envelope, b"", recipient, tuple(shown)))
-            yield marshal.dumps(tuple(shown))
-            for _ in range(_FIRST):
-                yield await answers.get()
+        async def derive(messages: AsyncIterator[bytes], context: object) -> AsyncIterator[bytes]:
+            async for message in messages:
+                step, envelope, recipient = _unpack(message)
+                shown = enter(step, _admit(step, envelope))
+                if step >= Step.COMMITS:
+                    _keep(store, shown.checkpoint)
+                answers = await custodians.ask(_Asked(step, envelope, b"", recipient, tuple(shown)))
+                yield marshal.dumps(tuple(shown))
+                for _ in range(_FIRST):
+                    yield await answers.get()
 
         stream: Any = grpc.stream_stream_rpc_method_handler(unused)
-        await listen(directory, {"Derive": grpc.unary_stream_rpc_method_handler(derive), "Stream": stream})
+        await listen(directory, {"Derive": grpc.stream_stream_rpc_method_handler(derive), "Stream": stream})
 
 
 if __name__ == "__main__":
