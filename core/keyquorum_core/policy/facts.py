@@ -26,6 +26,7 @@ __all__ = [
     "NEVER_INSPECTED",
     "NO_APPROVALS",
     "Approvals",
+    "Context",
     "DataFacts",
     "Entity",
     "JobFacts",
@@ -330,6 +331,18 @@ class Approvals:
 NO_APPROVALS: Final = Approvals().attrs()
 
 
+class Context(dict[str, object]):
+    """A context that several requests can share. It must not be changed."""
+
+    @cached_property
+    def text(self) -> str:
+        """Canonical JSON, without empty approvals."""
+        written = dict(self)
+        if written.get("approvals") == NO_APPROVALS:  # earlier decisions so keep their digests
+            del written["approvals"]
+        return encode(written)
+
+
 @dataclass(frozen=True)
 class Request:
     """One request to decide. Raises :class:`MalformedError` if the principal or resource does not fit the action."""
@@ -361,13 +374,10 @@ class Request:
         """The whole request as canonical JSON. The digest of a decision covers it."""
         return f'["{self.action}",{self.principal.text},{self.resource.text},{self.context_text}]'
 
-    @cached_property
+    @property
     def context_text(self) -> str:
-        """The context as canonical JSON, without empty approvals."""
-        context = dict(self.context)
-        if context.get("approvals") == NO_APPROVALS:  # earlier decisions so keep their digests
-            del context["approvals"]
-        return encode(context)
+        """See :attr:`Context.text`."""
+        return (self.context if isinstance(self.context, Context) else Context(self.context)).text
 
 
 @dataclass(frozen=True)

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
 from keyquorum_core.policy.facts import (
     NO_APPROVALS,
+    Context,
     DataFacts,
     Entity,
     JobFacts,
@@ -20,6 +22,8 @@ from keyquorum_core.policy.lists import LIST_KINDS, NO_LISTING, ControlledList
 
 __all__ = ["Situation"]
 
+_KEPT_CONTEXTS: Final = 256
+
 
 @dataclass(frozen=True, slots=True)
 class Situation:
@@ -32,6 +36,7 @@ class Situation:
     quorum: QuorumFacts
     now: int
     lists: Mapping[str, ControlledList] = field(default_factory=dict)
+    _contexts: dict[tuple[object, ...], Context] = field(default_factory=dict, init=False, compare=False, repr=False)
 
     def submit(self, job: JobFacts) -> Request:
         """Ask whether this job may be submitted."""
@@ -43,8 +48,7 @@ class Situation:
         ``logged`` is true if the ledger shows this release.
         """
         principal = owner_entity(job.owner) if worker is None else worker.entity
-        context = {**self._about(job, worker), "logged": logged, "approvals": NO_APPROVALS}
-        return Request("release", principal, job.entity, context)
+        return Request("release", principal, job.entity, self._about(job, worker, logged))
 
     def open(self, data: DataFacts, job: JobFacts, worker: WorkerFacts) -> Request:
         """Ask whether this worker may open the data set for this job."""
@@ -83,19 +87,29 @@ class Situation:
         names = tuple(sorted(set(operators)))
         return {**self._base(), "operators": names, "operator_count": len(names)}
 
-    def _about(self, job: JobFacts, worker: WorkerFacts | None) -> dict[str, object]:
-        out = self._base()
+    def _about(self, job: JobFacts, worker: WorkerFacts | None, logged: bool | None = None) -> Context:
+        """The context of a request about a job. Only that of a release has ``logged``."""
+        region, provider = ("", "") if worker is None else (worker.region, worker.provider)
+        given = job.owner, tuple(job.regions), job.export_control, region, provider, logged
+        if (context := self._contexts.get(given)) is None:
+            if len(self._contexts) >= _KEPT_CONTEXTS:
+                self._contexts.clear()
+            context = self._contexts[given] = self._context(*given)
+        return context
+
+    def _context(
+        self, owner: str, regions: tuple[str, ...], export_control: str, region: str, provider: str, logged: bool | None
+    ) -> Context:
+        out = Context(self._base())
         for name in LIST_KINDS:
             known = self.lists.get(name)
             out[name] = (
                 dict(NO_LISTING)
                 if known is None
                 else known.listing(
-                    owner=job.owner,
-                    region="" if worker is None else worker.region,
-                    provider="" if worker is None else worker.provider,
-                    regions=job.regions,
-                    export_control=job.export_control,
+                    owner=owner, region=region, provider=provider, regions=regions, export_control=export_control
                 )
             )
+        if logged is not None:
+            out.update(logged=logged, approvals=NO_APPROVALS)
         return out

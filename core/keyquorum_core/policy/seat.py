@@ -95,6 +95,7 @@ class PolicySeat:
         self._documents = documents
         self._time = time
         self._how_to_install = how_to_install
+        self._situation = Situation(seat, quorum, 0)
 
     def check_submission(self, job: JobFacts) -> Decision:
         """Decide whether this job may be submitted. Raises the errors of :meth:`decide`, like all ``check_…``
@@ -176,7 +177,11 @@ class PolicySeat:
                 actual="none",
                 next_step=self._how_to_install,
             )
-        return engine, Situation(self.seat, self._quorum, now, self._lists(engine))
+        lists = self._lists(engine)
+        # The requests of one second share their situation, and so their contexts.
+        if (now, lists) != (self._situation.now, self._situation.lists):
+            self._situation = Situation(self.seat, self._quorum, now, lists)
+        return engine, self._situation
 
     def _lists(self, engine: PolicyEngine) -> Mapping[str, ControlledList]:
         """The lists that the policies read. Raises :class:`RefusedError` if one is missing or not valid."""

@@ -62,7 +62,9 @@ class LedgerStore:
         """Store a new newest checkpoint. Raises ``STORAGE``; then the previous one is unchanged."""
         with self._keystore.transaction():
             self._keystore.change(
-                "INSERT OR REPLACE INTO ledgers VALUES (?, ?, ?, ?, ?)",
+                # REPLACE would first erase the old note's pages, and the release would wait for more writes.
+                "INSERT INTO ledgers VALUES (?, ?, ?, ?, ?) ON CONFLICT (log) DO UPDATE SET size = excluded.size,"
+                " root = excluded.root, note = excluded.note, accepted_at = excluded.accepted_at",
                 log,
                 checkpoint.size,
                 checkpoint.root,

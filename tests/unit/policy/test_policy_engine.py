@@ -14,6 +14,7 @@ from keyquorum_core.encoding.transcript import transcript, u64be
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.policy.engine import PolicyEngine
 from keyquorum_core.policy.facts import JobFacts, Request, owner_entity
+from keyquorum_core.policy.lists import ControlledList, ListEntry
 from keyquorum_core.policy.policies import load_policies
 from keyquorum_core.policy.schema import ACTIONS, schema
 from tests.support import policies as p
@@ -27,6 +28,28 @@ def test_what_no_policy_permits_is_denied() -> None:
     assert engine.decide(p.submit()).policies == ("public",)
     decision = engine.decide(p.release())
     assert (decision.permitted, decision.policies, decision.outcome) == (False, (), "deny")
+
+
+def test_requests_share_a_context_only_if_it_is_the_same() -> None:
+    names = (("owner", "mallory"), ("region", "xx"), ("provider", "shady"))
+    entries = [*(ListEntry(kind, name) for kind, name in names), ListEntry("region", "eu", ("5A*",))]
+    lists = {"sanctions": ControlledList(1, entries)}
+    asked = [
+        lambda situation: situation.submit(p.job()),
+        lambda situation: situation.release(p.job(), None, logged=False),
+        lambda situation: situation.release(p.job(), p.worker(), logged=True),
+        lambda situation: situation.release(p.job(owner="mallory"), p.worker(), logged=True),
+        lambda situation: situation.release(p.job(regions=("xx",)), p.worker(), logged=True),
+        lambda situation: situation.release(p.job(export_control="5A002"), p.worker(), logged=True),
+        lambda situation: situation.release(p.job(), p.worker(region="xx"), logged=True),
+        lambda situation: situation.release(p.job(), p.worker(provider="shady"), logged=True),
+        lambda situation: situation.release(p.job(), p.worker(), logged=False),
+    ]
+    shared, alone = p.situation(lists=lists), [ask(p.situation(lists=lists)).text() for ask in asked]
+    assert [ask(shared).text() for ask in asked * 2] == alone * 2
+    assert len({ask(shared).context_text for ask in asked}) == len(asked) - 1  # an owner is like an unlisted worker
+    other_job = shared.release(p.job(job_id="k" * 26), p.worker(), logged=True)
+    assert other_job.context is asked[2](shared).context
 
 
 def test_a_forbid_wins_and_is_named() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from sqlalchemy import select
+from sqlalchemy import bindparam, select
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.jobs.stored import moves, seats
@@ -22,6 +22,19 @@ _TAKEN_SECONDS: Final = 10
 """How long a worker may take to report that it has received a job. Then the next one gets it."""
 _DELIVERY_SECONDS: Final = 3600
 """How long a worker may take to deliver the output of a cancelled job."""
+
+# They are needed every second, and building them takes longer than running them.
+_UNDELIVERED: Final = JobRow.cancelling.is_not(None) & (JobRow.updated_at < bindparam("cancelled_before"))
+_TOO_LATE: Final = JobRow.state.in_(WAITING) & (JobRow.not_after <= bindparam("now"))
+_DUE: Final = _TOO_LATE | (JobRow.state.in_(HELD) & _UNDELIVERED)
+_SILENT: Final = (
+    (JobRow.state.in_(HELD) & (JobRow.heartbeat_at < bindparam("silent_since")))
+    | ((JobRow.state == JobState.CLAIMED) & (JobRow.heartbeat_at < bindparam("claimed_before")))
+    # Ranks can share a name, so each has its own sign of life.
+) & ~select(SeatRow.rank).where(SeatRow.job_id == JobRow.job_id).exists()
+_LOST: Final = seats.at_work().where(SeatRow.heartbeat_at < bindparam("rank_silent_since"))
+_ANY_DUE_OR_LOST: Final = select(_LOST.exists() | select(JobRow.job_id).where(_DUE).exists())
+_SILENT_HOLDERS: Final = select(JobRow.job_id, JobRow.worker, JobRow.state).where(_SILENT)
 
 
 class Deadlines:
@@ -49,35 +62,30 @@ class Deadlines:
             latest = max(self._started, seen.get((job_id, worker or ""), 0))
             return latest < now - self._patience(state)
 
-        undelivered = JobRow.cancelling.is_not(None) & (JobRow.updated_at < now - _DELIVERY_SECONDS)
-        due = (JobRow.state.in_(WAITING) & (JobRow.not_after <= now)) | (JobRow.state.in_(HELD) & undelivered)
-        silent = (JobRow.state.in_(HELD) & (JobRow.heartbeat_at < now - self._timeout)) | (
-            (JobRow.state == JobState.CLAIMED) & (JobRow.heartbeat_at < now - self._patience(JobState.CLAIMED))
-        )
-
-        # Ranks can share a name, so each has its own sign of life.
-        silent &= ~select(SeatRow.rank).where(SeatRow.job_id == JobRow.job_id).exists()
         since = now - self._timeout
-        lost = seats.at_work().where(SeatRow.heartbeat_at < (since if self._started < since else 0))
+        times = {
+            "now": now,
+            "cancelled_before": now - _DELIVERY_SECONDS,
+            "silent_since": since,
+            "claimed_before": now - self._patience(JobState.CLAIMED),
+            "rank_silent_since": since if self._started < since else 0,
+        }
 
         def look(session: Session) -> bool:
-            if session.scalars(lost.limit(1)).first() is not None:
+            if session.scalar(_ANY_DUE_OR_LOST, times):
                 return True
-            if session.scalar(select(JobRow.job_id).where(due).limit(1)) is not None:
-                return True
-            found = session.execute(select(JobRow.job_id, JobRow.worker, JobRow.state).where(silent))
-            return any(overdue(*row) for row in found)
+            return any(overdue(*row) for row in session.execute(_SILENT_HOLDERS, times))
 
         def work(session: Session) -> list[StoredJob]:
             out = []
-            for row in session.scalars(select(JobRow).where(due)):
+            for row in session.scalars(select(JobRow).where(_DUE), times):
                 moves.move(session, row, JobState.EXPIRED, now, "", moves.expired(row, now))
                 out.append(job_of(row))
-            for row in session.scalars(select(JobRow).where(silent)):
+            for row in session.scalars(select(JobRow).where(_SILENT), times):
                 if overdue(row.job_id, row.worker, row.state):
                     moves.take_away(session, row, now, self._patience(row.state))
                     out.append(job_of(row))
-            ranks = {each.job_id: f"rank {each.rank} on {each.worker}" for each in session.scalars(lost)}
+            ranks = {each.job_id: f"rank {each.rank} on {each.worker}" for each in session.scalars(_LOST, times)}
             for job_id, rank in ranks.items():
                 row = moves.row_of(session, job_id)
                 moves.lose_rank(session, row, now, f"{rank} was silent for {duration(self._timeout)}")
