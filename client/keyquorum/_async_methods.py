@@ -423,6 +423,7 @@ class AsyncMethods:
         """Refuse a request or a held result. Only its sender can read ``reason``.
 
         Raises ``STATE`` while a grant for the request is in force, also one whose approval ended with an error.
+        It also does so for a result that this profile has approved, or tried to.
         """
         return await self._reviews.grant_refuse(item_id, reason)
 

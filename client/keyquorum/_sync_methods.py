@@ -361,6 +361,7 @@ class SyncMethods(ABC):
         """Refuse a request or a held result. Only its sender can read ``reason``.
 
         Raises ``STATE`` while a grant for the request is in force, also one whose approval ended with an error.
+        It also does so for a result that this profile has approved, or tried to.
         """
         return self._run(self._async.grant_refuse(item_id, reason))
 

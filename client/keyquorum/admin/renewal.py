@@ -15,10 +15,12 @@ from keyquorum.admin.operators.rosters import SignedRoster, change_roster, cosig
 from keyquorum.admin.status.cluster import ClusterStatus
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.profile import Profile
+from keyquorum.cluster.report import Needs
 from keyquorum_core.crypto.signing import Identity, open_multi
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.register import MAX_AHEAD
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, RosterCustodian, open_card, peek_roster
+from keyquorum_core.revocations import NOTHING
 from keyquorum_runtime.timestamps import utc
 
 __all__ = [
@@ -232,7 +234,10 @@ def remaining(client: ClusterReader, custodian: str, now: int) -> list[Task]:
     """Tasks that make a copy of the custodian's old folder useless."""
     profile, newest = client.profile, client.keys()
     found = [each for key in newest for each in _epochs(client.key_epochs(key.key_id), profile, custodian)]
-    revoked, present = client.revocations().revocations, profile.roster.custodian(custodian)
+    held, present = client.revocations(), profile.roster.custodian(custodian)
+    # The coordinator could show a signed list that it keeps out of the ledger.
+    is_open = held.confirmation is not None and not Needs.DECISION.is_met_by(held.confirmation)
+    revoked = NOTHING if is_open else held.revocations
     for roster in sorted(profile.earlier.values(), key=lambda each: each.version):
         named = next((each for each in roster.custodians if each.id == custodian), present)
         if roster.expires_at > now and not present.has_keys_of(named) and revoked.find("roster", roster.digest) is None:

@@ -379,7 +379,7 @@ async def test_a_list_without_an_id_is_not_confirmed(cluster, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    "case", ["an old lift", "a new lift", "an undecided lift", "a list between", "no earlier list"]
+    "case", ["an old lift", "a new lift", "a lift by hand", "an undecided lift", "a list between", "no earlier list"]
 )
 async def test_an_undecided_list_with_lifts_is_in_force_only_if_its_lifts_are(cluster, monkeypatch, case):
     committee, (a, b, c) = cluster.committee, (each * 64 for each in "abc")
@@ -408,6 +408,8 @@ async def test_an_undecided_list_with_lifts_is_in_force_only_if_its_lifts_are(cl
     profile = Mock(roster=committee.roster, cluster="demo")
     before = None if case == "no earlier list" else await revocations.fetch(connection, profile)
     body = cluster.body_revoking(c, lifted=[a, b]) if case == "a new lift" else cluster.body_revoking(a, c, lifted=[b])
+    if case == "a lift by hand":  # it ends a revocation that only an admin has installed, once it is decided
+        body = cluster.body_revoking(a, c, lifted=[b, "d" * 64])
     if case == "a list between":
         last = cluster.change("revocations", cluster.body_revoking(a, b), after=last)
         changes.enter(committee, last)
@@ -416,4 +418,4 @@ async def test_an_undecided_list_with_lifts_is_in_force_only_if_its_lifts_are(cl
     is_applied = [
         node.withdrawn.current().revoked.keys() == held.revocations.revoked.keys() for node in committee.nodes.values()
     ]
-    assert all(is_applied) == (case in ("an old lift", "no earlier list"))
+    assert all(is_applied) == (case in ("an old lift", "a lift by hand", "no earlier list"))

@@ -15,8 +15,10 @@ from rich.console import Console
 from sqlalchemy import delete, func, select
 
 import keyquorum.aio
+from keyquorum.admin.inbox.completion import Completion
 from keyquorum.admin.operators.ceremonies import Ceremonies
 from keyquorum.cli.ui.cluster import view
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.keys import fetch_epochs, record
 from keyquorum.cluster.profile import load_profile
 from keyquorum.data.key_requests import derive
@@ -32,10 +34,13 @@ from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE, EpochCertificate
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.ceremony.states import Kind, Step
+from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import RELEASE, sign_roster
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
+from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1.coordinator_pb2 import Key
 from keyquorum_protos.v1.ledger_copies_pb2 import SignedStatement
@@ -525,6 +530,24 @@ def hide_epoch(monkeypatch, epoch):
     monkeypatch.setattr("keyquorum.cluster.keys.fetch_epochs", shorter)
 
 
+async def test_keys_are_not_called_ready_because_the_coordinator_hides_them(scene, monkeypatch):
+    """``cluster apply --wait`` ends with "Every key is ready for new work" when nothing is awaited."""
+    roster, inbox = scene.committee.roster, Mock()
+    inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
+
+    def awaited(status):
+        monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: status)
+        return Completion(inbox, []).keys()
+
+    async with connect(scene) as client:
+        honest = dataclasses.replace(await client.status(), roster_pinned=True)  # the scene signs its roster twice
+    assert awaited(honest) == ""
+    # After the roster has grown, a key's custodians are no quorum of it. The coordinator can then leave the key out.
+    assert "key-1" in awaited(dataclasses.replace(honest, keys=()))
+    silent = tuple(dataclasses.replace(each, why="no signed statement", holds={}) for each in honest.custodians)
+    assert "not serving" in awaited(dataclasses.replace(honest, keys=(), custodians=silent))
+
+
 async def test_a_hidden_epoch_is_listed_all_the_same(scene, monkeypatch):
     """``rekey`` takes from this list which epochs a stolen folder still opens."""
     await scene.run(await scene.plan(Kind.ROTATE))
@@ -547,6 +570,32 @@ async def test_an_epoch_that_may_decrypt_again_is_kept_although_it_is_hidden(sce
             await cipher.set_oldest(1)
         first = (await cipher.state()).epochs[-1]
         assert (first.epoch, first.kept, first.release_at) == (1, True, None)
+
+
+async def test_a_withheld_release_does_not_end_an_epoch_that_may_decrypt_again(scene, monkeypatch):
+    """The coordinator reports that ``secret release`` has failed, and enters it after ``secret oldest``."""
+    committee, withheld = scene.committee, []
+
+    async def withhold(_, content, **how):
+        withheld.append(content)
+        raise KeyquorumError(Reason.UNAVAILABLE, "it failed")
+
+    async with connect(scene) as client:
+        cipher = client.cipher("key-1", name="secrets", **ABOUT)
+        await cipher.encrypt(b"secret")
+        await client.key_rotate("key-1")
+        await cipher.set_oldest(2)
+        with monkeypatch.context() as lying:
+            lying.setattr(Changes, "enter", withhold)
+            with pytest.raises(KeyquorumError, match="it failed"):
+                await cipher.release_epochs()
+        await cipher.set_oldest(1)
+        (release,) = withheld
+        await client._session.changes("owner").enter(release)
+    # This is what each custodian does at the end of the waiting period.
+    for node in committee.nodes.values():
+        node.data_notices.keep_entered(Notice.read(peek_bulletin(release)))
+        assert dependents(node.keystore, "key-1", 1)
 
 
 async def test_a_hidden_epoch_of_a_small_secret_is_shown_and_released(scene, monkeypatch):

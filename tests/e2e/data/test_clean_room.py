@@ -234,6 +234,24 @@ def test_a_request_is_not_refused_while_its_grant_is_in_force(room, monkeypatch,
     room.ward.grant_refuse(asked, "no")
 
 
+def test_a_result_is_not_refused_after_an_approval_that_seemed_to_fail(room, monkeypatch):
+    """The coordinator gives the share to the grantee, reports a failure, and would accept a refusal."""
+    job, decide = room.run(COPY, review_outputs=True), methods.ReviewMethods._decide
+
+    async def lying(*given):
+        await decide(*given)
+        raise UnavailableError(Reason.UNAVAILABLE, "")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(methods.ReviewMethods, "_decide", lying)
+        refused(Reason.UNAVAILABLE, room.approve, room.ward, job)
+    with room.lab.result(job) as result:
+        assert result.files["copy"] == b"Patient of ward"
+    room.sql("UPDATE held_results SET decision = ? WHERE job_id = ?", b"", job)
+    with keyquorum.connect(room.profiles["ward"], passphrase=PASSPHRASE) as later:
+        assert "approved" in refused(Reason.STATE, later.grant_refuse, job, "it copies a record").message
+
+
 def test_a_request_from_the_future_gets_no_grant(room, monkeypatch):
     """Its grant would outlive the check that ends older grants at a restored custodian."""
     later = time.time() + 3600

@@ -3,11 +3,13 @@
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
+from unittest.mock import AsyncMock
 
 import pytest
 
 import keyquorum
 from keyquorum.cli import run
+from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.ledger.trust import _auditor, open_source
 from keyquorum.cluster.ledger.verification import verify_log
 from keyquorum_core.errors import KeyquorumError, Reason
@@ -157,6 +159,38 @@ def test_an_approval_that_a_later_one_has_replaced_is_not_shown_as_approved(peop
     refused(derive, alice)
 
 
+@pytest.mark.parametrize("is_hidden", [False, True])
+def test_a_repeated_refusal_still_warns_of_the_approval_that_counts(people, caplog, monkeypatch, is_hidden):
+    """The coordinator enters the first refusal, and reports a failure."""
+    alice, _, hospital, _ = people
+    older, newer = (
+        alice.approval_ask("hospital", f"{why} {is_hidden}", key=KEY, classification="research").digest for why in "ab"
+    )
+    hospital.approve(older)
+    hospital.approve(newer)
+    hospital.approve(older, refuse="done")
+    caplog.clear()
+    if is_hidden:
+        monkeypatch.setattr(Changes, "approval_requests", AsyncMock(return_value=[]))
+    hospital.approve(older, refuse="done at last")
+    warned = caplog.text
+    derive(alice)
+    hospital.approve(newer, refuse="done")
+    refused(derive, alice)
+    assert ("may have replaced this one" if is_hidden else f"request {newer} has replaced this one") in warned
+
+
+def test_only_those_who_are_asked_can_approve(people, monkeypatch):
+    """The coordinator shows a request to someone whom the policy names, but the asker did not."""
+    alice, _, hospital, _ = people
+    digest = alice.approval_ask("alice", "not for you", key=KEY, classification="research").digest
+    shown = alice._run(alice._async._session.changes("owner").approval_requests())
+    monkeypatch.setattr(Changes, "approval_requests", AsyncMock(return_value=shown))
+    assert "not asked" in refused(hospital.approve, digest).message
+    refused(derive, alice)
+    assert hospital.approve(digest, refuse="not mine").state == "refused"
+
+
 @needs_chromium
 async def test_the_console_approves_and_takes_back(people, guarded):
     alice = people[0]
@@ -165,6 +199,7 @@ async def test_the_console_approves_and_takes_back(people, guarded):
         await page.get_by_role("link", name="Approvals").click()
         card = page.locator("section", has_text="<b>audit</b>")
         await expect(card).to_be_visible()
+        await expect(card.locator("h2 .mark")).to_have_text("claimed")
         await check_looks(page, "approvals")
         await card.get_by_role("checkbox").check()
         await card.get_by_role("button", name="Approve").click()

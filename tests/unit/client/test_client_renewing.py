@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator
+from unittest.mock import Mock
 
 import pytest
 
+from keyquorum.admin.operators.revocations import HeldRevocations, successor
 from keyquorum.admin.operators.rosters import change_roster
-from keyquorum.admin.renewal import missing_signatures, next_roster, open_change, signers_of
+from keyquorum.admin.renewal import missing_signatures, next_roster, open_change, remaining, signers_of
+from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import EnrolmentCard, Operator, Roster, RosterCustodian, make_card
 from keyquorum_core.operators.succession import open_successor
+from keyquorum_core.revocations import Revocation
 from tests.support.ceremonies import refused
 from tests.support.custodian import Committee, build_committee
 from tests.support.renewing import prepared
@@ -99,3 +103,17 @@ def made_payload(envelope: bytes) -> bytes:
     from keyquorum_core.operators.roster import ROSTER_TYPE
 
     return peek_payload(envelope, ROSTER_TYPE, "roster")
+
+
+@pytest.mark.parametrize("outcome", [Outcome.UNKNOWN, Outcome.DECIDED, Outcome.IN_FORCE])
+def test_the_old_roster_is_a_task_until_its_revocation_is_decided(
+    committee: Committee, card: bytes, outcome: Outcome
+) -> None:
+    """The coordinator could keep the signed list from the ledger, report a failure, and show it as the newest."""
+    old, signers = committee.roster, [committee.operator.identity]
+    entry = Revocation("roster", old.digest, "old keys", NOW)
+    document, _ = successor(None, old.cluster, entry, lift=False, now=NOW, expires_at=NOW + YEAR, signers=signers)
+    client = Mock(profile=Mock(roster=next_roster(old, card, None, signers, NOW).roster, earlier={old.digest: old}))
+    client.keys.return_value = ()
+    client.revocations.return_value = HeldRevocations(document, (), confirmation=Confirmation(outcome, {}))
+    assert [old.digest in each.command for each in remaining(client, ME, NOW)] == [True] * (outcome is Outcome.UNKNOWN)

@@ -20,6 +20,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.progress import APPROVAL, Progress
 from keyquorum.cluster.report import Needs
+from keyquorum.data.uses import some_of
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.changes.agreement import HELD_BACK
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
@@ -111,9 +112,11 @@ class Completion:
         first: dict[str, KeyStep] = {}
         for step in key_steps(roster, view, status.keys, holds_of(status)):
             first.setdefault(step.key_id, step)
-        # The status lacks the keys of a custodian that is away. A ceremony would need that custodian, too.
-        if (first or self._ordered) and (late := _late(status, roster)):
+        # The coordinator could withhold statements, so that the status lacks keys, and nothing seems left to do.
+        if late := _late(status, roster):
             return f"not serving with this roster yet: {', '.join(late)}"
+        if not first and (hidden := _hidden(status)):
+            return f"custodians hold keys that the coordinator does not list: {some_of(hidden)}"
         waits = [self._advance(step, view, status) for step in first.values() if step.key_id not in self._failed]
         if not any(waits) and self._failed:
             raise next(iter(self._failed.values()))
@@ -234,6 +237,14 @@ class Completion:
 def _late(status: ClusterStatus, roster: Roster) -> list[str]:
     late = [each.custodian for each in status.custodians if each.why or each.roster_version != roster.version]
     return late if status.roster_pinned else [*late, "the coordinator"]
+
+
+def _hidden(status: ClusterStatus) -> list[str]:
+    """The keys that have no active epoch in the status, although custodians hold an epoch that it lacks.
+
+    The coordinator can leave out what no quorum holds, such as every key after the roster has grown."""
+    held = set[tuple[str, int]]().union(*holds_of(status).values()) - {(key.key_id, key.epoch) for key in status.keys}
+    return sorted({key_id for key_id, _ in held} - {key.key_id for key in status.keys if key.active})
 
 
 def _asked_admins(status: ClusterStatus) -> Iterator[str]:

@@ -200,7 +200,9 @@ def _only_restricts(held: HeldRevocations, after: HeldRevocations | None = None)
     # Another change between the two could have revoked what this one lifts.
     if after is None or not (after.document and held.document) or after.document.digest != held.document.replaces:
         return False
-    return after.is_confirmed and after.revocations.revoked.keys() <= held.revocations.revoked.keys()
+    old, new = after.revocations, held.revocations
+    # A new lift, or a later date, can also end a revocation that only an admin has installed.
+    return after.is_confirmed and old.revoked.keys() <= new.revoked.keys() and new.lifted.items() <= old.lifted.items()
 
 
 def _stated(held: HeldRevocations, statements: Statements, after: HeldRevocations | None = None) -> HeldRevocations:

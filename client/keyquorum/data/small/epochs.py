@@ -151,7 +151,9 @@ class Epochs:
         listing = Listing(self._session, self._changes, await self._session.unlocked("owner"))
         with Report(Needs.DECISION, "Repeat the command.") as report:
             for each in allowed:
-                if each.release_at is not None or (each.epoch in used and not each.kept):
+                # The coordinator could withhold a release. It no longer counts after a later registration.
+                may_be_released = each.epoch < state.epoch and epoch <= state.oldest
+                if each.release_at is not None or (each.epoch in used and (may_be_released or not each.kept)):
                     await self._notify(report, each.epoch, REGISTER)
             with report.attempt():
                 await listing.oldest(report, scope.key_id, scope.name, epoch)

@@ -18,16 +18,19 @@ from keyquorum.jobs.approvals.requests import ApprovalRecord, Opened, open_reque
 from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum.jobs.methods import JobMethods
 from keyquorum_core.changes.approvals import (
+    APPROVED,
     MAX_APPROVERS,
     MAX_DOCUMENT,
     REFUSED,
     REPLACED,
     Approval,
     ApprovalRequest,
+    approved,
     decision,
 )
 from keyquorum_core.changes.owner_value import PATIENCE
 from keyquorum_core.changes.statement import MAX_ASKED
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.manifest import payload
@@ -106,6 +109,10 @@ class ApprovalMethods:
             if name in (request.owner, request.delegate):
                 step = f"Ask {', '.join(request.to)}."
                 raise RefusedError(Reason.APPROVAL, "you cannot approve your own request", next_step=step)
+            # The coordinator could show it to someone else, whose approval would count but be in no one's list.
+            if name not in request.to:
+                step = f"{request.delegate or request.owner} must make a request that names you."
+                raise RefusedError(Reason.APPROVAL, "you were not asked to approve this request", next_step=step)
             value = replace(value, scope=opened.scope, reason=request.reason, not_after=request.not_after)
         statements, now = (await changes.read([value.topic])).statements, int(self._session.clock())
         before = statements.newest(value.topic).means
@@ -117,18 +124,40 @@ class ApprovalMethods:
         content = await asyncio.to_thread(value.signed, me.identity, self._session.profile.roster, now, after, last)
         with Report(Needs.DECISION, "Repeat the command.") as report:
             await report.enter(changes, content, "your refusal" if refuse else "your approval", restricts=bool(refuse))
-        # The coordinator could hide the later request, so that this refusal seems to end the releases.
-        if refuse and before.startswith(REPLACED):
-            _LOG.warning(
-                "warning: your approval of request %s has replaced this one. To end the releases, refuse that one too",
-                before.removeprefix(REPLACED),
-            )
+        if refuse and before not in ("", APPROVED):
+            await self._warn_if_replaced(value, before, opened)
         if opened is None:  # a refusal needs only the digest, because the coordinator could hide the request
             return ApprovalRecord(
                 digest, "a request that is not shown", (), "refused", "", 0, (), (), {name: value.refusal}
             )
         people = await self._fingerprints(opened.request.to)
-        return opened.record(name, (await self._decisions([opened], people))[digest])
+        decisions = (await self._decisions([opened], people))[digest]
+        return opened.record(name, decisions | ({name: REFUSED + refuse} if refuse else {}))
+
+    async def _warn_if_replaced(self, refusal: Approval, before: str, opened: Opened | None) -> None:
+        """The coordinator could hide a later request, so that this refusal seems to end the releases."""
+        later = before.removeprefix(REPLACED) if before.startswith(REPLACED) else None
+        # An earlier refusal, which may have ended with an error, has taken the place of that word.
+        if later is None and opened is not None:
+            with contextlib.suppress(KeyquorumError):
+                later = await self._approved_for(refusal.identity, opened.scope)
+        if later is None:
+            _LOG.warning("warning: a later approval of yours may have replaced this one. If so, refuse that one too")
+        elif later:
+            _LOG.warning(
+                "warning: your approval of request %s has replaced this one. To end the releases, refuse that one too",
+                later,
+            )
+
+    async def _approved_for(self, identity: PublicIdentity, scope: str) -> str:
+        """The request whose approval by this person counts for a scope. Empty if there is none."""
+        changes, mark = self._changes(), approved(identity, scope)
+        reading = await changes.read([mark], contents=True)
+        if not (stated := reading.statements.newest(mark)).digest:
+            return ""
+        last = Approval.of(reading.content(stated))
+        means = (await changes.read([last.topic])).statements.newest(last.topic).means
+        return last.request if means == APPROVED and self._session.clock() < last.not_after else ""
 
     async def waiting(self, job_id: str, key_request: bytes, people: Sequence[str]) -> AsyncGenerator[bool, None]:
         """Ask for approvals of a refused job or key request, if the session has a reason. Yields after each new one.

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import logging
 import os
 import tempfile
 from collections.abc import Awaitable, Callable, Mapping
@@ -38,12 +39,13 @@ from keyquorum_core.datasets.request import GRANTED, PART_BYTES, REQUEST_SECONDS
 from keyquorum_core.datasets.review import Decision, Lock, is_held
 from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.encoding.transcript import H
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.job.bundle_names import check_name
 from keyquorum_core.job.manifest import peek_manifest
 from keyquorum_core.times import duration
 from keyquorum_protos.v1 import reviews_pb2 as pb
 from keyquorum_protos.v1.reviews_pb2_grpc import ReviewsStub
+from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.rpc.claimed import hint, ignored, to_verify
 
 if TYPE_CHECKING:
@@ -52,6 +54,7 @@ if TYPE_CHECKING:
 __all__ = ["ReviewMethods"]
 
 _SKEW_SECONDS = 120
+_LOG = logging.getLogger("keyquorum")
 
 
 class ReviewMethods:
@@ -217,6 +220,7 @@ class ReviewMethods:
             await self._decide(item_id, request.digest, request.sender, request.sender_hpke, True, answer.encode())
         elif review.lock is not None:
             share = review.lock.shares(me.identity.public, me.recipient)[review.sender]
+            await asyncio.to_thread(self._note_approval, item_id)
             await self._decide(item_id, review.digest, review.sender, review.manifest.owner_hpke, True, share)
         return ReviewItem(item_id, review.kind, review.sender, me.name, "approved", answer)
 
@@ -224,10 +228,12 @@ class ReviewMethods:
         """Refuse a request or a held result. Only its sender can read ``reason``.
 
         Raises ``STATE`` while a grant for the request is in force, also one whose approval ended with an error.
+        It also does so for a result that this profile has approved, or tried to.
         """
         if not 0 < len(reason) <= 500:
             raise wrong("reason", "1 to 500 characters", reason[:80])
         if JOB_ID.fullmatch(item_id):
+            await asyncio.to_thread(self._require_no_approval, item_id)
             outcome, _ = await self._held_outcome(item_id)
             subject = outcome.statement.artifacts["result"].sha256
             to, hpke = outcome.manifest.owner, outcome.manifest.owner_hpke
@@ -328,6 +334,29 @@ class ReviewMethods:
                 Reason.STATE,
                 f"you have approved this request, and the ledger lists grant {min(ids)}",
                 next_step=f"End it with `keyquorum grant revoke {min(ids)}`.",
+            )
+
+    def _approval_note(self, job_id: str) -> Path:
+        """The approval of a result is not in the ledger, so only this file knows that it was sent."""
+        profile = self._session.profile
+        return profile.state_dir / "approved" / f"{job_id}-{profile.principal('owner').name}"
+
+    def _note_approval(self, job_id: str) -> None:
+        note = self._approval_note(job_id)
+        try:
+            note.parent.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            note.parent.mkdir(mode=0o700, exist_ok=True)
+            replace_file(note, b"")
+        except (OSError, KeyquorumError):  # a profile may be read-only
+            _LOG.warning("warning: %s can't be written. This approval counts even if it ends with an error", note)
+
+    def _require_no_approval(self, job_id: str) -> None:
+        """The coordinator could pass the share of an approval on, report a failure, and then accept a refusal."""
+        if self._approval_note(job_id).exists():
+            raise StateError(
+                Reason.STATE,
+                "you have approved this result, and that counts also if it ended with an error",
+                next_step="A result cannot be taken back. To stop further runs, use `keyquorum grant revoke`.",
             )
 
     def _require_timely(self, request: GrantRequest, terms: Terms) -> None:
