@@ -133,15 +133,14 @@ class HeldEpochs:
     def with_hidden(self, listed: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
         """The coordinator's list of each key's newest epoch, with the keys and later epochs that it left out.
 
-        Raises ``NO_QUORUM`` for a key that it left out, if no quorum either holds that key or is unaware of it.
+        Raises ``NO_QUORUM`` for such a key or epoch, if no quorum either holds it or is unaware of it.
         """
         newest = {each.key_id: each for each in listed}
         for (key_id, epoch), each in sorted(self.epochs().items()):
             if each.verified and (key_id not in newest or newest[key_id].epoch < epoch):
                 newest[key_id] = each.record
         # The coordinator could show an earlier epoch as the newest, so that the whole key looks destroyed.
-        ended = ("retired", "destroyed")
-        shown = {key_id: each.epoch if each.state in ended else MAX_INTEGER for key_id, each in newest.items()}
+        shown = {key_id: each.epoch for key_id, each in newest.items()}
         held = {
             name: {key_id for key_id, epoch in self.lists[digest].known if epoch > shown.get(key_id, 0)}
             for name, digest in self.list_of.items()
@@ -168,8 +167,9 @@ class HeldEpochs:
         for (name, epoch), each in self.epochs().items():
             if name == key_id and each.verified and epoch < newest:
                 found.setdefault(epoch, each.record)
+        end = newest if _has_active(listed) else MAX_INTEGER
         held = {
-            name: {epoch for key, epoch in self.lists[digest].known if key == key_id and 0 < epoch < newest}
+            name: {epoch for key, epoch in self.lists[digest].known if key == key_id and 0 < epoch < end}
             for name, digest in self.list_of.items()
         }
         for epoch in [0, *sorted(set[int]().union(*held.values()) - found.keys())]:
@@ -197,10 +197,15 @@ async def all_epochs(connection: Connection, profile: Profile, key_id: str) -> t
     """All epochs of a key, the newest first, also those that the coordinator leaves out. Raises ``NO_QUORUM``."""
     listed = await list_epochs(connection, profile, key_id)
     numbers = {each.epoch for each in listed}
-    if not profile.roster.cluster_id or len(numbers) == max(numbers):
+    if not profile.roster.cluster_id or (len(numbers) == max(numbers) and _has_active(listed)):
         return listed
     # An epoch that is left out would keep its stolen seeds after `rekey`, and escape its owner's decisions.
     return await asyncio.to_thread((await held_epochs(connection, profile)).with_hidden_epochs, key_id, listed)
+
+
+def _has_active(listed: Sequence[KeyRecord]) -> bool:
+    """Only an active epoch shows that there is no later one."""
+    return any(each.state == "active" for each in listed)
 
 
 def _attached(attachments: Mapping[str, bytes], digest: str) -> bytes:

@@ -16,7 +16,7 @@ from keyquorum_core.ceremony.certified import read_certificate, verify_certifica
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
-from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.changes.statement import MAX_ASKED, Statement
 from keyquorum_core.crypto.hpke import Suite
@@ -291,17 +291,18 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     def quorum_says(holds: Callable[[Statement], bool]) -> bool:
         return profile.quorum.is_qualified([name for name, each in statements.current.items() if holds(each)])
 
-    span = Span.parse(statements.newest(key_topic(found.key_id)).means)
+    entered = statements.newest(key_topic(found.key_id)).digest
     claimed, current = _claimed(found), statements.current
     real = in_ledger = claimed.is_decided(current, profile.quorum)
     imported = ""
     if not in_ledger and may_be_older(found, profile):
         imported = imported_newest(statements, found.key_id)
         # A quorum of an earlier roster could invent a whole key.
-        has_key = span.first > 0 or bool(imported) or any(each.keys.get(found.key_id) for each in current.values())
+        has_key = bool(entered or imported) or any(each.keys.get(found.key_id) for each in current.values())
         real = has_key and claimed.is_uncontested(current, profile.quorum)
-    if span.first:
-        is_newest = span.last == found.epoch
+    if entered:
+        # A number would not do: a custodian that is behind cannot object to an invented certificate with that number.
+        is_newest = entered == claimed.digest
     elif imported:
         is_newest = imported == claimed.held
     else:
@@ -317,19 +318,21 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     tag = epoch_topic(found.key_id, found.epoch).tag
     erased = quorum_says(lambda each: each.topic(tag).decided_means == ERASED)
     # The ledger does not know of erasures from before its say. The coordinator could invent one, to keep stolen seeds.
-    has_seeds = any(claimed.name in each.holds for each in statements.valid.values())
-    if erased or (not in_ledger and found.state == "destroyed" and not has_seeds):
+    if erased or (found.state == "destroyed" and _is_gone(claimed, statements, profile.quorum)):
         return replace(found, state="destroyed"), is_newest
-    newest = "active" if span.first or imported else UNCONFIRMED
+    newest = "active" if entered or imported else UNCONFIRMED
     return replace(found, state=newest if is_newest else "retired"), is_newest
 
 
+def _is_gone(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum) -> bool:
+    """Whether a quorum knows this older epoch, and nobody has its seeds. Those who never had it prove nothing."""
+    is_known = quorum.is_qualified(claimed.holders(statements.current))
+    return is_known and not any(claimed.name in each.holds for each in statements.valid.values())
+
+
 def imported_newest(statements: Statements, key_id: str) -> str:
-    """``NUMBER/DIGEST`` of the epoch that the ledger has imported as the key's newest, if a quorum states one."""
-    try:
-        means = statements.newest(old_key(key_id)).means
-    except KeyquorumError:
-        return ""
+    """``NUMBER/DIGEST`` of the epoch that the ledger has imported as the key's newest, if any. Raises ``NO_QUORUM``."""
+    means = statements.newest(old_key(key_id)).means
     return means if "/" in means else ""
 
 

@@ -37,7 +37,7 @@ def old_key(key_id: str) -> Topic:
 
 
 def old_epoch(name: str) -> Topic:
-    """The mark for ``KEY/EPOCH``. It means the entry that a quorum lists."""
+    """The mark for ``KEY/EPOCH``. It means the entry that a quorum lists, with :data:`HELD` if any list has that."""
     return Topic("old-epoch", name)
 
 
@@ -95,17 +95,18 @@ def _imported(lists: Mapping[str, Sequence[str]], quorum: Quorum) -> dict[Topic,
     listing: dict[str, set[str]] = defaultdict(set)
     for custodian, entries in lists.items():
         for entry in entries:
-            listing[entry].add(custodian)
             listing[entry.removesuffix(HELD)].add(custodian)
+    # One custodian is enough against an erasure, because it may be the only honest one with the seeds.
+    held = {entry.removesuffix(HELD) for entries in lists.values() for entry in entries if entry.endswith(HELD)}
     marks, highest = {IMPORTED: ""}, dict[str, int]()
     for entry in sorted(listing):
-        key_id, number, digest = entry.split("/")[:3]
+        key_id, number, digest = entry.split("/")
         # One custodian is enough against an earlier epoch, because it may be the only honest one with a later one.
         if int(number) > highest.get(key_id, 0):
             highest[key_id], marks[old_key(key_id)] = int(number), number
         # Fewer could invent an epoch, with the keys of an earlier roster.
         if quorum.is_qualified(listing[entry]):
-            marks[old_epoch(f"{key_id}/{number}")] = entry
+            marks[old_epoch(f"{key_id}/{number}")] = entry + HELD if entry in held else entry
             if int(number) == highest[key_id]:
                 marks[old_key(key_id)] = f"{number}/{digest}"
     return marks

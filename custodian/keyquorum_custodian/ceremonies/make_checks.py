@@ -15,6 +15,7 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.crypto.hpke import suite_available
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.keystore.records import ACTIVE, EpochRow
 
@@ -108,7 +109,7 @@ def _check_follows(
     """Check that the plan names ``before``, the key's newest epoch, and that the new epoch may follow it.
     ``newest`` is the newest one that this custodian has."""
     # A plan could follow an older epoch, and so return to that epoch's weaker policy.
-    if before.digest != plan.certificate:
+    if before.digest != plan.certificate and not _replaces_imported(seat, plan, before, signers):
         older = {held.certificate_digest for held in seat.epochs.of(plan.key_id)}
         if plan.certificate not in older:
             raise stale(seat, plan)
@@ -136,6 +137,21 @@ def _check_follows(
         if held is None:
             raise stale(seat, plan)
         _check_rotates(seat, plan, before.plan, held)
+
+
+def _replaces_imported(
+    seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate, signers: Sequence[str]
+) -> bool:
+    """Whether the plan makes a fresh epoch after the imported one, which this custodian lacks. The ledger takes no
+    other, and a repair is impossible if that epoch is destroyed or lost."""
+    imported = seat.changes.newest(old_key(plan.key_id))
+    if imported is None or plan.kind is not Kind.GENERATE:
+        return False
+    # This custodian cannot see whether the plan weakens that epoch's policy.
+    if len(signers) < seat.roster.operator_threshold:
+        return False
+    number, _, digest = imported.means.partition("/")
+    return bool(digest) and digest == plan.certificate and before.plan.epoch <= int(number)
 
 
 def _check_signers(seat: CeremonySeat, plan: CeremonyPlan, before: CeremonyPlan, signers: Sequence[str]) -> None:

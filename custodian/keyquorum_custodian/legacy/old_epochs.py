@@ -60,7 +60,9 @@ class OlderEpochs:
             if where in held:
                 entries.append(f"{name}/{epoch}/{held[where]}{HELD}")
             elif (row := self._keystore.epoch(*where)) is not None:
-                entries.append(f"{name}/{epoch}/{peek_certificate(row.certificate).digest}")
+                # After a restore, one liar can make this custodian withhold an epoch. That is no erasure.
+                seeds = "" if row.state == DESTROYED else HELD
+                entries.append(f"{name}/{epoch}/{peek_certificate(row.certificate).digest}{seeds}")
         return tuple(sorted(entries))
 
     def _is_entered(self, key_id: str, epoch: int) -> bool:
@@ -92,7 +94,7 @@ class OlderEpochs:
         return ""
 
     def has_seeds(self, name: str) -> bool:
-        """Whether this custodian has the seeds of ``KEY/EPOCH``, or a quorum had them at the import."""
+        """Whether this custodian has the seeds of ``KEY/EPOCH``, or any had them at the import."""
         key_id, _, epoch = name.partition("/")
         if not epoch:
             return False

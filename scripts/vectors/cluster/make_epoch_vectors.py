@@ -74,10 +74,12 @@ def lists() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     a, b, c = EVERYONE
     real, false = "ab" * 32, "cd" * 32
     gone, kept, newest = f"old/2/{real}", f"old/9/{real}/held", f"old/10/{real}/held"
+    disputed = f"old/3/{real}"
     missed, later = f"other/1/{real}/held", f"other/2/{real}/held"
     imported = {
         IMPORTED: "",
         old_epoch("old/2"): gone,
+        old_epoch("old/3"): f"{disputed}/held",
         old_epoch("old/9"): kept,
         old_epoch("old/10"): newest,
         old_key("old"): f"10/{real}",
@@ -85,11 +87,11 @@ def lists() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         old_key("other"): "2",
         old_key("invented"): "1",
     }
-    last = listed(c, f"{gone}/held", f"old/9/{false}/held", missed, f"invented/1/{false}/held")
+    last = listed(c, gone, f"{disputed}/held", f"old/9/{false}/held", missed, f"invented/1/{false}/held")
     return [
         ("a list that another custodian signed", listed(a, signer=b), "SIGNATURE", {}),
         ("a list for another roster", listed(a, roster=FIRST.previous), "ROSTER", {}),
-        ("one list", listed(a, gone, kept, newest, missed, later), "ok", {Topic(KIND, a): FIRST.digest}),
+        ("one list", listed(a, gone, disputed, kept, newest, missed, later), "ok", {Topic(KIND, a): FIRST.digest}),
         ("the lists of a quorum", listed(b, kept, newest, missed), "ok", {Topic(KIND, b): FIRST.digest}),
         ("the last list", last, "ok", {Topic(KIND, c): FIRST.digest, **imported}),
         ("a list after the import", listed(b, later), "STATE", {}),

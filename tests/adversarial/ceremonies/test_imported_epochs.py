@@ -5,6 +5,7 @@ Here ``is-1`` is honest and has everything, ``ch-1`` is honest and has missed so
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 import io
 import os
@@ -26,6 +27,7 @@ from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import Reason
 from keyquorum_core.legacy.epoch_lists import KIND
 from keyquorum_core.operators.roster import RELEASE
+from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.server.calls import description
 from tests.adversarial.promises.test_keys_as_stated import (
@@ -258,3 +260,26 @@ async def test_a_rotation_cannot_go_back_before_the_imported_epoch(tmp_path, mon
             certificate = sign_many(signers, CERTIFICATE_TYPE, made.to_payload())
             assert not await scene.running.server.changes.settle(certificate)
             assert await client.key("key-1") == imported
+
+
+async def test_a_fresh_epoch_replaces_an_imported_one_that_no_repair_brings_back(older):
+    await older.run(await older.plan(Kind.ROTATE))
+    await next_roster(older, oldest_release=RELEASE)
+    never_got(older, "key-1", 2, older.committee.ids)
+    async with connect(older) as client:
+        async with asyncio.timeout(30):
+            assert (await client.key_rotate("key-1", renew=True, progress=lambda _: older.approve())).epoch == 3
+        with await client.data_key("key-1", **ABOUT) as key:
+            assert key.epoch == 3
+
+
+async def test_one_operator_cannot_replace_an_imported_epoch_whose_policy_a_custodian_cannot_see(older):
+    await older.run(await older.plan(Kind.ROTATE))
+    await next_roster(older, oldest_release=RELEASE)
+    never_got(older, "key-1", 2)
+    plan = dataclasses.replace(await older.plan(Kind.ROTATE), kind=Kind.GENERATE)
+    seat = older.committee.nodes["ch-1"].ceremonies._seat
+    await check_making(seat, plan, ["olga"])
+    await fails(Reason.KEY_STATE, check_making(seat, plan, []))
+    await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, kind=Kind.ROTATE), ["olga"]))
+    await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, certificate="ab" * 32), ["olga"]))

@@ -94,15 +94,17 @@ function oldEpochs(change, state) {
 function importMarks(lists, quorum) {
   const listing = new Map();
   for (const { custodian, epochs } of lists) {
-    for (const entry of epochs.flatMap((each) => [each, each.replace(/\/held$/, "")])) {
+    for (const entry of epochs.map((each) => each.replace(/\/held$/, ""))) {
       listing.set(entry, (listing.get(entry) ?? new Set()).add(custodian));
     }
   }
+  const listed = new Set(lists.flatMap((list) => list.epochs));
+  const withSeeds = (entry) => (listed.has(`${entry}/held`) ? `${entry}/held` : entry);
   const [epochs, highest] = [new Map(), new Map()];
   for (const entry of [...listing.keys()].sort()) {
     const [key, number] = entry.split("/");
     if (BigInt(number) > (highest.get(key) ?? 0n)) highest.set(key, BigInt(number));
-    if (quorum.qualifies([...listing.get(entry)])) epochs.set(`${key}/${number}`, entry);
+    if (quorum.qualifies([...listing.get(entry)])) epochs.set(`${key}/${number}`, withSeeds(entry));
   }
   const newest = (key, number) => epochs.get(`${key}/${number}`)?.split("/").slice(1, 3).join("/") ?? number;
   return [

@@ -120,7 +120,9 @@ async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealt
     for first in range(0, len(older), MAX_ASKED // 2):
         some = older[first : first + MAX_ASKED // 2]
         with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
-            stated = (await changes.ask(of(each.key_id) for each in some for of in (key_topic, old_key))).statements
+            topics = (of(each.key_id) for each in some for of in (key_topic, old_key))
+            # For a question about keys, the coordinator does not wait for a custodian that hangs.
+            stated = await changes.about_keys(topics, (), (each.key_id for each in some))
             for each in some:
                 imported = imported_newest(stated, each.key_id) == f"{each.epoch}/{each.certificate_sha256}"
                 if imported or stated.decided(key_topic(each.key_id)).digest:
@@ -130,10 +132,11 @@ async def older_keys(changes: Changes, profile: Profile, keys: Sequence[KeyHealt
 
 async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHealth]) -> bool:
     """Whether there may be epochs from before the upgrade, and no quorum states that the ledger has imported them."""
-    if not any(each.record is not None and may_be_older(each.record, profile) for each in keys):
+    older = next((each for each in keys if each.record is not None and may_be_older(each.record, profile)), None)
+    if older is None:
         return False
     with suppress(KeyquorumError):  # the coordinator must not remove a warning by keeping statements back
-        stated = (await changes.ask((UPGRADED, IMPORTED))).statements
+        stated = await changes.about_keys((UPGRADED, IMPORTED), (), (older.key_id,))
         return bool(stated.newest(UPGRADED).digest) and not stated.newest(IMPORTED).digest
     return True
 
