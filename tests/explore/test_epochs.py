@@ -25,7 +25,18 @@ QUICK = [
     (THREE, "create rotate upgrade import reset"),
     (FIVE, "create upgrade new rotate"),
 ]
-DEEP = []
+DEEP = [
+    (THREE, "create-some upgrade *"),
+    (THREE, "create upgrade import * *"),
+    (THREE, f"create {OLDER} upgrade import *"),
+    (THREE, f"create rotate upgrade {LOSS} import"),
+    (THREE, "create rotate destroy upgrade import"),
+    (THREE, "create rotate-0.1 rotate-0.1 upgrade"),
+    (FIVE, "upgrade create-some rotate"),
+    (FIVE, "create upgrade import rotate"),
+    (FIVE, "create rotate-0.1 upgrade import"),
+    (FIVE, "create rotate upgrade rotate"),
+]
 NEEDED = {
     LOST: (THREE, "create rotate upgrade import"),
     GOES_BACK: (FIVE, "create rotate upgrade rotate"),
