@@ -3,9 +3,12 @@
 The store is the coordinator's disk, or MinIO. These run in turns, and each figure is a median:
 
 - ``store`` fetches the blocks over HTTP, and neither verifies nor decrypts them.
-- ``bare`` also hashes, decrypts and copies them (:mod:`benchmarks.support.bare_reader`). It is the physical limit on a
-  machine whose cores the store, the worker and the job share.
+- ``bare`` also hashes, decrypts and copies them (:mod:`benchmarks.support.bare_reader`). No reader can be much faster
+  on a machine whose cores the store, the worker and the job share.
 - ``read`` is a job that calls ``read``. ``mmap`` maps the file and copies from it, as safetensors does.
+
+``limit`` adds up the CPU time of the work that is forced for a program that reads a file: the store's, receiving, and
+:mod:`benchmarks.support.forced_passes`. It shows which share of the store's speed these cores allow, and our CPU time.
 
 Each begins with none of the store's files in the kernel's cache. ``--gib`` sets the size; the disk needs room for one
 copy. ``streaming-link`` does the same behind a link of ``--gbit``, and needs root, ``ip`` and ``tc``.
@@ -20,13 +23,13 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 import time
-from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
-from itertools import islice, product
+from itertools import product
 from operator import itemgetter
 from pathlib import Path
 from statistics import median
@@ -36,6 +39,7 @@ from urllib.parse import urlsplit
 
 import keyquorum
 from benchmarks.support.bare_reader import read_blocks
+from benchmarks.support.forced_passes import cryptography, handing_over
 from benchmarks.support.minio import STORE, minio
 from keyquorum import aio
 from keyquorum.cluster.progress import silent
@@ -43,21 +47,21 @@ from keyquorum.data.sealed.opening import open_header
 from keyquorum.data.store import Store
 from keyquorum_coordinator.storage.block_listener import BlockListener
 from keyquorum_coordinator.storage.objects import Objects, open_objects
-from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, BodyCipher, block_digest, encrypt_blocks
+from keyquorum_core.datasets.body import BLOCK_BYTES, MAGIC, BodyCipher, block_digest
 from keyquorum_gpu_worker.jail import kernel
 from keyquorum_local.cluster import Cluster
 from keyquorum_local.layout import REGION, Layout, create
-from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.signed_urls import StoreConnection
 
 _CONNECTIONS = 8
 _TURNS = 3
+_TARGET = 0.8
 _GIB = 1 << 30
 _READER = """
 import json, mmap, sys, time
 buffer, size = memoryview(bytearray(8 << 20)), 0
 first, cpu = time.time(), time.process_time()
-with open("/data/model", "rb", buffering=0) as file:
+with open(sys.argv[2], "rb", buffering=0) as file:
     if sys.argv[1] == "mmap":
         model = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))
         while piece := model[size : size + len(buffer)]:
@@ -114,13 +118,14 @@ def measure(scratch: Path, gib: float = 2, *, s3: bool = False) -> dict[str, obj
         found = {name: sorted((each[name] for each in turns), key=itemgetter("mib_s"))[_TURNS // 2] for name in ways}
         for name, other in (("bare", "store"), *product(("read", "mmap"), ("store", "bare"))):
             found[name][f"speed_of_{other}"] = median(each[name]["mib_s"] / each[other]["mib_s"] for each in turns)
+        for how in ("read", "mmap"):
+            found[how]["limit"] = _limit(scratch, how, found["store"], found[how])
         return {
             "gib": gib,
             "link": "loopback, not limited",
             **found,
-            "steps_cpu_s_per_gib": _steps(),
             "worker_peak_mib": {"before": idle, "after": _peak_mib(worker)},
-            "target": "at least 0.8 of the store's speed, with constant memory",
+            "target": f"at least {_TARGET} of the store's speed, with constant memory",
         }
 
 
@@ -232,19 +237,25 @@ def _bare(store: _Store, cipher: BodyCipher) -> dict[str, float]:
 
 
 def _job(folder: Path, client: keyquorum.Client, worker: int, store: _Store, size: int) -> dict[str, Any]:
+    """The CPU time is without that of a job that mounts the data set and reads nothing."""
+
+    def run(file: str) -> tuple[dict[str, float], float, dict[str, float]]:
+        (folder / "job.toml").write_text(
+            f'entrypoint = "python main.py {folder.name} {file}"\nclassification = "research"\nregions = ["{REGION}"]\n'
+            'stream = true\n[data]\nmodel = "/data/model"\n'
+        )
+        working, storing, submitted = _cpu(worker), _cpu(*store.pids), time.time()
+        with client.result(client.submit(folder, key="bench")) as result:
+            read = json.loads(result.log)
+        return read, submitted, {"store": _cpu(*store.pids) - storing, "worker": _cpu(worker) - working}
+
     folder.mkdir(exist_ok=True)
     (folder / "main.py").write_text(_READER)
-    (folder / "job.toml").write_text(
-        f'entrypoint = "python main.py {folder.name}"\nclassification = "research"\nregions = ["{REGION}"]\n'
-        'stream = true\n[data]\nmodel = "/data/model"\n'
-    )
     store.forget()
-    working, storing, submitted = _cpu(worker), _cpu(*store.pids), time.time()
-    with client.result(client.submit(folder, key="bench")) as result:
-        read = json.loads(result.log)
+    (read, submitted, cpu), (_, _, empty) = run("/data/model"), run("main.py")
     if read["size"] != size:
         raise RuntimeError(f"the job read {read['size']} of {size} bytes")
-    cpu = {"store": _cpu(*store.pids) - storing, "worker": _cpu(worker) - working, "job": read["cpu"]}
+    cpu = {name: seconds - empty[name] for name, seconds in cpu.items()} | {"job": read["cpu"]}
     return {
         "submit_to_first_read_s": read["first"] - submitted,
         "mib_s": round(size / read["seconds"]) >> 20,
@@ -252,24 +263,19 @@ def _job(folder: Path, client: keyquorum.Client, worker: int, store: _Store, siz
     }
 
 
-def _steps() -> dict[str, float]:
-    """The CPU time of the passes over each byte after it was received, each measured alone."""
-    key, buffers = bytes(32), Buffers()
-    with open("/dev/zero", "rb") as zeros:
-        (block,) = islice(encrypt_blocks(key, zeros, [buffers.take()]), 1)
-    cipher, plain = BodyCipher(key, 2 * BLOCK_BYTES), buffers.take()
-
-    def cost(step: Callable[[], object]) -> float:
-        step()
-        began = time.thread_time()
-        for _ in range(32):
-            step()
-        return (time.thread_time() - began) * _GIB / (32 * BLOCK_BYTES)
-
+def _limit(scratch: Path, how: str, store: dict[str, float], job: dict[str, Any]) -> dict[str, object]:
+    """What the forced work allows if every core does nothing else, and is never idle."""
+    if os.geteuid():
+        return {"forced": "not measured: this needs root"}
+    reader = [sys.executable, "-S", "-c", _READER, how]
+    turns = [cryptography() | {"fuse_in_kernel": handing_over(scratch, reader)} for _ in range(_TURNS)]
+    forced = {"store": store["sending_cpu_s_per_gib"], "receive": store["receiving_cpu_s_per_gib"]}
+    forced |= {name: median(each[name] for each in turns) for name in turns[0]}
+    cores_for_the_store_speed = sum(forced.values()) * store["mib_s"] / 1024
     return {
-        "hash": cost(lambda: block_digest(block, "blake3")),
-        "decrypt": cost(lambda: cipher.decrypt(0, block, plain)),
-        "copy_to_job": cost(lambda: plain.__setitem__(slice(None), block)),
+        "cpu_s_per_gib": forced | {"forced": sum(forced.values()), "keyquorum": sum(job["cpu_s_per_gib"].values())},
+        "highest_speed_of_store": min(1.0, len(os.sched_getaffinity(0)) / cores_for_the_store_speed),
+        "cores_for_the_target": _TARGET * cores_for_the_store_speed,
     }
 
 
