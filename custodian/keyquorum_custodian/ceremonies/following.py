@@ -74,7 +74,8 @@ class Following:
         if seat.keystore.ceremony(plan.ceremony_id) is None or seat.keystore.epoch(plan.key_id, plan.epoch):
             return
         try:
-            at_once(Making(seat).activate(plan.ceremony_id, certificate))
+            # If this is lost, the certificate is applied again. The seeds are on the disk since *confirm*.
+            at_once(Making(seat).activate(plan.ceremony_id, certificate, durable=False))
         except KeyquorumError as error:
             if error.reason is Reason.STORAGE:
                 raise

@@ -36,7 +36,7 @@ from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy
 from keyquorum_core.ceremony.statements import Statement
 from keyquorum_core.ceremony.states import Kind, State, Step
 from keyquorum_core.crypto.hpke import RecipientKey
-from keyquorum_core.crypto.signing import peek_payload, sign_many
+from keyquorum_core.crypto.signing import peek_payload
 from keyquorum_core.encoding import jcs
 from keyquorum_core.encoding.strict_json import Fields, loads
 from keyquorum_core.encoding.transcript import transcript
@@ -52,6 +52,7 @@ from keyquorum_custodian.ceremonies.unsigned import (
     needs_signatures,
     read_bare,
     require_own,
+    write_bare,
 )
 from keyquorum_custodian.keys.epochs import hold
 from keyquorum_custodian.keystore.records import ACTIVE, RETIRED, CeremonyRow, EpochRow
@@ -86,6 +87,8 @@ class Making:
         self._bound = bound
         # Without the bond, a coordinator could open the parts and seal them again, and nobody would notice.
         self._unsigned = unsigned and bound
+        # An answer without a signature binds this custodian to nothing, so it may be lost in a power failure.
+        self._durable = not self._unsigned
 
     # -- propose, share --------------------------------------------------------------------------------------------
 
@@ -94,7 +97,7 @@ class Making:
         yet."""
         seat = self._seat
         recipient, answer = await self._compute(plan, self._make_key, plan)
-        with seat.keystore.transaction():
+        with seat.keystore.transaction(durable=self._durable):
             if fresh:
                 seat.keystore.insert_ceremony(row, seat.now())
             else:
@@ -116,7 +119,7 @@ class Making:
         """The custodians that take part, as this one recorded them in *share*; empty before that. A coordinator that
         continues another one's ceremony needs them."""
         shared = self._seat.keystore.answer(row.ceremony_id, Step.SHARE)
-        return () if shared is None else tuple(sorted(_header(_decode_shared(shared[1]).header).keys))
+        return () if shared is None else tuple(sorted(_header(_stored_header(shared[1])).keys))
 
     async def share(self, ceremony_id: str, keys: list[bytes]) -> Shared:
         """Draw a random part for each seed that this custodian will hold, and seal it to each co-holder that takes
@@ -139,7 +142,7 @@ class Making:
         if absent and plan.ordered_by is OrderedBy.POLICY:
             # A rotation retires the stock of confirmed slots. Without these custodians, there would be no new one.
             require_no_slots(seat.keystore, plan, absent)
-        with seat.keystore.transaction():
+        with seat.keystore.transaction(durable=self._durable):
             seat.keystore.insert_parts(row, parts)
             seat.keystore.move_ceremony(row.ceremony_id, State.SHARED, seat.now())
             seat.keystore.save_answer(row.ceremony_id, Step.SHARE, request, _encode_shared(answer))
@@ -192,7 +195,7 @@ class Making:
         shared = seat.keystore.answer(ceremony_id, Step.SHARE)
         if shared is None:
             raise wrong_state(row, State.DELIVERED)
-        said = _decode_shared(shared[1]).header
+        said = _stored_header(shared[1])
         if self._unsigned:
             require_own(said, make.PARTS_TYPE, headers)
         before = await self._before(plan)
@@ -201,7 +204,7 @@ class Making:
         seeds, answer = await self._compute(
             plan, self._derive, plan, said, headers, parts, own, recipient, before, falsify
         )
-        with seat.keystore.transaction():
+        with seat.keystore.transaction(durable=self._durable):
             seat.keystore.replace_parts_by_seeds(row, seeds)
             seat.keystore.move_ceremony(ceremony_id, State.DELIVERED, seat.now())
             seat.keystore.save_answer(ceremony_id, Step.DELIVER, request, answer)
@@ -285,9 +288,10 @@ class Making:
         check_seeds(certificate, seat.me, seeds)
         return seat.sign(make.CERTIFICATE_TYPE, certificate.to_payload())
 
-    async def activate(self, ceremony_id: str, certificate: bytes) -> None:
+    async def activate(self, ceremony_id: str, certificate: bytes, *, durable: bool = True) -> None:
         """Make the epoch active and the one before retired. ``certificate`` must have the signatures of all custodians
-        that took part. If the ledger decides, it must have decided on it (``LEDGER_UNWITNESSED``).
+        that took part. If the ledger decides, it must have decided on it (``LEDGER_UNWITNESSED``). A caller
+        that repeats this after a power failure does not need it to be ``durable``.
 
         Raises ``NOT_FOUND``, ``STATE``, ``KEY_STATE`` (this custodian lost the seeds), ``SIGNATURE…``, ``CEREMONY``
         (this custodian signed another certificate), ``STORAGE``.
@@ -324,7 +328,7 @@ class Making:
         # Otherwise a coordinator could give some custodians an epoch that the others never see.
         if seat.changes.cluster_id:
             seat.require_decided(found)
-        await self._enter(found, certificate, row)
+        await self._enter(found, certificate, row, durable)
 
     def _lost(self, row: CeremonyRow) -> StateError:
         return StateError(
@@ -336,7 +340,7 @@ class Making:
             details={"stale": self._seat.me},
         )
 
-    async def _enter(self, found: EpochCertificate, envelope: bytes, row: CeremonyRow) -> None:
+    async def _enter(self, found: EpochCertificate, envelope: bytes, row: CeremonyRow, durable: bool) -> None:
         """Store the epoch as active, and retire older epochs, in one transaction. If a newer epoch is already active
         because this certificate came late, the epoch is stored as retired."""
         seat, store, now = self._seat, self._seat.keystore, self._seat.now()
@@ -350,7 +354,8 @@ class Making:
         # A coordinator could hold a certificate back until the epoch is destroyed.
         seat.require_not_erased(row.key_id, row.epoch)
         newest = max(row.epoch, seat.span(row.key_id).last)
-        with store.transaction():
+        # Abandoned seeds are destroyed in a token at once, so their rows must not come back.
+        with store.transaction(durable=durable or store.token_seeds is not None):
             store.move_ceremony(row.ceremony_id, State.ACTIVE, now)
             store.insert_epoch(epoch, now)
             store.retire_epochs(row.key_id, newest, now)
@@ -370,12 +375,12 @@ class Making:
 
     def _open(self, envelope: bytes, payload_type: str, kind: type[S]) -> S:
         if self._unsigned:
-            return kind.parse(read_bare(envelope, payload_type, kind.NAME))
+            return kind.parse(read_bare(envelope, payload_type))
         return self._seat.open_said(envelope, payload_type, kind.parse, kind.NAME)
 
     def _say(self, payload_type: str, statement: Statement) -> bytes:
         payload = statement.to_payload()
-        return sign_many((), payload_type, payload) if self._unsigned else self._seat.sign(payload_type, payload)
+        return write_bare(payload, payload_type) if self._unsigned else self._seat.sign(payload_type, payload)
 
     def _require_own(self, row: CeremonyRow, step: Step, payload_type: str, envelopes: list[bytes]) -> None:
         """Without signatures, only the stored answer to ``step`` shows what this custodian has said."""
@@ -397,6 +402,8 @@ class Making:
             return bare(stored, payload_type)
         # A coordinator could have an answer to its own inventions signed, and show it as this custodian's lie.
         await self._seat.work(verify_request)
+        # After a power failure, this custodian could sign a second statement, which is evidence against it.
+        self._seat.keystore.make_durable()
         return await self._seat.work(self._seat.sign, payload_type, peek_payload(stored, payload_type, "an answer"))
 
     # -- helpers of the steps --------------------------------------------------------------------------------------
@@ -443,6 +450,8 @@ class Making:
 
 def _header(envelope: bytes) -> PartsHeader:
     """This custodian's own parts header, from its stored answer."""
+    if is_bare(envelope):
+        return PartsHeader.parse(read_bare(envelope, make.PARTS_TYPE))
     return PartsHeader.parse(peek_payload(envelope, make.PARTS_TYPE, "this custodian's parts header"))
 
 
@@ -458,8 +467,16 @@ def _encode_shared(shared: Shared) -> bytes:
     return jcs.dumps({"header": base64.b64encode(shared.header).decode(), "parts": parts})
 
 
+def _stored_fields(answer: bytes) -> Fields:
+    return Fields(loads(answer, "stored parts", max_bytes=_MAX_SHARED), "stored parts")
+
+
+def _stored_header(answer: bytes) -> bytes:
+    return _stored_fields(answer).base64("header", max_bytes=_MAX_SHARED)
+
+
 def _decode_shared(answer: bytes) -> Shared:
-    fields = Fields(loads(answer, "stored parts", max_bytes=_MAX_SHARED), "stored parts")
+    fields = _stored_fields(answer)
     header = fields.base64("header", max_bytes=_MAX_SHARED)
     parts = []
     for item in fields.list("parts", max_items=64):

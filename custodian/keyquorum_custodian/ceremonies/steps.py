@@ -35,6 +35,9 @@ from keyquorum_custodian.trust.approvals import Approvals, category
 
 __all__ = ["Ceremonies", "Proposed", "SealedPart", "Shared", "Steps"]
 
+_SHORT_PLAN = 7000
+"""Bytes of a plan with one signer and a small committee. It is verified in less time than another thread needs."""
+
 
 @dataclass(frozen=True, slots=True)
 class Proposed:
@@ -110,7 +113,8 @@ class Steps:
         # With an old backup, this custodian could sign a second certificate for one epoch.
         self._seat.restore_state.require_proved()
         roster = self._seat.roster
-        ordered = await self._seat.work(open_plan, envelope, roster.operator_identities(), roster.operator_threshold)
+        work = on_the_spot if len(envelope) <= _SHORT_PLAN else self._seat.work
+        ordered = await work(open_plan, envelope, roster.operator_identities(), roster.operator_threshold)
         async with self._turn(ordered.plan.key_id):
             return await self._propose(ordered, certificate, rosters, unsigned)
 

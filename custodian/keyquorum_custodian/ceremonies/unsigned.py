@@ -6,6 +6,7 @@ holders of each seed have seen the same statements. Signatures on the statements
 
 from __future__ import annotations
 
+import binascii
 import contextlib
 from collections.abc import Collection, Iterator
 from typing import Final
@@ -13,12 +14,23 @@ from typing import Final
 from keyquorum_core.ceremony.plan import CeremonyPlan
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.crypto.hpke import Suite
-from keyquorum_core.crypto.signing import peek_payload, sign_many
+from keyquorum_core.crypto.signing import MAX_ENVELOPE, peek_payload
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.operators.roster import Roster
 
-__all__ = ["bare", "blameless", "is_bare", "is_bound", "is_quick", "needs_signatures", "read_bare", "require_own"]
+__all__ = [
+    "bare",
+    "blameless",
+    "is_bare",
+    "is_bound",
+    "is_quick",
+    "needs_signatures",
+    "read_bare",
+    "require_own",
+    "write_bare",
+]
 
+_BEFORE_PAYLOAD: Final = b'{"payload":"'
 _NO_SIGNATURES: Final = b',"signatures":[]}'
 _FEW_SEEDS: Final = 40
 _FEW_CUSTODIANS: Final = 7
@@ -43,14 +55,23 @@ def is_bare(own: bytes) -> bool:
 
 def bare(envelope: bytes, payload_type: str) -> bytes:
     """The envelope without its signatures. Raises ``MALFORMED``."""
-    return sign_many((), payload_type, peek_payload(envelope, payload_type, "a ceremony's statement"))
+    return write_bare(peek_payload(envelope, payload_type, "a ceremony's statement"), payload_type)
 
 
-def read_bare(envelope: bytes, payload_type: str, what: str) -> bytes:
+def write_bare(payload: bytes, payload_type: str) -> bytes:
+    """The only form of an envelope without signatures."""
+    encoded = binascii.b2a_base64(payload, newline=False)
+    return b'%b%b","payloadType":"%b"%b' % (_BEFORE_PAYLOAD, encoded, payload_type.encode(), _NO_SIGNATURES)
+
+
+def read_bare(envelope: bytes, payload_type: str) -> bytes:
     """The payload, NOT VERIFIED. Only the certificate will show who wrote it."""
-    payload = peek_payload(envelope, payload_type, what)
+    try:
+        payload = binascii.a2b_base64(envelope[len(_BEFORE_PAYLOAD) : MAX_ENVELOPE].partition(b'"')[0])
+    except binascii.Error:
+        raise needs_signatures("an envelope has no payload") from None
     # In another form, the request could not be repeated with signatures.
-    if envelope != sign_many((), payload_type, payload):
+    if envelope != write_bare(payload, payload_type):
         raise needs_signatures("an envelope has another form")
     return payload
 

@@ -29,6 +29,7 @@ from keyquorum_core.encoding.transcript import transcript, u64be
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 
 if TYPE_CHECKING:
+    from keyquorum_core.crypto.hpke import RecipientKey
     from keyquorum_custodian.keystore.sealing.token import Token
     from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeeds
 
@@ -125,6 +126,8 @@ class Vault:
     """Why the latest attempt to write failed, such as a full disk. None after a success."""
     needs_scrub: bool = True
     """Whether the files may still have secrets that were deleted in a ceremony. After a start, this is not known."""
+    _ceremony_key: tuple[bytes, RecipientKey] | None = field(default=None, repr=False)
+    """The newest ceremony key, as it is stored and as it is used. Loading it takes as long as making it."""
 
     def close(self) -> None:
         """Close the file and the token. The file is also complete if the process ends without this call."""

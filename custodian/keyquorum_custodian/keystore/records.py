@@ -37,6 +37,7 @@ RETIRED: Final = "retired"
 """A newer epoch of the key is active. Jobs that began with this one can still use it."""
 DESTROYED: Final = "destroyed"
 _PIECE: Final = 512  # seeds to read at a time, in about 2 ms
+_ANY_WRITE: Final = "INSERT OR REPLACE INTO meta VALUES ('write-test', randomblob(8))"
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,10 +138,15 @@ class SeedRecords(Vault):
     async def test(self) -> None:
         """Test the disk and the token, and update :attr:`problem`. The event loop does not wait for the token."""
         with contextlib.suppress(KeyquorumError), self.transaction(durable=False):
-            self._db.execute("INSERT OR REPLACE INTO meta VALUES ('write-test', randomblob(8))")
+            self._db.execute(_ANY_WRITE)
         if self.token_seeds is not None:
             with contextlib.suppress(KeyquorumError):
                 await self.token_seeds.test()
+
+    def make_durable(self) -> None:
+        """Wait until all earlier transactions are on the disk. Raises ``STORAGE``."""
+        with self.transaction():
+            self._db.execute(_ANY_WRITE)  # SQLite does not wait for an empty transaction
 
     @contextlib.contextmanager
     def transaction(self, *, durable: bool = True) -> Iterator[None]:
@@ -256,8 +262,8 @@ class SeedRecords(Vault):
         """The highest epoch number for which this custodian signed a certificate or has an epoch; 0 for an unknown
         key."""
         rows = self._rows(
-            "SELECT max(epoch) FROM (SELECT epoch FROM signed_epochs WHERE key_id = ?"
-            " UNION ALL SELECT epoch FROM epochs WHERE key_id = ?)",
+            "SELECT max(epoch) FROM (SELECT max(epoch) AS epoch FROM signed_epochs WHERE key_id = ?"
+            " UNION ALL SELECT max(epoch) FROM epochs WHERE key_id = ?)",
             key_id,
             key_id,
         )
@@ -291,6 +297,7 @@ class SeedRecords(Vault):
         """Store the private key to which others seal their values for this custodian in this ceremony."""
         sealed = self._seal(recipient.to_seed_bytes(), "ceremony_keys", ceremony_id)
         self._db.execute("INSERT INTO ceremony_keys VALUES (?, ?)", (ceremony_id, sealed))
+        self._ceremony_key = sealed, recipient
 
     def ceremony_key(self, ceremony_id: str) -> RecipientKey:
         """This custodian's private key for the ceremony. Raises ``STATE`` after it was erased at the end of its
@@ -303,10 +310,12 @@ class SeedRecords(Vault):
                 expected="a ceremony in which this custodian still takes part",
                 next_step="Start a new ceremony.",
             )
+        if self._ceremony_key is not None and self._ceremony_key[0] == rows[0][0]:
+            return self._ceremony_key[1]
         return RecipientKey.from_seed_bytes(self._unseal(blob(rows[0][0]), "ceremony_keys", ceremony_id))
 
     def drop_ceremony_key(self, ceremony_id: str) -> None:
-        self.needs_scrub = True
+        self.needs_scrub, self._ceremony_key = True, None
         self._db.execute("DELETE FROM ceremony_keys WHERE ceremony_id = ?", (ceremony_id,))
 
     # -- answers and accusations -----------------------------------------------------------------------------------
