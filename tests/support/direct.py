@@ -40,6 +40,7 @@ class DirectLink:
     def __init__(self, committee: Committee, custodian: str) -> None:
         self.id = custodian
         self.connected = True
+        self.described = None
         self.latency = Latency()
         self.keys: dict[tuple[str, int], str] = {}
         self.ceremonies = _Calls(self)

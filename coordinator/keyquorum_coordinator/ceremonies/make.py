@@ -19,10 +19,10 @@ import contextlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 import grpc.aio
-from google.protobuf.message import Message
+from google.protobuf.message import DecodeError, Message
 from sqlalchemy.orm import Session
 
 from keyquorum_coordinator.ceremonies.ahead import Ahead, distant
@@ -36,6 +36,7 @@ from keyquorum_coordinator.ceremonies.driver import (
     parse,
     stopped,
 )
+from keyquorum_coordinator.ceremonies.stream_steps import over_stream
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.storage.database import StaleRow
 from keyquorum_coordinator.storage.plain import within
@@ -71,6 +72,7 @@ SET state = 'active', certificate = excluded.certificate, certificate_sha256 = e
     ceremony_id = excluded.ceremony_id, created_at = excluded.created_at
 """
 
+M = TypeVar("M", bound=Message)
 P = ParamSpec("P")
 T = TypeVar("T")
 
@@ -146,7 +148,7 @@ class Making(Driver):
 
         async def try_once(link: Link) -> Message | None:
             with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):  # the next attempt finds the reason
-                return await link.ceremonies.Activate(request, timeout=self._attempt(Step.ACTIVATE))
+                return await self._call(link, Step.ACTIVATE, request, pb.ActivateResponse, short=True)
             return None
 
         async def activated() -> bool:
@@ -165,7 +167,7 @@ class Making(Driver):
         async def activate(link: Link) -> Message:
             answer = await first.pop(link.id) if link.id in first else None
             if answer is None:
-                answer = await link.ceremonies.Activate(request, timeout=self._attempt(Step.ACTIVATE))
+                answer = await self._call(link, Step.ACTIVATE, request, pb.ActivateResponse, short=False)
             return answer
 
         try:
@@ -188,8 +190,15 @@ class Making(Driver):
             progress = CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", len(answers), total, certificate)
             self.tell(replace(progress, statements=stated))
 
-    def _attempt(self, step: Step) -> float:
-        return phase(self.plan.kind, step).attempt
+    async def _call(self, link: Link, step: Step, request: Any, response: type[M], *, short: bool) -> M:
+        """One attempt at a step. ``short``: it takes about as long as a release, if the committee is small."""
+        # A drill can hold a canary's step for ever, and only a call can be cancelled.
+        short = short and self.plan.quorum.seed_count <= _FEW_SEEDS and not self.plan.policy.canary
+        if short and (data := await over_stream(link, pb.CeremonyStep(**{str(step): request}))) is not None:
+            with contextlib.suppress(DecodeError):
+                return response.FromString(data)
+        answer: M = await getattr(link.ceremonies, step.title())(request, timeout=phase(self.plan.kind, step).attempt)
+        return answer
 
     def _late(self, asked: StepAnswers) -> dict[str, str]:
         """Custodians that did not get the complete certificate. The epoch is still active if the others are a
@@ -238,8 +247,7 @@ class Making(Driver):
 
         async def share(link: Link, keys: list[bytes], *, ahead: bool = False) -> pb.ShareResponse:
             request = pb.ShareRequest(ceremony_id=plan.ceremony_id, keys=keys, ahead=ahead, unsigned=way.unsigned)
-            answer: pb.ShareResponse = await link.ceremonies.Share(request, timeout=self._attempt(Step.SHARE))
-            return answer
+            return await self._call(link, Step.SHARE, request, pb.ShareResponse, short=way.unsigned)
 
         async def shared_by(link: Link) -> Message:
             return await early.answer(link) or await share(link, [proposed[name].statement for name in self.settled])
@@ -260,8 +268,7 @@ class Making(Driver):
         """The certificate that follows from the commitments, and the answers to *confirm*."""
 
         async def delivered_by(link: Link) -> Message:
-            timeout = self._attempt(Step.DELIVER)
-            answer: pb.DeliverResponse = await link.ceremonies.Deliver(deliveries[link.id], timeout=timeout)
+            answer = await self._call(link, Step.DELIVER, deliveries[link.id], pb.DeliverResponse, short=way.unsigned)
             early.heard(link.id, answer.commitments)
             return answer
 
@@ -269,7 +276,7 @@ class Making(Driver):
             request = pb.ConfirmRequest(
                 ceremony_id=self.plan.ceremony_id, commitments=commitments, ahead=ahead, unsigned=way.unsigned
             )
-            answer: pb.ConfirmResponse = await link.ceremonies.Confirm(request, timeout=self._attempt(Step.CONFIRM))
+            answer = await self._call(link, Step.CONFIRM, request, pb.ConfirmResponse, short=way.unsigned)
             self.verify_early(answer.certificate, CERTIFICATE_TYPE, link.id)
             return answer
 
@@ -310,7 +317,7 @@ class Making(Driver):
         propose = pb.ProposeRequest(plan=self.envelope, ceremony_keys=True, unsigned=unsigned)
 
         async def proposed_by(link: Link) -> Message:
-            answer: pb.ProposeResponse = await link.ceremonies.Propose(propose, timeout=self._attempt(Step.PROPOSE))
+            answer = await self._call(link, Step.PROPOSE, propose, pb.ProposeResponse, short=unsigned)
             if not answer.went_by:  # otherwise the participants may be fewer than those who are asked
                 early.heard(link.id, answer.statement)
             return answer

@@ -44,6 +44,7 @@ class ReleaseRequest(_message.Message):
     FIRST_INCLUSION_PROOF_FIELD_NUMBER: _builtins.int
     UNHEARD_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     manifest: _builtins.bytes
     """DSSE envelope of the job's manifest, exact bytes."""
@@ -89,6 +90,12 @@ class ReleaseRequest(_message.Message):
     def data(self) -> _containers.RepeatedCompositeFieldContainer[Global___DataInput]:
         """For a worker: the job's data sets, in the order of their digests. For a key request: the owner's data set, if any."""
 
+    @_builtins.property
+    def step(self) -> Global___CeremonyStep:
+        """A step of a ceremony, instead of all fields but request_id. Its answer may come after those of later requests. Only
+        for a custodian with DescribeResponse.takes_steps.
+        """
+
     def __init__(
         self,
         *,
@@ -107,14 +114,55 @@ class ReleaseRequest(_message.Message):
         first_inclusion_proof: _abc.Iterable[_builtins.bytes] | None = ...,
         unheard: _builtins.bool = ...,
         data: _abc.Iterable[Global___DataInput] | None = ...,
+        step: Global___CeremonyStep | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["update", b"update"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["step", b"step", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "evidence", b"evidence", "first_inclusion_proof", b"first_inclusion_proof", "first_leaf", b"first_leaf", "first_leaf_index", b"first_leaf_index", "group", b"group", "inclusion_proof", b"inclusion_proof", "leaf", b"leaf", "leaf_index", b"leaf_index", "manifest", b"manifest", "presentation", b"presentation", "request_id", b"request_id", "tree_size", b"tree_size", "unheard", b"unheard", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "evidence", b"evidence", "first_inclusion_proof", b"first_inclusion_proof", "first_leaf", b"first_leaf", "first_leaf_index", b"first_leaf_index", "group", b"group", "inclusion_proof", b"inclusion_proof", "leaf", b"leaf", "leaf_index", b"leaf_index", "manifest", b"manifest", "presentation", b"presentation", "request_id", b"request_id", "step", b"step", "tree_size", b"tree_size", "unheard", b"unheard", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReleaseRequest: _TypeAlias = ReleaseRequest  # noqa: Y015
+
+@_typing.final
+class CeremonyStep(_message.Message):
+    """The request of a call of the service Ceremonies. It has the same effect as that call."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PROPOSE_FIELD_NUMBER: _builtins.int
+    SHARE_FIELD_NUMBER: _builtins.int
+    DELIVER_FIELD_NUMBER: _builtins.int
+    CONFIRM_FIELD_NUMBER: _builtins.int
+    ACTIVATE_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def propose(self) -> Global___ProposeRequest: ...
+    @_builtins.property
+    def share(self) -> Global___ShareRequest: ...
+    @_builtins.property
+    def deliver(self) -> Global___DeliverRequest: ...
+    @_builtins.property
+    def confirm(self) -> Global___ConfirmRequest: ...
+    @_builtins.property
+    def activate(self) -> Global___ActivateRequest: ...
+    def __init__(
+        self,
+        *,
+        propose: Global___ProposeRequest | None = ...,
+        share: Global___ShareRequest | None = ...,
+        deliver: Global___DeliverRequest | None = ...,
+        confirm: Global___ConfirmRequest | None = ...,
+        activate: Global___ActivateRequest | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["activate", b"activate", "confirm", b"confirm", "deliver", b"deliver", "propose", b"propose", "request", b"request", "share", b"share"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["activate", b"activate", "confirm", b"confirm", "deliver", b"deliver", "propose", b"propose", "request", b"request", "share", b"share"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType_request: _TypeAlias = _typing.Literal["propose", "share", "deliver", "confirm", "activate"]  # noqa: Y015
+    _WhichOneofArgType_request: _TypeAlias = _typing.Literal["request", b"request"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType_request) -> _WhichOneofReturnType_request | None: ...
+
+Global___CeremonyStep: _TypeAlias = CeremonyStep  # noqa: Y015
 
 @_typing.final
 class DataInput(_message.Message):
@@ -370,12 +418,15 @@ class ReleaseAnswer(_message.Message):
     SHARE_FIELD_NUMBER: _builtins.int
     REFUSAL_FIELD_NUMBER: _builtins.int
     COSIGNATURES_FIELD_NUMBER: _builtins.int
+    STEP_FIELD_NUMBER: _builtins.int
     GROUP_FIELD_NUMBER: _builtins.int
     STATEMENT_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     custodian: _builtins.str
     cosignatures: _builtins.bytes
     """The answer of a witness: its two signature lines for the checkpoint. Empty if the request did not ask for them."""
+    step: _builtins.bytes
+    """The serialised response to a step of a ceremony."""
     statement: _builtins.bytes
     """The DSSE envelope of the statement that the update asked for. Empty if the custodian can state nothing now."""
     @_builtins.property
@@ -396,14 +447,15 @@ class ReleaseAnswer(_message.Message):
         share: Global___Share | None = ...,
         refusal: _status_pb2.Status | None = ...,
         cosignatures: _builtins.bytes = ...,
+        step: _builtins.bytes = ...,
         group: _abc.Iterable[Global___ReleaseAnswer] | None = ...,
         statement: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["cosignatures", b"cosignatures", "outcome", b"outcome", "refusal", b"refusal", "share", b"share"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["cosignatures", b"cosignatures", "outcome", b"outcome", "refusal", b"refusal", "share", b"share", "step", b"step"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["cosignatures", b"cosignatures", "custodian", b"custodian", "group", b"group", "outcome", b"outcome", "refusal", b"refusal", "request_id", b"request_id", "share", b"share", "statement", b"statement"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cosignatures", b"cosignatures", "custodian", b"custodian", "group", b"group", "outcome", b"outcome", "refusal", b"refusal", "request_id", b"request_id", "share", b"share", "statement", b"statement", "step", b"step"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["share", "refusal", "cosignatures"]  # noqa: Y015
+    _WhichOneofReturnType_outcome: _TypeAlias = _typing.Literal["share", "refusal", "cosignatures", "step"]  # noqa: Y015
     _WhichOneofArgType_outcome: _TypeAlias = _typing.Literal["outcome", b"outcome"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_outcome) -> _WhichOneofReturnType_outcome | None: ...
 
@@ -486,6 +538,7 @@ class DescribeResponse(_message.Message):
     SCHEME_FIELD_NUMBER: _builtins.int
     REGIONS_FIELD_NUMBER: _builtins.int
     RELEASE_GROUP_FIELD_NUMBER: _builtins.int
+    TAKES_STEPS_FIELD_NUMBER: _builtins.int
     RESTORED_FIELD_NUMBER: _builtins.int
     LEDGER_DECIDED_AT_FIELD_NUMBER: _builtins.int
     MAX_DECISION_AGE_FIELD_NUMBER: _builtins.int
@@ -529,6 +582,8 @@ class DescribeResponse(_message.Message):
     """How the keystore is unsealed: passphrase, slip39, pkcs11, pkcs11-seeds."""
     release_group: _builtins.int
     """The most release requests in one message. 0 if the custodian does not support groups."""
+    takes_steps: _builtins.bool
+    """A release stream can carry the steps of ceremonies."""
     restored: _builtins.bool
     """The custodian was restored from a backup. It does not release, cosign or take part in ceremonies until its peers
     have confirmed that its state is current (restoration.proto).
@@ -601,6 +656,7 @@ class DescribeResponse(_message.Message):
         scheme: _builtins.str = ...,
         regions: _abc.Iterable[_builtins.str] | None = ...,
         release_group: _builtins.int = ...,
+        takes_steps: _builtins.bool = ...,
         restored: _builtins.bool = ...,
         ledger_decided_at: _builtins.int = ...,
         max_decision_age: _builtins.int = ...,
@@ -619,7 +675,7 @@ class DescribeResponse(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["operator_recovery", b"operator_recovery"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["card", b"card", "cluster", b"cluster", "custodian", b"custodian", "ends", b"ends", "jurisdiction", b"jurisdiction", "keys", b"keys", "keys_digest", b"keys_digest", "ledger_alarms", b"ledger_alarms", "ledger_decided_at", b"ledger_decided_at", "ledger_size", b"ledger_size", "ledger_vouchers", b"ledger_vouchers", "ledger_warnings", b"ledger_warnings", "ledger_witnessed_at", b"ledger_witnessed_at", "max_decision_age", b"max_decision_age", "now", b"now", "operator_recovery", b"operator_recovery", "policy_digest", b"policy_digest", "policy_version", b"policy_version", "quarantines", b"quarantines", "refuses_workers", b"refuses_workers", "regions", b"regions", "release_group", b"release_group", "restored", b"restored", "revocations_digest", b"revocations_digest", "revocations_version", b"revocations_version", "roster_digest", b"roster_digest", "roster_version", b"roster_version", "scheme", b"scheme", "sealed", b"sealed", "takes_steps", b"takes_steps", "trusts_development_hardware", b"trusts_development_hardware", "unheard", b"unheard", "version", b"version", "waits_for", b"waits_for"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -29,6 +29,7 @@ from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.server.calls.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_custodian.server.calls.statements import state
+from keyquorum_custodian.server.calls.stream_steps import answer_step, take_steps
 from keyquorum_custodian.trust.bulletins import Accepted
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
@@ -45,10 +46,14 @@ _LISTED = 1000  # ceremonies and leases in one answer, because this thread also 
 
 
 class CustodianService(DataSetCalls, rpc.CustodianServicer):
-    """The calls of coordinators: releases, windows, status and revocations. ``work`` verifies revocations."""
+    """The calls of coordinators: releases, windows, status and revocations. ``work`` verifies revocations.
+    ``ceremonies`` takes the steps that come over a release stream."""
 
-    def __init__(self, node: Node, metrics: Metrics, work: Work = on_the_spot) -> None:
+    def __init__(
+        self, node: Node, metrics: Metrics, work: Work = on_the_spot, ceremonies: CeremoniesService | None = None
+    ) -> None:
         self._node = node
+        self._ceremonies = ceremonies
         self._work = work
         self._description = Description(node)
         self._log = logger()
@@ -68,6 +73,12 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
                     request = await stream.next()
                 except StopAsyncIteration:
                     break
+                if request is not None and self._ceremonies is not None:
+                    request, steps = take_steps(request)
+                    for step in steps:  # they begin after the other requests of their message
+                        stream.later(answer_step(self._ceremonies, self._node.config.id, step))
+                    if request is None:
+                        await asyncio.sleep(0)  # most steps are then due, which is quicker than waiting for them
                 if request is not None and self._node.keystore.token_seeds is not None:
                     request, slow = for_token(request)
                     if slow is not None:
