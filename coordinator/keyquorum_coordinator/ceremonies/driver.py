@@ -92,6 +92,11 @@ class CeremonyProgress:
     note: str = ""
     statements: Mapping[str, bytes] = field(default_factory=dict)
 
+    @property
+    def is_news(self) -> bool:
+        """Whether it matters to a caller that shows no progress."""
+        return self.step is Step.DONE or bool(self.certificate or self.waiting)
+
 
 @dataclass(frozen=True, slots=True)
 class StepAnswers:
@@ -418,7 +423,8 @@ class Driver(ABC):
         """Store a new epoch's complete certificate, also as the content of a change if the ledger decides. It makes
         the answers so far unnecessary."""
         changes = self._changes if self.roster.cluster_id else None
-        store = None if changes is None else await changes.contents.storing(certificate)
+        short = len(certificate) <= _EARLY_BYTES
+        store = None if changes is None else await changes.contents.storing(certificate, short=short)
 
         def work(session: Session) -> None:
             self._enter(Step.ACTIVATE, self.settled, certificate, session)

@@ -146,16 +146,16 @@ class Making(Driver):
             self.tell(CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", 0, len(signers), certificate))
         first: dict[str, asyncio.Task[Message | None]] = {}
 
-        async def try_once(link: Link) -> Message | None:
+        async def try_once(link: Link, sent: Awaitable[bytes | None] | None) -> Message | None:
             with contextlib.suppress(grpc.aio.AioRpcError, KeyquorumError):  # the next attempt finds the reason
-                return await self._call(link, Step.ACTIVATE, request, pb.ActivateResponse, short=True)
+                return await self._answer(link, Step.ACTIVATE, request, pb.ActivateResponse, sent)
             return None
 
         async def activated() -> bool:
             """Custodians activate only a decided epoch."""
-            first.update(
-                {name: asyncio.create_task(try_once(self.links[name])) for name in signers if name in self.links}
-            )
+            for link in (self.links[name] for name in signers if name in self.links):
+                sent = self._send(link, Step.ACTIVATE, request)  # at once, so in one message with the cosignatures
+                first[link.id] = asyncio.create_task(try_once(link, sent))
             waiting = set(first.values())
             while waiting:
                 ended, waiting = await asyncio.wait(waiting, timeout=GRACE, return_when=asyncio.FIRST_COMPLETED)
@@ -190,11 +190,21 @@ class Making(Driver):
             progress = CeremonyProgress(self.plan.ceremony_id, Step.ACTIVATE, "", len(answers), total, certificate)
             self.tell(replace(progress, statements=stated))
 
-    async def _call(self, link: Link, step: Step, request: Any, response: type[M], *, short: bool) -> M:
+    async def _call(self, link: Link, step: Step, request: Message, response: type[M], *, short: bool) -> M:
         """One attempt at a step. ``short``: it takes about as long as a release, if the committee is small."""
+        return await self._answer(link, step, request, response, self._send(link, step, request) if short else None)
+
+    def _send(self, link: Link, step: Step, request: Any) -> Awaitable[bytes | None] | None:
         # A drill can hold a canary's step for ever, and only a call can be cancelled.
-        short = short and self.plan.quorum.seed_count <= _FEW_SEEDS and not self.plan.policy.canary
-        if short and (data := await over_stream(link, pb.CeremonyStep(**{str(step): request}))) is not None:
+        if self.plan.quorum.seed_count > _FEW_SEEDS or self.plan.policy.canary:
+            return None
+        return over_stream(link, pb.CeremonyStep(**{str(step): request}))
+
+    async def _answer(
+        self, link: Link, step: Step, request: Message, response: type[M], sent: Awaitable[bytes | None] | None
+    ) -> M:
+        """The answer to what was ``sent`` over the stream, or else to an ordinary call."""
+        if sent is not None and (data := await sent) is not None:
             with contextlib.suppress(DecodeError):
                 return response.FromString(data)
         answer: M = await getattr(link.ceremonies, step.title())(request, timeout=phase(self.plan.kind, step).attempt)

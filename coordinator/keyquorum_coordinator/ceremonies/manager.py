@@ -28,7 +28,7 @@ from keyquorum_coordinator.storage.database import CeremonyReceiptRow, CeremonyR
 from keyquorum_coordinator.storage.errors import load_error
 from keyquorum_coordinator.storage.plain import Statements, within
 from keyquorum_coordinator.storage.rosters import keep_roster
-from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedPlan, check_plan, open_plan
+from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedPlan, check_plan, open_plan
 from keyquorum_core.ceremony.states import MAKING, PHASES, POSITIONS, Kind, Step
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -120,6 +120,13 @@ class _Run(Followed[CeremonyProgress]):
         super().__init__()
         self.question = question
         self.plan_envelope = plan_envelope
+        self.watched = False
+        """Whether a follower wants every report."""
+
+    def add(self, event: CeremonyProgress) -> None:
+        self.events.append(event)
+        if self.watched or event.is_news:
+            self.wake()
 
 
 class Ceremonies:
@@ -207,7 +214,7 @@ class Ceremonies:
         return await self._database.read(lambda session: _records(session, key_id, running, before, limit))
 
     async def run(
-        self, plan_envelope: bytes, question: Question | None = None, *, brief: bool = False
+        self, plan_envelope: bytes, question: Question | None = None, *, brief: bool = False, silent: bool = False
     ) -> AsyncGenerator[CeremonyProgress]:
         """Start, resume or join the ceremony of a plan, and follow it to its end.
 
@@ -215,9 +222,11 @@ class Ceremonies:
         are asked. If the key's policy orders the plan, custodians check that it is due.
 
         If this call starts the ceremony, custodians answer ``question`` when they have activated a new epoch. ``brief``
-        leaves out the reports about single custodians that another report follows at once.
+        leaves out the reports about single custodians that another report follows at once, and ``silent`` all that only
+        show progress.
         """
-        ordered = await asyncio.to_thread(self._open_plan, plan_envelope)
+        short = len(plan_envelope) <= SHORT_PLAN
+        ordered = self._open_plan(plan_envelope) if short else await asyncio.to_thread(self._open_plan, plan_envelope)
         plan = ordered.plan
         run = self._runs.get(plan.ceremony_id)
         if run is None:
@@ -232,7 +241,10 @@ class Ceremonies:
             run = self._runs.get(plan.ceremony_id) or self._start(plan, plan_envelope, question, new=new)
         if run.plan_envelope != plan_envelope:
             self._check_same(plan, run.plan_envelope)
+        run.watched |= not silent
         async for progress in run.follow():
+            if silent and not progress.is_news:
+                continue
             if not (brief and progress.custodian) or await run.stays_last(progress, _NOTICEABLE):
                 yield progress
 

@@ -34,11 +34,11 @@ class _Waiting:
             self.outcome.set_result(outcome)
 
 
-async def over_stream(link: Link, step: pb.CeremonyStep) -> bytes | None:
-    """The serialised response, or None if the caller must make the ordinary call."""
+def over_stream(link: Link, step: pb.CeremonyStep) -> asyncio.Future[bytes | None] | None:
+    """Send the step now, if the stream can take it. The future's result is the serialised response, if one comes."""
     if not (link.connected and link.described is not None and link.described.takes_steps):
         return None
     request, waiting = pb.ReleaseRequest(request_id=secrets.token_hex(16), step=step), _Waiting()
     # As for a held request, the time of a step says nothing about the custodian.
     link.ask(request.request_id, request.SerializeToString(), waiting, held=True)
-    return await waiting.outcome
+    return waiting.outcome

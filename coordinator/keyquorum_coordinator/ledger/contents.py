@@ -68,9 +68,10 @@ class Contents:
         ``STORAGE``."""
         await self._database.write(await self.storing(content, limited=limited))
 
-    async def storing(self, content: bytes, *, limited: bool = True) -> Callable[[Session], None]:
-        """The work of :meth:`keep`, for a transaction of the caller."""
-        row = await self._database.call(_row, content, int(self._clock()) if limited else 0)
+    async def storing(self, content: bytes, *, limited: bool = True, short: bool = False) -> Callable[[Session], None]:
+        """The work of :meth:`keep`, for a transaction of the caller. A ``short`` content needs no other thread."""
+        now = int(self._clock()) if limited else 0
+        row = _row(content, now) if short else await self._database.call(_row, content, now)
 
         def store(session: Session) -> None:
             database = within(session)

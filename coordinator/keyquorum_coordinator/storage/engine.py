@@ -214,6 +214,8 @@ def transaction(engine: Engine, work: Callable[[Session], T]) -> T:
             return result
     except DBAPIError as error:
         raise failed(error) from None
+    except sqlite3.Error as error:  # while the rows of a plain statement were read
+        raise failed(DBAPIError("", None, error)) from None
 
 
 def failed(error: DBAPIError) -> UnavailableError:

@@ -47,9 +47,30 @@ class _Connected:
         return self._connection.exec_driver_sql(statement.replace("?", self._mark), rows)
 
 
+class _Direct:
+    """SQLite's own connection, with SQLAlchemy's errors."""
+
+    def __init__(self, connection: Connection) -> None:
+        self._driver: Any = connection.connection.dbapi_connection
+
+    def execute(self, statement: str, values: tuple[Any, ...] = (), /) -> Result:
+        try:
+            result: Result = self._driver.execute(statement, values)
+        except sqlite3.Error as error:
+            raise DBAPIError.instance(None, None, error, sqlite3.Error) from None
+        return result
+
+    def executemany(self, statement: str, rows: list[tuple[Any, ...]], /) -> object:
+        try:
+            return self._driver.executemany(statement, rows)
+        except sqlite3.Error as error:
+            raise DBAPIError.instance(None, None, error, sqlite3.Error) from None
+
+
 def within(session: Session) -> Statements:
     """The session's transaction. Its statements and the session's rows do not see each other's changes."""
-    return _Connected(session.connection())
+    connection = session.connection()
+    return _Direct(connection) if connection.dialect.name == "sqlite" else _Connected(connection)
 
 
 def marks(count: int) -> str:

@@ -46,6 +46,7 @@ __all__ = [
     "MAX_SKIPPED",
     "NO_EPOCH",
     "PLAN_TYPE",
+    "SHORT_PLAN",
     "CeremonyPlan",
     "OrderedBy",
     "OrderedPlan",
@@ -60,6 +61,8 @@ __all__ = [
 
 PLAN_TYPE: Final = "application/vnd.keyquorum.ceremony-plan.v1+json"
 MAX_PLAN: Final = 1 << 17
+SHORT_PLAN: Final = 7000
+"""An envelope of this many bytes has at most one signer, and a small committee."""
 
 NO_EPOCH: Final = "0" * 64
 """The ``certificate`` of a key's first epoch if its number is not 1, because a cancelled ceremony used that number."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from weakref import WeakValueDictionary
 
 from keyquorum_core.ceremony.parts import SealedPart
-from keyquorum_core.ceremony.plan import CeremonyPlan, OrderedBy, OrderedPlan, check_date, open_plan
+from keyquorum_core.ceremony.plan import SHORT_PLAN, CeremonyPlan, OrderedBy, OrderedPlan, check_date, open_plan
 from keyquorum_core.ceremony.states import MAKING, PLAN_SKEW, REBUILDING, Kind, State, Step
 from keyquorum_core.changes.cancellations import ceremony_topic, require_not_cancelled
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
@@ -34,9 +34,6 @@ from keyquorum_custodian.offload import Work, at_once, on_the_spot
 from keyquorum_custodian.trust.approvals import Approvals, category
 
 __all__ = ["Ceremonies", "Proposed", "SealedPart", "Shared", "Steps"]
-
-_SHORT_PLAN = 7000
-"""Bytes of a plan with one signer and a small committee. It is verified in less time than another thread needs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +110,7 @@ class Steps:
         # With an old backup, this custodian could sign a second certificate for one epoch.
         self._seat.restore_state.require_proved()
         roster = self._seat.roster
-        work = on_the_spot if len(envelope) <= _SHORT_PLAN else self._seat.work
+        work = on_the_spot if len(envelope) <= SHORT_PLAN else self._seat.work
         ordered = await work(open_plan, envelope, roster.operator_identities(), roster.operator_threshold)
         async with self._turn(ordered.plan.key_id):
             return await self._propose(ordered, certificate, rosters, unsigned)

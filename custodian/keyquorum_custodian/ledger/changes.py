@@ -9,7 +9,7 @@ import copy
 import hashlib
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from typing import Final
 
 from keyquorum_core.cache import Cache
@@ -196,7 +196,7 @@ class Changes:
         """The valid changes of these kinds from leaf ``first`` on, in order, each with its kind. Without ``means``."""
         while rows := self._keystore.select(_VALID, self._log, first):
             for index, leaf, digest, sha256 in rows:
-                first, kind = number(index) + 1, Change.parse(blob(leaf)).kind
+                first, kind = number(index) + 1, _kind_of(blob(leaf))
                 if kind in kinds:
                     yield kind, InForce(str(digest), "", number(index), partial(self.content, str(sha256)))
 
@@ -263,6 +263,11 @@ class Changes:
             logger().info("a change in the ledger is void", leaf=index, topic=leaf.kind, why=error.message)
             return None
         return effect
+
+
+@lru_cache(maxsize=8)  # each listener asks about a new change, when it is read and when it is decided
+def _kind_of(leaf: bytes) -> str:
+    return Change.parse(leaf).kind
 
 
 def _stated(found: InForce | None) -> tuple[str, str]:

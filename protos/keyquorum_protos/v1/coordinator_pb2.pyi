@@ -666,6 +666,7 @@ class RunCeremonyRequest(_message.Message):
     NONCE_FIELD_NUMBER: _builtins.int
     HISTORY_FIELD_NUMBER: _builtins.int
     BRIEF_FIELD_NUMBER: _builtins.int
+    SILENT_FIELD_NUMBER: _builtins.int
     plan: _builtins.bytes
     """DSSE envelope of the ceremony plan, signed by operators. It has no signatures if the key's own policy orders the
     ceremony.
@@ -675,6 +676,8 @@ class RunCeremonyRequest(_message.Message):
     history: _builtins.str
     brief: _builtins.bool
     """Leaves out the events about single custodians that another event follows at once."""
+    silent: _builtins.bool
+    """Leaves out the events that only show progress: those before the end, without a certificate or anyone to wait for."""
     def __init__(
         self,
         *,
@@ -682,10 +685,11 @@ class RunCeremonyRequest(_message.Message):
         nonce: _builtins.str = ...,
         history: _builtins.str = ...,
         brief: _builtins.bool = ...,
+        silent: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["brief", b"brief", "history", b"history", "nonce", b"nonce", "plan", b"plan"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["brief", b"brief", "history", b"history", "nonce", b"nonce", "plan", b"plan", "silent", b"silent"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

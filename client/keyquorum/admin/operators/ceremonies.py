@@ -20,7 +20,7 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord, fetch_key, get_key, open_certificate, record_of
 from keyquorum.cluster.profile import Profile
-from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage
+from keyquorum.cluster.progress import APPROVAL, Progress, ProgressCallback, Stage, silent
 from keyquorum.cluster.report import Needs, Report, in_words, newest_outcome
 from keyquorum_core.ceremony.destroy import DESTRUCTION_RECEIPT_TYPE, DestructionReceipt, check_receipts
 from keyquorum_core.ceremony.harmless import needs_threshold
@@ -519,7 +519,7 @@ class Ceremonies:
         early: _Early | None = None,
     ) -> Claimed[pb.CeremonyEvent]:
         """Order the ceremony and follow it to its end. If the connection breaks, the same plan is sent again."""
-        request = pb.RunCeremonyRequest(plan=order or self.sign(plan), brief=True)
+        request = pb.RunCeremonyRequest(plan=order or self.sign(plan), brief=True, silent=progress is silent)
         await self._check_signers(plan, request.plan)
         if early is not None:
             request.nonce, request.history = early.question.nonce, early.question.history

@@ -29,7 +29,7 @@ from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.server.calls.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_custodian.server.calls.statements import state
-from keyquorum_custodian.server.calls.stream_steps import answer_step, take_steps
+from keyquorum_custodian.server.calls.stream_steps import answer_step, take_steps, together
 from keyquorum_custodian.trust.bulletins import Accepted
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
@@ -73,21 +73,17 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
                     request = await stream.next()
                 except StopAsyncIteration:
                     break
+                steps: list[pb.ReleaseRequest] = []
                 if request is not None and self._ceremonies is not None:
                     request, steps = take_steps(request)
-                    for step in steps:  # they begin after the other requests of their message
+                answers = [] if request is None else self._at_once(request, stream)
+                if steps:
+                    for step in steps:
                         stream.later(answer_step(self._ceremonies, self._node.config.id, step))
-                    if request is None:
-                        await asyncio.sleep(0)  # most steps are then due, which is quicker than waiting for them
-                if request is not None and self._node.keystore.token_seeds is not None:
-                    request, slow = for_token(request)
-                    if slow is not None:
-                        stream.later(self._with_token(slow, stream))
-                if request is None:
-                    continue
-                answer = self._answering.answer(request)
-                if not self._node.canary.any or self._leaves_something(request, answer, stream):
-                    yield answer
+                    await asyncio.sleep(0)  # most steps are then due
+                    answers += stream.due()
+                if answers:
+                    yield together(answers)
             async for late in stream.rest():
                 yield late
         except asyncio.CancelledError:
@@ -96,6 +92,18 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
         finally:
             stream.close()
             self._streams.discard(stream)
+
+    def _at_once(self, message: pb.ReleaseRequest, stream: ReleaseStream) -> list[pb.ReleaseAnswer]:
+        """The answer to a message, unless all of it comes later."""
+        request: pb.ReleaseRequest | None = message
+        if self._node.keystore.token_seeds is not None:
+            request, slow = for_token(message)
+            if slow is not None:
+                stream.later(self._with_token(slow, stream))
+        if request is None:
+            return []
+        answer = self._answering.answer(request)
+        return [answer] if not self._node.canary.any or self._leaves_something(request, answer, stream) else []
 
     async def _with_token(self, request: pb.ReleaseRequest, stream: ReleaseStream) -> pb.ReleaseAnswer | None:
         answer = await self._answering.answer_with_token(request)

@@ -14,7 +14,7 @@ from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import to_status
 from keyquorum_runtime.system.logs import report
 
-__all__ = ["answer_step", "take_steps"]
+__all__ = ["answer_step", "take_steps", "together"]
 
 _METHODS: Final = frozenset({"propose", "share", "deliver", "confirm", "activate"})
 
@@ -28,6 +28,13 @@ def take_steps(request: pb.ReleaseRequest) -> tuple[pb.ReleaseRequest | None, li
         return request, []
     others = [each for each in request.group if not each.HasField("step")]
     return pb.ReleaseRequest(group=others) if others else None, steps
+
+
+def together(answers: list[pb.ReleaseAnswer]) -> pb.ReleaseAnswer:
+    """One message with these answers."""
+    if len(answers) == 1:
+        return answers[0]
+    return pb.ReleaseAnswer(group=[each for answer in answers for each in answer.group or [answer]])
 
 
 async def answer_step(ceremonies: Any, custodian: str, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
