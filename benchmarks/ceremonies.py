@@ -1,9 +1,8 @@
 """Measures ceremonies with real processes: rotations, repairs, and how much rotations slow down releases.
 
 - ``rotation``: the time from an operator's order until the certificate is verified. The key has five custodians, and
-  one of them is distant (:mod:`benchmarks.support.distance`). A ceremony has five rounds. So the target is five round
-  trips to the slowest custodian, plus 150 ms for everything else. The coordinator saves two of them if only one
-  custodian is distant. An empty call in the same turn measures the round trip. ``processor_ms`` is each role's
+  one of them is distant (:mod:`benchmarks.support.distance`). A rotation waits for three round trips to it. The
+  target is these, plus 150 ms for everything else. An empty call in the same turn measures the round trip. ``processor_ms`` is each role's
   processor time for a rotation. :func:`measure_limit` shows how much of it the promises force.
 - ``releases``: an owner's requests for a key while that key is rotated again and again, and the same requests without
   rotations, in turns.
@@ -51,10 +50,12 @@ KEY = "bench"
 FIVE = tuple((f"c-{i + 1}", JURISDICTIONS[i]) for i in range(5))
 FAR = "c-5"
 ONE_WAY_MS = (0.0, 20.0, 50.0)
-TARGET_ROUND_TRIPS = 5
+TARGET_ROUND_TRIPS = 3
 TARGET_MS = 150.0
 TARGET_P99 = 2.0
 TARGET_REPAIR_S = 10.0
+TURNS = 7
+"""Single rotations vary by a tenth or more. With three turns, the ratio to release 0.1 varies almost as much."""
 
 SEVENTEEN = tuple((f"c-{i + 1:02}", JURISDICTIONS[i % len(JURISDICTIONS)]) for i in range(17))
 _IDS = [name for name, _ in SEVENTEEN]
@@ -121,8 +122,7 @@ async def _rotations(client: AsyncClient, layout: Layout, distance: Distance, co
             "p50_ms": _ms(percentile(found, 0.5)),
             "most_ms": _ms(max(found)),
             "target_ms": _ms(limit),
-            "beyond_5_round_trips_p50_ms": _ms(percentile(beyond, 0.5)),
-            "beyond_3_round_trips_p50_ms": _ms(percentile(found, 0.5) - 3 * round_trip),
+            "beyond_3_round_trips_p50_ms": _ms(percentile(beyond, 0.5)),
             "within_target": f"{sum(each <= limit for each in found)} of {count}",
         }
     distance.set(0.0)
@@ -209,14 +209,14 @@ def _both_releases(stack: ExitStack, scratch: Path) -> list[_Rotating]:
     ]
 
 
-def beside_first_release(scratch: Path, *, turns: int = 3, count: int = 5) -> tuple[float, float]:
+def beside_first_release(scratch: Path, *, turns: int = TURNS, count: int = 5) -> tuple[float, float]:
     """The median seconds of a rotation without distance, now and in release 0.1. They are measured in turns."""
     with ExitStack() as stack:
         (now, _), (first, _) = _in_turns(_both_releases(stack, scratch), turns, count)
     return now, first
 
 
-def measure_limit(scratch: Path, *, turns: int = 5, count: int = 5) -> dict[str, object]:
+def measure_limit(scratch: Path, *, turns: int = TURNS, count: int = 5) -> dict[str, object]:
     """Compares a rotation with that of release 0.1, and with the least that is possible
     (:mod:`benchmarks.support.bare_rotation`)."""
     with ExitStack() as stack:

@@ -54,6 +54,7 @@ PUBLIC_IDENTITY_SIZE: Final = 32 + 1952
 MAX_ENVELOPE: Final = 1 << 20
 MAX_SIGNERS: Final = 64
 _KEPT_BYTES: Final = 1 << 16
+_last_read: Final[list[tuple[bytes | None, object]]] = [(None, None)]
 
 _P25519: Final = 2**255 - 19
 # The y-coordinates of the eight points of small order. With such a "key", one signature is valid for many messages.
@@ -277,6 +278,17 @@ def _envelope(payload_type: str, payload: bytes, signatures: Iterable[tuple[str,
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode()
 
 
+def _document(envelope: bytes, name: str, max_bytes: int) -> object:
+    """The JSON value, which callers must not change. Most ask for an envelope's type first, and then for the rest."""
+    known, document = _last_read[0]
+    if envelope is known and len(envelope) <= max_bytes:
+        return document
+    document = loads(envelope, name, max_bytes=max_bytes, max_depth=4)
+    if type(envelope) is bytes and len(envelope) <= _KEPT_BYTES:
+        _last_read[0] = envelope, document
+    return document
+
+
 def _parse(envelope: bytes, payload_type: str, what: str, max_bytes: int) -> tuple[bytes, list[tuple[str, bytes]]]:
     return _parse_any(envelope, (payload_type,), what, max_bytes)[1:]
 
@@ -285,7 +297,7 @@ def _parse_any(
     envelope: bytes, payload_types: tuple[str, ...], what: str, max_bytes: int
 ) -> tuple[str, bytes, list[tuple[str, bytes]]]:
     name = f"{what} envelope"
-    document = loads(envelope, name, max_bytes=max_bytes, max_depth=4)
+    document = _document(envelope, name, max_bytes)
     fields = Fields(document, name)
     named = document.get("payloadType") if isinstance(document, dict) else None
     payload_type = fields.literal("payloadType", named if named in payload_types else payload_types[0])
@@ -303,7 +315,7 @@ def _parse_any(
 def peek_type(envelope: bytes, what: str, max_bytes: int = MAX_ENVELOPE) -> str:
     """The UNVERIFIED payload type. Use it only to decide how to read the document. Raises :class:`MalformedError`."""
     name = f"{what} envelope"
-    return Fields(loads(envelope, name, max_bytes=max_bytes, max_depth=4), name).text("payloadType", max_length=128)
+    return Fields(_document(envelope, name, max_bytes), name).text("payloadType", max_length=128)
 
 
 class Unverified:

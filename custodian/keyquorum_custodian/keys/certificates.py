@@ -21,6 +21,7 @@ __all__ = ["Certificates"]
 
 _KEPT: Final = 64
 _KEPT_BYTES: Final = 16 << 20
+_SMALL: Final = 1 << 16
 
 
 class Certificates:
@@ -31,6 +32,8 @@ class Certificates:
         self._keystore = keystore
         self._opened: OrderedDict[bytes, EpochCertificate] = OrderedDict()
         self._bytes = 0
+        self._last = b"", hashlib.sha256().digest()
+        """The last envelope and its digest. Each step of a rotation asks for the same one."""
         self._roster: tuple[str, Roster] | None = None
         self.verified: set[bytes] = set()
         """SHA-256 digests of envelopes that this custodian has verified. A roster that it accepted stays accepted."""
@@ -42,7 +45,11 @@ class Certificates:
         of the roster that its plan names, and this custodian must have accepted that roster. Raises ``SIGNATURE…``,
         ``CEREMONY``, ``QUORUM_RULE``, or ``ROSTER`` for an unknown roster.
         """
-        digest = hashlib.sha256(envelope).digest()
+        if envelope == self._last[0]:
+            digest = self._last[1]
+        else:
+            digest = hashlib.sha256(envelope).digest()
+            self._last = (envelope, digest) if len(envelope) <= _SMALL else self._last
         known = self._opened.get(digest)
         if known is not None:
             self._opened.move_to_end(digest)

@@ -535,12 +535,24 @@ class Witnesses:
         trust = self._fanout.roster.log_trust()
         if trust is None:
             return False
-        decides = trust.decides
+        decides, is_qualified = trust.decides, self._fanout.quorum.is_qualified
         target, asked = await self._tell(cosign=True)
-        await asked.wait_for(decides)
+        lines: dict[str, tuple[NoteSignature, ...]] = {}
+        looked_at: set[str] = set()
+
+        def enough(answered: Iterable[str]) -> bool:
+            """Verifies answers as they come, but no more than needed: each custodian verifies them again."""
+            for name in answered:
+                if name not in looked_at:
+                    looked_at.add(name)
+                    lines.update(self._verified(target, {name: asked.lines[name]}))
+                if decides(lines) and is_qualified(lines):
+                    return True
+            return False
+
+        await asked.wait_for(enough)
         await self._look_at(asked.refusals)
-        lines = self._verified(target, asked.lines)
-        if not (decides(lines) and self._fanout.quorum.is_qualified(lines)):
+        if not enough(asked.lines):
             return False
         await self._sequencer.add_cosignatures(target, [line for name in self._chosen(lines) for line in lines[name]])
         for place in self._places.values():

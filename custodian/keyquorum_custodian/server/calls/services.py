@@ -157,7 +157,7 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
 
 
 class CeremoniesService(rpc.CeremoniesServicer):
-    """The steps of ceremonies. Each is logged. ``work`` runs slow computations."""
+    """The steps of ceremonies. ``work`` runs slow computations."""
 
     def __init__(self, node: Node, work: Work = on_the_spot) -> None:
         self._node = node
@@ -194,14 +194,14 @@ class CeremoniesService(rpc.CeremoniesServicer):
         await self._hold(request.ceremony_id)
         own = await self._own(request.ceremony_id, Step.PROPOSE) if request.ahead else []
         shared = await self._steps.share(request.ceremony_id, [*request.keys, *own], request.unsigned)
-        self._log.info("ceremony parts shared", ceremony=request.ceremony_id)
+        self._log.debug("ceremony parts shared", ceremony=request.ceremony_id)
         return pb.ShareResponse(header=shared.header, parts=[_part_out(part) for part in shared.parts])
 
     async def Deliver(self, request: pb.DeliverRequest, context: _Context) -> pb.DeliverResponse:
         await self._hold(request.ceremony_id)
         parts = [SealedPart(getattr(part, "from"), part.to, part.sealed) for part in request.parts]
         commitments = await self._steps.deliver(request.ceremony_id, list(request.headers), parts, request.unsigned)
-        self._log.info("ceremony delivered", ceremony=request.ceremony_id)
+        self._log.debug("ceremony delivered", ceremony=request.ceremony_id)
         return pb.DeliverResponse(commitments=commitments)
 
     async def Confirm(self, request: pb.ConfirmRequest, context: _Context) -> pb.ConfirmResponse:
