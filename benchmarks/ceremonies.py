@@ -2,8 +2,9 @@
 
 - ``rotation``: the time from an operator's order until the certificate is verified. The key has five custodians, and
   one of them is distant (:mod:`benchmarks.support.distance`). A rotation waits for three round trips to it. The
-  target is these, plus 150 ms for everything else. An empty call in the same turn measures the round trip. ``processor_ms`` is each role's
-  processor time for a rotation. :func:`measure_limit` shows how much of it the promises force.
+  target is these, plus 150 ms for everything else. An empty call in the same turn measures the round trip.
+  ``processor_ms`` is each role's processor time for a rotation. :func:`measure_limit` shows how much of it the promises
+  force.
 - ``releases``: an owner's requests for a key while that key is rotated again and again, and the same requests without
   rotations, in turns.
 - ``repair``: 16 custodians restore one that lost 10 000 seeds, the maximum for a custodian. The floor is the necessary

@@ -116,8 +116,9 @@ class _Disk:
             self._database.execute(f"PRAGMA {pragma}")
         self._database.execute("CREATE TABLE newest AS SELECT x'' AS value")
 
-    def commit(self, value: bytes) -> bytes:
+    def commit(self, value: bytes, *, durable: bool = True) -> bytes:
         with _item("commits"):
+            self._database.execute(f"PRAGMA synchronous={'FULL' if durable else 'NORMAL'}")
             self._database.execute("UPDATE newest SET value = ?", (value,))
         return value
 
@@ -148,22 +149,22 @@ async def _custodian(directory: Path) -> None:
             (plan,) = _verify("order", [order])
             with _item("ceremony keys"):
                 recipient = RecipientKey.generate()
-            yield (own := disk.commit(recipient.public))
+            yield (own := disk.commit(recipient.public, durable=False))
 
             keys = [each for each in _unpack(await anext(requests)) if each != own]
             with _item("sealed parts"):
                 blobs = [seal(key, _PARTS, INFO) for key in keys]
-            yield disk.commit(_pack(hashlib.sha256(b"".join(blobs)).digest(), *blobs))
+            yield disk.commit(_pack(hashlib.sha256(b"".join(blobs)).digest(), *blobs), durable=False)
 
             delivered = _unpack(await anext(requests))
             with _item("sealed parts"):
                 for blob in delivered[_CUSTODIANS:]:
                     recipient.open(blob, INFO)
-            yield disk.commit(b"".join(delivered[:_CUSTODIANS]))
-            disk.scrub()
+            yield disk.commit(b"".join(delivered[:_CUSTODIANS]), durable=False)
 
             await anext(requests)  # the commitments
             yield (own := disk.commit(_sign("certificate", plan)))
+            disk.scrub()
 
             checkpoint, *certificate = _unpack(await anext(requests))
             _verify_cosigned([checkpoint])
