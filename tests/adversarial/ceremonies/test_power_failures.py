@@ -21,12 +21,12 @@ def committee(tmp_path):
 
 @pytest.fixture
 def cut_power(committee, monkeypatch):
-    """Returns a function that restarts one custodian with only what it has waited for."""
+    """Returns a function that restarts one custodian with only what it had waited for before it got epoch 2."""
     folder, commit, on_disk = committee.directory(ME), Vault._commit, {}
 
     def committed(self):
         commit(self)
-        if self._synchronous == "FULL" and self.path.parent == folder:
+        if self._synchronous == "FULL" and self.path.parent == folder and self.epoch("key-1", 2) is None:
             on_disk.clear()
             on_disk.update({path: path.read_bytes() for path in folder.glob("keystore.db*")})
 

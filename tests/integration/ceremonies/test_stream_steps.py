@@ -15,8 +15,9 @@ from keyquorum_custodian.server.calls.stream_steps import answer_step, take_step
 from keyquorum_protos.v1 import coordinator_pb2
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_status
+from tests.adversarial.promises.test_keys_as_stated import next_roster
 from tests.support.ceremonies import order
-from tests.support.custodian import build_committee, new_roster
+from tests.support.custodian import build_committee
 from tests.support.scenes.ceremony_scene import CeremonyScene, open_scene
 
 STEPS = ["propose", "share", "deliver", "confirm", "activate"]
@@ -26,9 +27,9 @@ ONE = "ch-1"
 @pytest.fixture
 async def scene(tmp_path) -> AsyncIterator[CeremonyScene]:
     committee = build_committee(tmp_path / "custodians")
-    new_roster(committee, oldest_release=RELEASE)
     async with open_scene(committee, tmp_path / "coordinator") as opened:
         await opened.generate()
+        await next_roster(opened, oldest_release=RELEASE)
         for link in opened.running.server.fanout.links.values():
             await link.first_stream.wait()
         yield opened
