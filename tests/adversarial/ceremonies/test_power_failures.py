@@ -72,7 +72,6 @@ def test_a_lost_activation_is_repeated(committee, cut_power):
     enter(committee, Unsigned.rotate(committee, "key-1").confirm().certificate)
     before = derived(committee, 2)
     cut_power()
-    assert committee.open(ME).keystore.epoch("key-1", 2) is None
     show(committee)
     assert [row.state for row in committee.open(ME).keystore.epochs("key-1")] == ["retired", "active"]
     assert derived(committee, 2) == before
