@@ -107,8 +107,7 @@ class CustodianServer:
         self._collateral = CollateralService(node.collateral, node.changes, self._beside, self.metrics.registry)
         self._verdicts = Verdicts(node)
         self._copies = LedgerCopiesService(node, self._verdicts)
-        self._ceremonies = CeremoniesService(node, self._beside)
-        self._custodian = CustodianService(node, self.metrics, self._documents, self._ceremonies)
+        self._custodian = CustodianService(node, self.metrics, self._documents)
         self.address = ""
         self.admin_address = ""
         self.witness_address = ""
@@ -118,10 +117,11 @@ class CustodianServer:
         node = self._node
         self._prepare_metrics()
         drills = DrillService(node)
+        ceremonies = self._custodian.ceremonies = CeremoniesService(node, self._beside)
 
         def add_services(server: grpc.aio.Server) -> None:
             custodian_pb2_grpc.add_CustodianServicer_to_server(self._custodian, server)
-            custodian_pb2_grpc.add_CeremoniesServicer_to_server(self._ceremonies, server)
+            custodian_pb2_grpc.add_CeremoniesServicer_to_server(ceremonies, server)
             drills_pb2_grpc.add_CanaryFaultsServicer_to_server(drills, server)
             add_PolicyAdviceServicer_to_server(AdviceService(node, self._beside, self._verdicts), server)
             add_CollateralKeeperServicer_to_server(self._collateral, server)

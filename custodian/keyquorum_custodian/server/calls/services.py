@@ -46,14 +46,12 @@ _LISTED = 1000  # ceremonies and leases in one answer, because this thread also 
 
 
 class CustodianService(DataSetCalls, rpc.CustodianServicer):
-    """The calls of coordinators: releases, windows, status and revocations. ``work`` verifies revocations.
-    ``ceremonies`` takes the steps that come over a release stream."""
+    """The calls of coordinators: releases, windows, status and revocations. ``work`` verifies revocations."""
 
-    def __init__(
-        self, node: Node, metrics: Metrics, work: Work = on_the_spot, ceremonies: CeremoniesService | None = None
-    ) -> None:
+    def __init__(self, node: Node, metrics: Metrics, work: Work = on_the_spot) -> None:
         self._node = node
-        self._ceremonies = ceremonies
+        self.ceremonies: CeremoniesService | None = None
+        """Takes the steps that come over a release stream."""
         self._work = work
         self._description = Description(node)
         self._log = logger()
@@ -74,12 +72,12 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
                 except StopAsyncIteration:
                     break
                 steps: list[pb.ReleaseRequest] = []
-                if request is not None and self._ceremonies is not None:
+                if request is not None and self.ceremonies is not None:
                     request, steps = take_steps(request)
                 answers = [] if request is None else self._at_once(request, stream)
                 if steps:
                     for step in steps:
-                        stream.later(answer_step(self._ceremonies, self._node.config.id, step))
+                        stream.later(answer_step(self.ceremonies, self._node.config.id, step))
                     await asyncio.sleep(0)  # most steps are then due
                     answers += stream.due()
                 if answers:
