@@ -225,7 +225,8 @@ def _check_documents(name: str, theirs: Known, mine: Known) -> None:
                 kind,
                 f"version {version}, {digest}",
                 f"version {own[0]}" if own[0] else "none",
-                f"Install that {kind}: `keyquorum-custodian install`.",
+                f"Install that {kind}: `keyquorum-custodian install`. If it is refused, for example because it has"
+                " expired, ask the operators for the next version: `keyquorum bulletin renew`.",
             )
         if version == own[0] and digest != own[1]:
             raise _refused(f"{name} accepted a different {kind} with version {version}", own[1], digest)

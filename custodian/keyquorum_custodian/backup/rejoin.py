@@ -311,6 +311,9 @@ class Restoration:
             if row is None or kind in self._own_kinds:
                 continue
             document = peek_bulletin(row[2])
+            # Its own expired version permits nothing, and no admin can install a successor that has expired too.
+            if subject == self._me and document.expires_at <= self._clock():
+                continue
             named = document.body.get("custodians")
             is_for_subject = kind != POLICY_KIND or (isinstance(named, list) and subject in named)
             if is_for_subject and not document.cluster_id:

@@ -20,6 +20,7 @@ from keyquorum_custodian.trust.bulletins import Bulletins
 __all__ = ["OlderList"]
 
 _KNOWN: Final = "older-revocations-known"
+_RESTORED: Final = "restored-across-upgrade"
 
 
 class OlderList:
@@ -32,7 +33,10 @@ class OlderList:
         self._changes = changes
         self._bulletins = bulletins
         self._keystore = keystore
-        self._known = served_before or bool(keystore.select("SELECT 1 FROM meta WHERE name = ?", _KNOWN))
+        # The coordinator could delay the testimonies until the upgrade. Then these keys have never served before it.
+        if served_before and changes.cluster_id and restore.restored:
+            self._note(_RESTORED)
+        self._known = self._is_noted(_KNOWN) or (served_before and not self._is_noted(_RESTORED))
         self._settled = self._known
 
     @property
@@ -68,7 +72,13 @@ class OlderList:
         is_unproven = self._restore.restored or self._restore.unheard
         has_list = self._bulletins.is_by_hand if is_unproven else self._bulletins.is_own
         if not self._known and has_list(REVOCATIONS):
-            with self._keystore.transaction():
-                self._keystore.put_meta(_KNOWN, b"1")
+            self._note(_KNOWN)
             self._known = True
         return self._known
+
+    def _note(self, name: str) -> None:
+        with self._keystore.transaction():
+            self._keystore.put_meta(name, b"1")
+
+    def _is_noted(self, name: str) -> bool:
+        return bool(self._keystore.select("SELECT 1 FROM meta WHERE name = ?", name))

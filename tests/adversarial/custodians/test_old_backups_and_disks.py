@@ -1,6 +1,7 @@
 """A custodian comes back from an old backup or disk. The coordinator tries to use what has ended since."""
 
 import shutil
+from dataclasses import replace
 
 import pytest
 
@@ -11,14 +12,15 @@ from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.roster import RELEASE
 from keyquorum_core.policy.bundle import PolicyBundle
 from keyquorum_core.policy.lists import ControlledList, ListEntry
 from tests.support.ceremonies import refused
-from tests.support.custodian import THREE
+from tests.support.custodian import THREE, new_roster
 from tests.support.data_sets import FIVE, Scene
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import restoring
-from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change
+from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.transitions import DAY, approve, asked, continue_log, knowing_decided, serving, vouch
 from tests.support.vendor import bulletin
 
@@ -160,18 +162,52 @@ def test_an_old_list_in_a_backup_hides_no_revocation_from_before_the_upgrade(sce
     refused(Reason.REVOKED, node.gate.release, committee.owner_request())
 
 
-def without_id(committee, kind, version, custodians=None):
+@pytest.mark.parametrize("revoked", [True, False])
+def test_a_restore_that_spans_the_upgrade_proves_no_list(scene, revoked):
+    """The last roster before the upgrade names its keys, but the coordinator has withheld the testimonies."""
+    committee = scene.committee
+    if revoked:
+        install(committee, revoking(committee, 1, "a" * 64))
+    backup = restoring.back_up(committee, ME)
+    if revoked:
+        install(committee, revoking(committee, 2, "a" * 64, committee.owner.identity.public.fingerprint))
+    restoring.wreck_and_restore(committee, ME, backup)
+    new_roster(committee, oldest_release=RELEASE)
+    committee.ledger.enter(committee.roster_envelope)
+    if revoked:  # the operators were shown the first list
+        committee.ledger.enter(revoking(committee, 3, "a" * 64, "b" * 64))
+    for name in committee.ids:
+        committee.open(name, shown=False)
+    vouch(committee)
+    show(committee)
+    restoration = committee.nodes[ME].restoration
+    approve(committee.nodes[ME], "restore")
+    nonce, _ = restoration.challenge()
+    restoration.vouch(nonce, restoring.all_say(committee, ME, nonce))
+    committee.nodes.pop(ME).close()
+    node = committee.open(ME)
+    enter(committee, *offers(committee))
+    vouch(committee)
+    if revoked:
+        refused(Reason.STALE, node.gate.release, committee.owner_request())
+    else:
+        assert node.gate.release(committee.owner_request()).custodian == ME
+
+
+def without_id(committee, kind, version, custodians=None, **members):
     """A document from before the upgrade. Version 3 refuses the owner."""
     refuses = version == 3
     if kind == "policy":
         text = ALLOW_ALL + '@id("closed") forbid (principal, action, resource);' * refuses
         body = PolicyBundle.make("custodian", custodians or committee.ids, {"a.cedar": text}).body()
+    elif kind in ("members", "issuers"):
+        body = {f"owner o{version}": "ab" * 32} if kind == "members" else {}
     else:
         body = ControlledList(version, [ListEntry("owner", committee.owner.name, ())] * refuses).body()
-    return sign_bulletin(bulletin(kind, body, version), [committee.operator.identity])
+    return sign_bulletin(replace(bulletin(kind, body, version), **members), [committee.operator.identity])
 
 
-@pytest.mark.parametrize("kind", ["policy", "sanctions-list"])
+@pytest.mark.parametrize("kind", ["policy", "sanctions-list", "members", "issuers"])
 def test_a_backup_brings_back_no_document_that_was_replaced_before_the_upgrade(scene, kind):
     committee = scene.committee
     install(committee, without_id(committee, kind, 2))
@@ -183,6 +219,38 @@ def test_a_backup_brings_back_no_document_that_was_replaced_before_the_upgrade(s
     refused(Reason.RESTORED, scene.node.gate.release, committee.owner_request())
     scene.node.bulletins.accept(stricter)
     assert testify().missing == ()
+
+
+@pytest.mark.parametrize("expired", [(2, 3), (3,)])
+def test_an_expired_document_does_not_stop_a_restore_for_good(scene, expired):
+    """No admin can install it, and the others are a quorum, so no approval helps."""
+    committee, kind = scene.committee, "sanctions-list"
+    ends = {version: {"expires_at": committee.clock.now + 60} for version in expired}
+    install(committee, without_id(committee, kind, 2, **ends.get(2, {})))
+    backup = restoring.back_up(committee, ME)
+    install(committee, without_id(committee, kind, 3, **ends[3]))
+    let_ledger_decide(committee)
+    committee.clock.now += 61
+    testify = bring_back(scene, backup)
+    if 2 not in expired:  # the backup's version would count again
+        assert "bulletin renew" in refused(Reason.RESTORED, testify).next_step
+        scene.node.bulletins.accept(without_id(committee, kind, 4, cluster_id=committee.roster.cluster_id))
+    assert testify().missing == ()
+
+
+def test_a_liar_that_names_a_newer_list_only_delays_a_restore(scene, monkeypatch):
+    committee, liar = scene.committee, scene.committee.ids[1]
+    install(committee, without_id(committee, "members", 2))
+    backup = restoring.back_up(committee, ME)
+    let_ledger_decide(committee)
+    testify = bring_back(scene, backup)
+    monkeypatch.setattr(committee.nodes[liar].restoration, "_outside_ledger", lambda _: {"members": (9, "ab" * 32)})
+    assert refused(Reason.RESTORED, testify).details["peer"] == liar
+    committee.clock.now += 60
+    refused(Reason.RESTORED, testify)
+    (question,) = scene.node.ceremonies.approvals.pending()
+    scene.node.ceremonies.approvals.decide(question.request_id, question.subject, approve=True)
+    assert testify().missing == (liar,)
 
 
 def test_documents_that_a_restored_custodian_does_not_use_do_not_delay_it(scene):

@@ -13,8 +13,10 @@ from unittest.mock import AsyncMock
 import pytest
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
+from keyquorum_coordinator import migrations
 from keyquorum_coordinator.config import CONFIG_NAME, CoordinatorConfig, load_config
 from keyquorum_coordinator.ledger.outbox import find_request_ids
+from keyquorum_coordinator.ledger.restoring import recovery
 from keyquorum_coordinator.ledger.restoring.continuing import continue_log
 from keyquorum_coordinator.ledger.setup import open_log, restore_leaves
 from keyquorum_coordinator.storage.database import Database, make_engine
@@ -25,6 +27,7 @@ from keyquorum_core.ledger.replay import plan
 from keyquorum_custodian.ledger.copies import FILE
 from keyquorum_custodian.server.serve import CustodianServer
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_protos.v1.ledger_copies_pb2 import ReadResponse
 from tests.support.custodian import Committee, build_committee, new_roster
 from tests.support.outside.postgres import Postgres
 from tests.support.scenes.coordinator import Running, make_folder, refusal, write_roster
@@ -261,6 +264,53 @@ async def test_a_log_that_lacks_nothing_is_not_continued(scene: Scene) -> None:
     with pytest.raises(StateError, match="lost no leaves"):
         continue_log(scene.config, jobs, now=1)
     jobs.close()
+
+
+@pytest.mark.parametrize("origin", ["other/ledger-3", "other/ledger-2", "demo/ledger-2"])
+def test_a_continuation_never_takes_the_files_of_an_earlier_log(tmp_path: Path, origin: str) -> None:
+    config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
+    jobs = Database(make_engine(config.database_url))
+    migrations.upgrade(jobs.engine)
+    for name in ("demo/ledger-2", "demo/ledger-3"):
+        config = continue_log(config, jobs, now=1, origin=name, anyway=True).config
+    with pytest.raises(StateError, match="another log"):
+        continue_log(config, jobs, now=1, origin=origin, anyway=True)
+    jobs.close()
+    assert load_config(config.directory).log_key == config.log_key
+
+
+def test_an_interrupted_continuation_goes_on(tmp_path: Path) -> None:
+    config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
+    jobs = Database(make_engine(config.database_url))
+    migrations.upgrade(jobs.engine)
+    first, again = (continue_log(config, jobs, now=now, anyway=True) for now in (1, 2))
+    jobs.close()
+    assert (again.keys, again.leaves) == (first.keys, first.leaves)
+
+
+@pytest.mark.parametrize("lie", [b"{}", bytes(70_000)], ids=["small", "huge"])
+async def test_one_custodian_cannot_hold_up_the_lost_leaves(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, lie: bytes
+) -> None:
+    config = make_folder(tmp_path / "coordinator", build_committee(tmp_path / "custodians"))
+    shutil.copytree(config.directory, tmp_path / "backup")
+    leaves = [leaf(number) for number in range(100)]
+    whole, behind = open_log(config), open_log(load_config(tmp_path / "backup"))
+    whole.add([(b"%d" % number, each) for number, each in enumerate(leaves)])
+
+    async def slowly(*_: object, **__: object) -> ReadResponse:
+        await asyncio.sleep(0.05)
+        return ReadResponse(leaves=[lie])
+
+    liar, honest = AsyncMock(id="liar"), AsyncMock(id="honest")
+    liar.ledger_copies.Read.side_effect = slowly if lie == b"{}" else [ReadResponse(leaves=[lie] * 100)]
+    honest.ledger_copies.Read.return_value = ReadResponse(leaves=leaves)
+    monkeypatch.setattr(recovery, "_ANSWER_SECONDS", 0.2)
+    holders = [recovery.Holder(each, 0, 100) for each in (liar, honest)]
+    assert await recovery.Recovery(behind, lambda found: [None] * len(found)).run(whole.latest, holders)
+    assert liar.ledger_copies.Read.call_count < 100
+    whole.close()
+    behind.close()
 
 
 async def test_without_custodians_it_is_reached_but_writes_nothing(scene: Scene) -> None:

@@ -10,6 +10,7 @@ import hashlib
 import io
 import shutil
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -26,6 +27,7 @@ from keyquorum_core.errors import Reason
 from keyquorum_core.job.manifest import Subject
 from keyquorum_core.ledger.log_trust import LogTrust
 from keyquorum_core.operators.bulletin import verify_bulletin
+from keyquorum_core.operators.roster import RELEASE, peek_roster, sign_roster
 from keyquorum_custodian.backup.restore import restore
 from keyquorum_custodian.keystore.rekey import reseal
 from keyquorum_custodian.keystore.sealing.schemes import PassphraseWrapping
@@ -127,13 +129,20 @@ async def test_a_cluster_goes_on_after_the_upgrade(
         assert derived(now.committee, known) == known
 
 
+@pytest.mark.parametrize("raised", [False, True], ids=["same roster", "oldest release"])
 async def test_a_custodian_that_the_release_restored_comes_back(
-    data: ReleaseData, monkeypatch: pytest.MonkeyPatch
+    data: ReleaseData, monkeypatch: pytest.MonkeyPatch, raised: bool
 ) -> None:
     shutil.rmtree(data.cluster / "custodians" / "is-1")
     shutil.move(data.folder / "restored" / "is-1", data.cluster / "custodians" / "is-1")
+    envelope = (data.folder / "restored" / "roster.json").read_bytes()
+    old = peek_roster(envelope)
+    newer = replace(old, version=old.version + 1, previous=old.digest, oldest_release=RELEASE)
+    newest = sign_roster(newer, [data.committee().operator.identity]) if raised else envelope
     for place in (data.cluster / "coordinator", *(data.cluster / "custodians").iterdir()):
-        shutil.copy(data.folder / "restored" / "roster.json", place / "roster.json")
+        (place / "rosters").mkdir(exist_ok=True)
+        (place / "rosters" / f"{old.version}.json").write_bytes(envelope)
+        (place / "roster.json").write_bytes(newest)
     async with upgraded(data, monkeypatch) as now:
         node = now.committee.nodes["is-1"]
         assert node.restore_state.restored

@@ -30,7 +30,7 @@ from keyquorum_coordinator.storage.database import Database, JobRow, ReleaseRow
 from keyquorum_coordinator.storage.rank_tables import SeatRow
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError
 from keyquorum_core.leaves.continuation import continue_from
-from keyquorum_core.leaves.types import Change, JobSubmitted
+from keyquorum_core.leaves.types import Change, Continuation, JobSubmitted
 from keyquorum_core.ledger.log_keys import LogKeys, LogSigner, SignedCheckpoint, open_checkpoint
 from keyquorum_core.ledger.tiles import TILE_WIDTH, EntryBundle, decode_bundle, tile_width
 from keyquorum_runtime.disk.atomic import replace_file, write_new
@@ -40,6 +40,7 @@ __all__ = ["Continued", "continue_log"]
 
 _MEMBERS: Final = ("log_key", "ledger_database", "ledger_checkpoint", "ledger_tiles")
 _BATCH: Final = 1024
+_FIRST: Final = b"continuation"
 _SUBMITTED: Final = f'"type":"{JobSubmitted.TYPE}"'.encode()
 _CHANGE: Final = f'"type":"{Change.TYPE}"'.encode()
 
@@ -69,7 +70,7 @@ def continue_log(
     If this is interrupted, it can be called again. ``origin`` is the new log's name, by default the old one with the
     next number. ``database`` is needed if the old log is in PostgreSQL: each log has its own database. ``checkpoint``
     is a newer checkpoint of the old log, if the operator has one. Without ``anyway``, the old log must have lost
-    leaves: otherwise raises ``STATE``. Also raises :class:`MalformedError`, ``STORAGE``, and as
+    leaves: otherwise raises ``STATE``. Also raises :class:`MalformedError`, ``EXISTS``, ``STORAGE``, and as
     :func:`open_checkpoint`.
     """
     old = load_log_key(config.path(config.log_key))
@@ -82,6 +83,9 @@ def continue_log(
     if not key_file.exists():
         write_new(key_file, encode_log_key(LogSigner.generate(origin)))
     signer = load_log_key(key_file)
+    # Only the number at the end of an origin is in the files' names.
+    if signer.origin != origin:
+        raise _taken(key_file)
     try:
         create_ledger(changed, signer, now=now)
     except StateError as error:  # an interrupted call made it
@@ -90,7 +94,10 @@ def continue_log(
     log = open_log(changed)
     try:
         if not log.size:
-            _add(log, [(b"continuation", continue_from(old.keys, last.checkpoint, now).to_bytes())])
+            _add(log, [(_FIRST, continue_from(old.keys, last.checkpoint, now).to_bytes())])
+        # Only an interrupted call may go on. An earlier log with this name must stay as it is.
+        elif not _continues(log, old.keys, last):
+            raise _taken(key_file)
         changes = _changes(config, jobs)
         for start in range(0, len(changes), _BATCH):
             _add(log, changes[start : start + _BATCH])
@@ -104,6 +111,20 @@ def continue_log(
     _rewrite(config.path(CONFIG_NAME), {name: getattr(changed, name) for name in _MEMBERS})
     keep_newest(config.directory, None)
     return Continued(signer.keys, last, size, changed)
+
+
+def _continues(log: Log, old: LogKeys, last: SignedCheckpoint) -> bool:
+    found = log.find(_FIRST)
+    first = None if found is None else Continuation.parse(found[1])
+    return first is not None and first == continue_from(old, last.checkpoint, first.time)
+
+
+def _taken(key_file: Path) -> StateError:
+    return StateError(
+        Reason.EXISTS,
+        f"{key_file} belongs to another log, or to one that continues another checkpoint",
+        next_step="Give an --origin that ends with a number which no log in this folder has had",
+    )
 
 
 def _last(config: CoordinatorConfig, log: LogKeys, checkpoint: bytes, *, anyway: bool) -> SignedCheckpoint:

@@ -7,6 +7,7 @@ trusted: the leaves must give the root in a checkpoint that the log has signed.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -16,7 +17,7 @@ import grpc.aio
 from keyquorum_coordinator.custodians.connection import Link
 from keyquorum_coordinator.ledger.log import Log
 from keyquorum_coordinator.ledger.setup import RequestIds
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.ledger.log_keys import SignedCheckpoint, log_name
 from keyquorum_protos.v1 import ledger_copies_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_rpc_error
@@ -25,6 +26,7 @@ from keyquorum_runtime.system.logs import logger
 __all__ = ["Holder", "Recovery"]
 
 _ANSWER_SECONDS: Final = 10.0
+_SECONDS_PER_LEAF: Final = 0.01
 
 _log = logger()
 
@@ -70,7 +72,11 @@ class Recovery:
 
     async def _read(self, link: Link, first: int, end: int) -> list[bytes]:
         out: list[bytes] = []
+        began = time.monotonic()
         while first + len(out) < end:
+            # A lying custodian could send one leaf at a time, each just in time, so that the others are never asked.
+            if time.monotonic() - began > _ANSWER_SECONDS + len(out) * _SECONDS_PER_LEAF:
+                raise UnavailableError(Reason.UNAVAILABLE, f"{link.id} sends its copies too slowly")
             request = pb.ReadRequest(log=self._name, first=first + len(out))
             try:
                 found = await link.ledger_copies.Read(request, timeout=_ANSWER_SECONDS)
