@@ -28,6 +28,7 @@ __all__ = [
     "Task",
     "do_first",
     "missing_signatures",
+    "new_since",
     "next_roster",
     "open_change",
     "remaining",
@@ -91,6 +92,29 @@ def open_change(card: bytes, roster: Roster) -> Change:
             next_step="Have the custodian's admin run `keyquorum-custodian rekey --again`.",
         )
     return change
+
+
+def new_since(profile: Profile, custodian: str) -> Roster:
+    """The roster that brought the custodian's present keys, or the earliest one that the profile has.
+
+    Raises :class:`RefusedError` (``ROSTER``) if the custodian never had other keys.
+    """
+    since, present = profile.roster, profile.roster.custodian(custodian)
+    while since.previous:
+        if (before := profile.earlier.get(since.previous)) is None:
+            return since
+        if (named := next((each for each in before.custodians if each.id == custodian), None)) is None:
+            break
+        if not present.has_keys_of(named):
+            return since
+        since = before
+    # A thief could send the card from the stolen folder, so that everything seems to be done.
+    raise RefusedError(
+        Reason.ROSTER,
+        f"the card of {custodian} has no new keys",
+        actual=f"the keys that it has had since version {since.version} of the roster",
+        next_step="Ask the custodian's admin for the card that `keyquorum-custodian rekey` has made.",
+    )
 
 
 def _keys(entry: RosterCustodian) -> dict[str, set[object]]:

@@ -8,7 +8,7 @@ import dataclasses
 import io
 import os
 import shutil
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, Mock, patch
 
 import pytest
 from rich.console import Console
@@ -17,6 +17,7 @@ from sqlalchemy import delete, func, select
 import keyquorum.aio
 from keyquorum.admin.inbox.completion import Completion
 from keyquorum.admin.operators.ceremonies import Ceremonies
+from keyquorum.cli import run
 from keyquorum.cli.ui.cluster import view
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.keys import fetch_epochs, record
@@ -38,7 +39,7 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.crypto.signing import Identity, sign_many
 from keyquorum_core.errors import KeyquorumError, Reason, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
-from keyquorum_core.operators.roster import RELEASE, sign_roster
+from keyquorum_core.operators.roster import RELEASE, EnrolmentCard, make_card, sign_roster
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_protos.v1 import custodian_pb2 as pb
@@ -572,8 +573,11 @@ async def test_an_epoch_that_may_decrypt_again_is_kept_although_it_is_hidden(sce
         assert (first.epoch, first.kept, first.release_at) == (1, True, None)
 
 
-async def test_a_withheld_release_does_not_end_an_epoch_that_may_decrypt_again(scene, monkeypatch):
-    """The coordinator reports that ``secret release`` has failed, and enters it after ``secret oldest``."""
+@pytest.mark.parametrize("oldest", [1, 2])
+async def test_a_withheld_release_does_not_end_an_epoch_that_may_decrypt_again(scene, monkeypatch, oldest):
+    """The coordinator reports that ``secret release`` has failed, and enters it after ``secret oldest``.
+
+    With 2, that command raises the limit, because the coordinator has entered only the limit of an earlier one."""
     committee, withheld = scene.committee, []
 
     async def withhold(_, content, **how):
@@ -582,20 +586,40 @@ async def test_a_withheld_release_does_not_end_an_epoch_that_may_decrypt_again(s
 
     async with connect(scene) as client:
         cipher = client.cipher("key-1", name="secrets", **ABOUT)
-        await cipher.encrypt(b"secret")
-        await client.key_rotate("key-1")
-        await cipher.set_oldest(2)
+        for _ in range(oldest):
+            await cipher.encrypt(b"secret")
+            await client.key_rotate("key-1")
+        await cipher.set_oldest(oldest + 1)
         with monkeypatch.context() as lying:
             lying.setattr(Changes, "enter", withhold)
             with pytest.raises(KeyquorumError, match="it failed"):
                 await cipher.release_epochs()
-        await cipher.set_oldest(1)
-        (release,) = withheld
+        release = withheld[oldest - 1]
+        if oldest == 2:
+            with monkeypatch.context() as lying:
+                lying.setattr("keyquorum.data.small.epochs.notify", lambda *_, **how: withhold(None, b""))
+                with pytest.raises(KeyquorumError, match="it failed"):
+                    await cipher.set_oldest(1)
+        await cipher.set_oldest(oldest)
         await client._session.changes("owner").enter(release)
     # This is what each custodian does at the end of the waiting period.
     for node in committee.nodes.values():
         node.data_notices.keep_entered(Notice.read(peek_bulletin(release)))
-        assert dependents(node.keystore, "key-1", 1)
+        assert dependents(node.keystore, "key-1", oldest)
+
+
+async def test_an_old_card_is_not_taken_for_a_finished_rekey(scene, capsys):
+    """Whoever carries the card could exchange it for one with the stolen keys, which the roster has already."""
+    committee = scene.committee
+    name, card = committee.ids[0], committee.folder / "old-card.json"
+    entry = EnrolmentCard("demo", committee.roster.custodian(name), int(committee.clock()))
+    card.write_bytes(make_card(entry, committee.nodes[name].keystore.identity()))
+    async with connect(scene):
+        line = ["rekey", str(card), "--no-wait", "--profile", str(committee.folder / "profile.toml")]
+    with patch("keyquorum.admin.renewal.unready", return_value={}):  # the scene signs its roster twice
+        status = await asyncio.to_thread(run, line)
+    shown = capsys.readouterr()
+    assert (status, "useless" in shown.out, "has no new keys" in shown.err) == (1, False, True), shown
 
 
 async def test_a_hidden_epoch_of_a_small_secret_is_shown_and_released(scene, monkeypatch):

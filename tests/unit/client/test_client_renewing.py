@@ -10,7 +10,7 @@ import pytest
 
 from keyquorum.admin.operators.revocations import HeldRevocations, successor
 from keyquorum.admin.operators.rosters import change_roster
-from keyquorum.admin.renewal import missing_signatures, next_roster, open_change, remaining, signers_of
+from keyquorum.admin.renewal import missing_signatures, new_since, next_roster, open_change, remaining, signers_of
 from keyquorum_core.changes.agreement import Confirmation, Outcome
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import Reason
@@ -117,3 +117,13 @@ def test_the_old_roster_is_a_task_until_its_revocation_is_decided(
     client.keys.return_value = ()
     client.revocations.return_value = HeldRevocations(document, (), confirmation=Confirmation(outcome, {}))
     assert [old.digest in each.command for each in remaining(client, ME, NOW)] == [True] * (outcome is Outcome.UNKNOWN)
+
+
+def test_keys_are_new_only_if_the_custodian_had_others(committee: Committee, card: bytes) -> None:
+    first, signers = committee.roster, [committee.operator.identity]
+    second = next_roster(first, card, None, signers, NOW).roster
+    third = change_roster(second, issued_at=NOW + 9, expires_at=NOW + YEAR, signers=signers).roster
+    profile = Mock(roster=third, earlier={each.digest: each for each in (first, second)})
+    assert new_since(profile, ME) == second
+    refused(Reason.ROSTER, new_since, profile, "ch-1")
+    assert new_since(Mock(roster=third, earlier={}), "ch-1") == third, "this operator has joined later"

@@ -288,3 +288,18 @@ def test_drills_and_refused_requests_are_not_counted_as_releases(audited: Desk, 
     assert found.totals["release.intent"] == 5
     refusals = {name: sum(values) for name, values in found.refusals_over_time.items()}
     assert refusals == {"by custodians": 1, "by the coordinator": 0}
+
+
+def test_a_log_that_ends_before_the_period_gives_no_clean_report(
+    made: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The coordinator could serve the checkpoint from before a release."""
+    old, out = desk(tmp_path), tmp_path / "report"
+    old.publish(MONTH[:1], age=2 * DAY)
+    line = ["audit", "report", *old.offline, "--out", str(out)]
+    assert run([*line, "--from", "1d"]) == 0
+    assert "INCOMPLETE" in capsys.readouterr().err
+    assert "No alarms" not in (out / "report.html").read_text()
+    assert "lacks everything after" in written(out)["gap"]
+    assert run([*line, "--to", "3d"]) == 0
+    assert written(out)["gap"] == written(made)["gap"] == ""

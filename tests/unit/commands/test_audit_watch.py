@@ -229,12 +229,29 @@ def test_it_follows_a_log_into_the_one_that_continues_it(
     status, lines = watch()
     assert (status, lines[0]["error"]["reason"]) == (1, "LEDGER_ORIGIN"), "this log continues none"
     first = continue_from(old.signer.keys, Checkpoint("demo/old", 9, bytes(32)), 1).to_bytes()
-    follow = Watcher(desk(tmp_path / "new", [first, *EARLIER]), capsys)
+    follow = Watcher(desk(tmp_path / "new", [first, *EARLIER[:2]]), capsys)
     follow.state.write_text(json.dumps(state))
     status, lines = follow()
     assert (status, kinds(lines)) == (0, ["verified", "verified"])
     assert (lines[0]["origin"], lines[0]["size"], lines[0]["seen"]) == ("demo/old", 9, 7)
     assert follow()[1][0]["added"] == 0
+
+
+@pytest.mark.parametrize("size", [7, 9])
+def test_a_continuation_hides_no_release(tmp_path: Path, capsys: pytest.CaptureFixture[str], size: int) -> None:
+    """The coordinator could have a key released before the monitor's first look at the new log, or after its last look
+    at the old one."""
+    old = World(log_signer("demo/old", "old"))
+    first = continue_from(old.signer.keys, Checkpoint("demo/old", size, bytes(32)), 1).to_bytes()
+    follow = Watcher(desk(tmp_path, [first, *EARLIER]), capsys)
+    state = {"version": 1, "checkpoint": old.cosigned(7, bytes(32)).decode(), "quorum_time": 1}
+    follow.state.write_text(json.dumps(state))
+    status, lines = follow("--key", "demo")
+    unread = ["release"] * (size > 7)
+    assert (status, kinds(lines)) == (1, ["verified", *unread, "verified", "release", "logged-alarm"])
+    assert [line["unread"] for line in lines if "unread" in line] == [2] * len(unread)
+    assert (lines[-3]["added"], lines[-2]["index"]) == (304, 1)
+    assert follow("--key", "demo")[0] == 0
 
 
 def test_two_monitors_do_not_share_a_state_file(watched: Desk, watch: Watcher, tmp_path: Path) -> None:

@@ -25,6 +25,9 @@ Proven = Mapping[int, Sequence[str]]
 """The inclusion proof of each leaf, by its index: hashes in base64, the leaf's sibling first."""
 
 
+_RECENT = 3600
+
+
 class Scope:
     """The period of the report, and the log that it was made from. Times are unix seconds."""
 
@@ -41,6 +44,15 @@ class Scope:
         self.begin, self.end = period
         self.before, self.after = outside
         self.made = made
+
+    @property
+    def gap(self) -> str:
+        """A warning if the log ends before the period does. An old checkpoint would hide all later releases."""
+        if self.latest.quorum_time >= min(self.end, self.made - _RECENT):
+            return ""
+        return (
+            f"The report lacks everything after {utc(self.latest.quorum_time)}, when a quorum last cosigned this log."
+        )
 
 
 class Listing:
@@ -138,6 +150,8 @@ def _notices(found: Summary, scope: Scope) -> str:
         out.append((
             "warn", f"{_many(found.unlogged_jobs, 'release')} for jobs whose submission is not in the log."
         ))  # fmt: skip
+    if scope.gap:
+        out.append(("bad", scope.gap))
     if scope.after:
         out.append(
             ("warn", f"{_many(scope.after, 'leaf', 'leaves')} after the end of the period, not included in the report.")
@@ -169,8 +183,9 @@ def _verified(scope: Scope) -> str:
 
 
 _KNOWN = (
-    "The log contains only digests, numbers and fixed words. Classifications and regions come from the jobs' "
-    "manifests. A region is where a job was allowed to run, not where it ran. For evidence, policies, certificates and "
+    "The log contains only digests, numbers and fixed words. The coordinator copies classifications and regions from "
+    "the jobs' manifests, and custodians do not check that. "
+    "A region is where a job was allowed to run, not where it ran. For evidence, policies, certificates and "
     "drill reports, the log contains digests, which you can compare with the documents. Times come from the leaves. "
     "Custodians release a key only if the leaf's time is close to their own. A release is logged before it happens. If "
     "a refusal has the same leaf hash, that custodian did not take part in the release."

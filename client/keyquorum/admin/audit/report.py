@@ -63,6 +63,8 @@ class Report:
     html: Path
     json: Path
     rows: int
+    gap: str = ""
+    """A warning if the log ends before the period does."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +141,7 @@ async def make_report(
             out.write(b"\n]}\n")
         page = render(scope, found, listings, proven).encode()
     await asyncio.to_thread(replace_file, folder / "report.html", page)
-    return Report(verified, found, folder / "report.html", folder / "report.json", written)
+    return Report(verified, found, folder / "report.html", folder / "report.json", written, scope.gap)
 
 
 @contextmanager
@@ -174,6 +176,7 @@ def _head(out: BinaryIO, scope: Scope, found: Summary) -> None:
         "to": scope.end,
         "leaves_before": scope.before,
         "leaves_after": scope.after,
+        "gap": scope.gap,
         "verified": {
             "size": checkpoint.size,
             "root": checkpoint.root.hex(),

@@ -150,8 +150,7 @@ class Monitor:
                 self._say_if_stalled(past.quorum_time, say)
             return
         if past is not None and this.continues is not None:
-            say(_continued(past, this.continues))
-            past = None  # all leaves of the new log were read
+            self._say_continued(past, this.continues, say)
         self._say_what_was_added(latest, past, this.added, say)
         self._say_if_stalled(latest.quorum_time, say)
         self._say_if_undecided(this.decision, trust, say)
@@ -192,11 +191,19 @@ class Monitor:
         }
         say(Event(EventKind.UNDECIDED, now, message, details, standing=True))
 
+    def _say_continued(self, past: Remembered, leaf: Continuation, say: Callable[[Event], None]) -> None:
+        say(_continued(past, leaf))
+        before = past.saved.checkpoint
+        # The coordinator could have kept the monitor from reading the end of the old log.
+        if self._watching.keys and (unread := leaf.size - before.size):
+            message = f"the last {unread} leaves of {before.origin} were not read, and may release a watched key"
+            say(Event(EventKind.RELEASE, int(time.time()), message, {"origin": before.origin, "unread": unread}))
+
     def _say_what_was_added(
         self, latest: QuorumCheckpoint, past: Remembered | None, added: _Added, say: Callable[[Event], None]
     ) -> None:
         now, size = int(time.time()), latest.checkpoint.size
-        begin = 0 if past is None else past.saved.checkpoint.size
+        begin = 0 if past is None or past.saved.continued else past.saved.checkpoint.size
         details: dict[str, object] = {
             "size": size,
             "root": latest.checkpoint.root.hex(),

@@ -81,8 +81,10 @@ def report(
             lambda source: make_report(source, who, out, first, last, canaries=canaries, progress=show, patience=wait),
         )
     found = made.summary
+    if made.gap:
+        output.note(f"INCOMPLETE: {made.gap}")
     if as_json:
-        files = {"html": str(made.html), "json": str(made.json), "rows": made.rows}
+        files = {"html": str(made.html), "json": str(made.json), "rows": made.rows, "gap": made.gap}
         facts = auditor.checkpoint_facts(made.verified.latest)
         output.emit({**facts, "from": first, "to": last, "summary": found.as_dict(), **files})
         return

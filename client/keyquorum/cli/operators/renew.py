@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from keyquorum.cluster.profile import Profile
     from keyquorum.cluster.progress import ProgressCallback
     from keyquorum.sync import Client
+    from keyquorum_core.operators.roster import Roster
 
 __all__ = ["renew"]
 
@@ -71,7 +72,7 @@ def renew(
     previous one. Exit status 1 if a rotation failed.
     """
     from keyquorum.admin.operators.rosters import follow_profile
-    from keyquorum.admin.renewal import missing_signatures, open_change
+    from keyquorum.admin.renewal import missing_signatures, new_since, open_change
     from keyquorum.cluster.profile import load_profile
     from keyquorum.sync import connect
     from keyquorum_runtime.disk.files import read_bytes
@@ -85,7 +86,9 @@ def renew(
         "fingerprint": change.after.identity.fingerprint,
         "stage": "signatures",
     }
-    if not change.is_done:
+    if change.is_done:
+        _compare_again(change, new_since(pinned, change.after.id), yes or as_json, say)
+    else:
         found["first"] = first = _look_ahead(pinned, change.after.id, ask)
         _tell("First", first, say)
         _compare(change, yes, say)
@@ -156,6 +159,18 @@ def _compare(change: Change, yes: bool, say: Callable[[str], None]) -> None:
     typer.confirm("Is the fingerprint the same?", abort=True, err=True)
 
 
+def _compare_again(change: Change, since: Roster, yes: bool, say: Callable[[str], None]) -> None:
+    """The roster has the card's keys. The card could be from an earlier change, before the folder was copied."""
+    from keyquorum_core.encoding.names import read_aloud
+
+    name, date = change.after.id, output.when(since.issued_at)
+    say(f"Version {since.version} of the roster, from {date}, already has this card's keys.")
+    say(f"  fingerprint  {read_aloud(change.after.identity.fingerprint)}")
+    say(f"If the folder of {name} was copied later, this is an old card: ask the admin for the new one.")
+    if not yes and sys.stdin.isatty():
+        typer.confirm(f"Is this the new fingerprint that the admin of {name} has read to you?", abort=True, err=True)
+
+
 def _sign(
     pinned: Profile, card: bytes, file: Path, operator_key: Sequence[Path], ask: PassphraseSource
 ) -> SignedRoster:
@@ -217,7 +232,7 @@ def _go_on(
     found["stage"] = "rotate" if any(each["error"] is not None for each in keys) else "done"
     found["open"] = tasks = [each.as_dict() for each in remaining(client, name, int(time.time()))]
     if found["stage"] == "done":
-        say(f"Copies of the old folder of {name} are useless for the epochs above.")
+        say(f"Copies of the folder of {name} from before this card was made are useless for the epochs above.")
     _tell("Still to do", tasks, say)
 
 

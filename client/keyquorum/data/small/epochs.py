@@ -152,7 +152,7 @@ class Epochs:
         with Report(Needs.DECISION, "Repeat the command.") as report:
             for each in allowed:
                 # The coordinator could withhold a release. It no longer counts after a later registration.
-                may_be_released = each.epoch < state.epoch and epoch <= state.oldest
+                may_be_released = each.epoch < state.epoch
                 if each.release_at is not None or (each.epoch in used and (may_be_released or not each.kept)):
                     await self._notify(report, each.epoch, REGISTER)
             with report.attempt():
