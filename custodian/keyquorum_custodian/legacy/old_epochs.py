@@ -98,7 +98,8 @@ class OlderEpochs:
         key_id, _, epoch = name.partition("/")
         if not epoch:
             return False
-        if (row := self._keystore.epoch(key_id, int(epoch))) is not None:
-            return row.state != DESTROYED
+        if (row := self._keystore.epoch(key_id, int(epoch))) is not None and row.state != DESTROYED:
+            return True
+        # Before the upgrade, a coordinator could keep an erasure from all honest custodians but this one.
         imported = self._changes.newest(old_epoch(name))
         return imported is not None and imported.means.endswith(HELD)

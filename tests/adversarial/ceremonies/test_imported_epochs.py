@@ -27,6 +27,7 @@ from keyquorum_core.crypto.signing import sign_many
 from keyquorum_core.errors import Reason
 from keyquorum_core.legacy.epoch_lists import KIND
 from keyquorum_core.operators.roster import RELEASE
+from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.server.calls import description
@@ -283,3 +284,23 @@ async def test_one_operator_cannot_replace_an_imported_epoch_whose_policy_a_cust
     await fails(Reason.KEY_STATE, check_making(seat, plan, []))
     await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, kind=Kind.ROTATE), ["olga"]))
     await fails(Reason.KEY_STATE, check_making(seat, dataclasses.replace(plan, certificate="ab" * 32), ["olga"]))
+
+
+async def test_an_erasure_that_reached_only_one_custodian_before_the_upgrade_does_not_count(older, monkeypatch):
+    """``is-1`` and ``no-1`` still have the seeds, and they are a quorum."""
+    await older.run(await older.plan(Kind.ROTATE))
+    erased, liar = older.committee.nodes["ch-1"], "no-1"
+    erased.epochs.remove("key-1", 1)
+    Destroying(erased.ceremonies._seat)._erase("key-1", 1, None)
+    await next_roster(older, oldest_release=RELEASE)
+    ceremonies = older.running.server.ceremonies
+    shown = dataclasses.replace(await ceremonies.key("key-1", 1), state="destroyed")
+    async with connect(older) as client:
+        with monkeypatch.context() as patch:
+            patch.setattr(ceremonies, "key", AsyncMock(return_value=shown))
+            patch.setattr(older.committee.nodes[liar].older_epochs, "has_seeds", lambda _: False)
+            silence(patch)
+            assert (await client.key("key-1", 1)).state == "retired"
+    async with connect(older) as client, asyncio.timeout(30):
+        await client.key_destroy("key-1", 1, progress=lambda _: older.approve())
+        assert (await client.key("key-1", 1)).state == "destroyed"
