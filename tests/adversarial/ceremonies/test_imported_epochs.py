@@ -9,10 +9,12 @@ import asyncio
 import dataclasses
 import io
 import os
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from keyquorum.admin import renewal
+from keyquorum.cli.operators import renew
 from keyquorum.cluster import keys as keyring
 from keyquorum_coordinator.ceremonies.maintenance import Tending
 from keyquorum_coordinator.ledger.changes import Changes
@@ -24,7 +26,7 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import sign_many
-from keyquorum_core.errors import Reason
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.legacy.epoch_lists import KIND
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.ceremonies.destroy import Destroying
@@ -304,3 +306,20 @@ async def test_an_erasure_that_reached_only_one_custodian_before_the_upgrade_doe
     async with connect(older) as client, asyncio.timeout(30):
         await client.key_destroy("key-1", 1, progress=lambda _: older.approve())
         assert (await client.key("key-1", 1)).state == "destroyed"
+
+
+@pytest.mark.parametrize("shown", ["retired", "unconfirmed"])
+def test_rekey_spares_no_key_for_an_epoch_that_may_be_invented(monkeypatch, shown):
+    """The invented epoch has a committee without the custodian, so the key seems to need no rotation."""
+    quorum = Mock(ids=("is-1", "no-1"))
+    invented = keyring.KeyRecord("key-1", 1, "", "", 0, (), (), 3, quorum, "", KeyPolicy(), shown)
+    spared, ended = (dataclasses.replace(invented, key_id=each, state=each) for each in ("active", "destroyed"))
+    later = RefusedError(Reason.EPOCH, "custodians have a later one")
+    client, found, said = Mock(), {}, []
+    client.keys.return_value = spared, ended, invented
+    client.key.side_effect = ended, later if shown == "retired" else invented
+    monkeypatch.setattr(renew, "_wait", Mock(return_value={}))
+    monkeypatch.setattr(renewal, "remaining", Mock(return_value=[]))
+    renew._go_on(client, Mock(after=Mock(id="ch-1")), found, (), (), wait=False, say=said.append)
+    assert found["stage"] == "rotate"
+    assert [each.split(":")[:2] for each in said] == [["  key-1", " NOT ROTATED"]]

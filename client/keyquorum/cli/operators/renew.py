@@ -216,15 +216,19 @@ def _go_on(
     keys: list[dict[str, object]] = []
     newest = client.keys()
     for record in newest:
-        if name not in record.quorum.ids or record.state == "destroyed":
-            continue
         made, error = record, None
-        if uses_old_keys(record, client.profile, name):
-            try:
+        try:
+            # The list could have an earlier or invented epoch in place of the newest, so that the key is skipped.
+            if made.state != "active":
+                made = client.key(record.key_id)
+            if made.state != "destroyed" and uses_old_keys(made, client.profile, name):
                 with bars() as report:
                     made = _rotate(client, record.key_id, name, operator_key, report, say)
-            except KeyquorumError as stopped:
-                error = stopped
+            made.require_confirmed()
+        except KeyquorumError as stopped:
+            error = stopped
+        if error is None and (name not in made.quorum.ids or made.state == "destroyed"):
+            continue
         said = error.as_dict() if error is not None else None
         keys.append({"key_id": record.key_id, "epoch": made.epoch, "error": said})
         say(f"  {record.key_id}: " + (f"epoch {made.epoch}" if error is None else f"NOT ROTATED: {error}"))
