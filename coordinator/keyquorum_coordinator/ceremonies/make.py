@@ -173,7 +173,8 @@ class Making(Driver):
         try:
             if self.roster.cluster_id:
                 self.acted_on = activated
-                await self.decide(certificate, "the key has a newer epoch, or the cluster a newer roster")
+                async with self.precedence.step():
+                    await self.decide(certificate, "the key has a newer epoch, or the cluster a newer roster")
             return await self.ask(
                 Step.ACTIVATE, signers, activate, enough=self.plan.quorum.is_qualified, yields=not first
             )

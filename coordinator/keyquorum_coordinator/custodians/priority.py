@@ -1,7 +1,7 @@
 """Gives releases priority over ceremonies.
 
 In each step of a ceremony, all custodians compute at the same time, which delays releases. While releases are running,
-each step therefore first waits as long as the previous step took, up to 0.15 s. The limit keeps ceremonies short.
+each step therefore first waits twice as long as the previous step took, up to 0.15 s. The limit keeps ceremonies short.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ class Precedence:
     async def step(self) -> AsyncIterator[None]:
         """Run a ceremony step, after a wait if releases are running."""
         if self._busy:
-            await self._sleep(min(self._step, _LONGEST))
+            await self._sleep(min(2 * self._step, _LONGEST))
         started = self._clock()
         try:
             yield

@@ -52,13 +52,13 @@ async def test_steps_follow_one_another_where_nobody_asks_for_a_key(clock: Clock
     assert clock.slept == []
 
 
-async def test_a_step_leaves_releases_as_long_as_the_one_before_it_took(clock: Clock) -> None:
+async def test_a_step_leaves_releases_twice_as_long_as_the_one_before_it_took(clock: Clock) -> None:
     of = made(clock)
     with of.release():
         await step(of, clock, 0.04)
         await step(of, clock, 0.01)
     await step(of, clock, 0.02)  # a moment later, more are expected
-    assert clock.slept == pytest.approx([0.0, 0.04, 0.01])
+    assert clock.slept == pytest.approx([0.0, 0.08, 0.02])
     clock.now += 1
     await step(of, clock, 0.02)
     assert len(clock.slept) == 3
@@ -78,4 +78,4 @@ async def test_a_step_that_failed_counts_as_well(clock: Clock) -> None:
         with pytest.raises(asyncio.CancelledError):
             await cancelled(of, clock, 0.03)
         await step(of, clock, 0.01)
-    assert clock.slept == pytest.approx([0.0, 0.03])
+    assert clock.slept == pytest.approx([0.0, 0.06])
