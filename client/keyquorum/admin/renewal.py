@@ -32,6 +32,7 @@ __all__ = [
     "next_roster",
     "open_change",
     "remaining",
+    "require_new",
     "signers_of",
     "unready",
     "uses_old_keys",
@@ -94,20 +95,54 @@ def open_change(card: bytes, roster: Roster) -> Change:
     return change
 
 
+def require_new(card: bytes, profile: Profile) -> None:
+    """For a card with other keys than the roster's. Raises :class:`RefusedError` (``ROSTER``) if it is an old one."""
+    found = open_card(card, cluster=profile.roster.cluster)
+    name, keys = found.custodian.id, _keys(found.custodian)
+    step = "Have the custodian's admin run `keyquorum-custodian rekey --again`, and compare the fingerprint."
+    for roster in profile.earlier.values():
+        # Whoever carries the card could exchange it for an earlier one, whose keys were stolen.
+        if any(keys[kind] & old for each in roster.custodians for kind, old in _keys(each).items()):
+            raise RefusedError(
+                Reason.ROSTER,
+                f"the card of {name} has keys that were replaced, and others may know them",
+                actual=f"keys from version {roster.version} of the roster",
+                next_step=step,
+            )
+    since, _ = _first_with_keys(profile, name)
+    # The profile may lack the roster with these keys, or none has ever had them.
+    if found.issued_at < since.issued_at - MAX_AHEAD:
+        raise RefusedError(
+            Reason.ROSTER,
+            f"the card of {name} is older than version {since.version} of the roster, which has the present keys",
+            expected=f"a card from after {utc(since.issued_at)} UTC",
+            actual=f"{utc(found.issued_at)} UTC",
+            next_step=step,
+        )
+
+
+def _first_with_keys(profile: Profile, custodian: str) -> tuple[Roster, bool]:
+    """The profile's earliest roster with the custodian's present keys, and whether it may have had others before."""
+    since, present = profile.roster, profile.roster.custodian(custodian)
+    while since.previous:
+        if (before := profile.earlier.get(since.previous)) is None:
+            return since, True
+        if (named := next((each for each in before.custodians if each.id == custodian), None)) is None:
+            break
+        if not present.has_keys_of(named):
+            return since, True
+        since = before
+    return since, False
+
+
 def new_since(profile: Profile, custodian: str) -> Roster:
     """The roster that brought the custodian's present keys, or the earliest one that the profile has.
 
     Raises :class:`RefusedError` (``ROSTER``) if the custodian never had other keys.
     """
-    since, present = profile.roster, profile.roster.custodian(custodian)
-    while since.previous:
-        if (before := profile.earlier.get(since.previous)) is None:
-            return since
-        if (named := next((each for each in before.custodians if each.id == custodian), None)) is None:
-            break
-        if not present.has_keys_of(named):
-            return since
-        since = before
+    since, had_others = _first_with_keys(profile, custodian)
+    if had_others:
+        return since
     # A thief could send the card from the stolen folder, so that everything seems to be done.
     raise RefusedError(
         Reason.ROSTER,

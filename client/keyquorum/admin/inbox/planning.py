@@ -49,7 +49,7 @@ def plan(file: Path, view: OperatorView, own: JoinRequest, now: int, *, again: b
             Reason.ROSTER, f"{file} is for another cluster", expected=own.cluster, actual=declared.cluster
         )
     requests = _requests(declared, view)
-    roster = _roster(declared, requests, register, now - _EARLY)
+    roster = _roster(declared, requests, register, _used(requests, view), now - _EARLY)
     if not names_keys_of(register.roster or roster, own):
         raise RefusedError(
             Reason.UNKNOWN_OPERATOR,
@@ -137,10 +137,31 @@ def _requests(declared: Declaration, view: OperatorView) -> list[JoinRequest]:
     return found
 
 
-def _roster(declared: Declaration, requests: list[JoinRequest], register: Register, now: int) -> Roster:
+def _used(requests: list[JoinRequest], view: OperatorView) -> list[JoinRequest]:
+    """The requests whose keys a roster has named. They may have been stolen since, so they never replace newer ones."""
+    current, history, listed = view.register.roster, view.register.history(), view.members()
+    used = [each for each in requests if any(names_keys_of(old, each) for old in history)]
+    if current is None or len(history) == current.version:
+        return used
+    present = {str(requests[0]), *(f"custodian {each.id}" for each in current.custodians)}
+    present |= {f"operator {each.name}" for each in current.operators}
+    for each in requests:
+        # The board could hide the roster that had these keys, so that they look new.
+        if each not in used and str(each) in present and listed.get(str(each)) == each.digest:
+            raise RefusedError(
+                Reason.ROSTER,
+                f"the request of {each} has other keys than the roster, and may be from before they were replaced",
+                actual="it was admitted earlier, and the board does not show all earlier rosters",
+                next_step="Let an operator who has all rosters run `keyquorum sign`, which puts them on the board. If "
+                "the keys are really new, sign the proposed roster, or use `keyquorum roster change`.",
+            )
+    return used
+
+
+def _roster(
+    declared: Declaration, requests: list[JoinRequest], register: Register, used: list[JoinRequest], now: int
+) -> Roster:
     current, coordinator = register.roster, requests[0]
-    # Keys that a roster has named before may have been replaced since, after a theft. They never replace newer ones.
-    used = [each for each in requests if any(names_keys_of(old.roster, each) for old in register.chain)]
     custodians = {each.id: each for each in current.custodians} if current else {}
     operators = current.operator_identities() if current else {}
     for each in requests:

@@ -72,7 +72,7 @@ def renew(
     previous one. Exit status 1 if a rotation failed.
     """
     from keyquorum.admin.operators.rosters import follow_profile
-    from keyquorum.admin.renewal import missing_signatures, new_since, open_change
+    from keyquorum.admin.renewal import missing_signatures, new_since, open_change, require_new
     from keyquorum.cluster.profile import load_profile
     from keyquorum.sync import connect
     from keyquorum_runtime.disk.files import read_bytes
@@ -89,6 +89,7 @@ def renew(
     if change.is_done:
         _compare_again(change, new_since(pinned, change.after.id), yes or as_json, say)
     else:
+        require_new(data, pinned)
         found["first"] = first = _look_ahead(pinned, change.after.id, ask)
         _tell("First", first, say)
         _compare(change, yes, say)

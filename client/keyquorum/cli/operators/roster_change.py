@@ -17,6 +17,7 @@ from keyquorum.cli.operators.roster import (
     warn_of_older_nodes,
 )
 from keyquorum.cli.ui import output
+from keyquorum_core.errors import Reason, RefusedError
 
 __all__ = ["change", "follow", "merge"]
 
@@ -113,6 +114,15 @@ def change(
         )
     elif certificates:
         with output.client_of(profile, passphrase_file) as client:
+            # Offers are verified with the profile's roster. The coordinator could keep that at keys that were stolen.
+            if (pinned := client.profile.roster).digest != known.digest:
+                raise RefusedError(
+                    Reason.ROSTER,
+                    f"{current} is not the roster of your profile, so the offers cannot be verified for it",
+                    expected=f"version {pinned.version}, {pinned.digest}",
+                    actual=f"version {known.version}, {known.digest}",
+                    next_step=f"Name the newest roster. If it is this one, run `keyquorum roster follow {current}`.",
+                )
             offers = client.certificate_offers()
         cards += offers.cards
         coordinators = coordinators or [*offers.coordinator_tls(known.coordinator_tls, now)]

@@ -1,0 +1,79 @@
+"""Operators have replaced a custodian's stolen keys. Its old card, offer or request must not bring them back."""
+
+import time
+from contextlib import nullcontext
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from keyquorum.admin.operators.certificates import CertificateOffers
+from keyquorum.admin.operators.rosters import change_roster, follow_profile
+from keyquorum.cluster.profile import load_profile
+from keyquorum_core.errors import Reason
+from keyquorum_core.operators.roster import EnrolmentCard, make_card
+from keyquorum_runtime.joining.memory import MEMORY
+from tests.adversarial.ledger import test_hidden_changes as hidden
+from tests.adversarial.ledger.test_hidden_changes import DAY, OPERATORS, key_of
+from tests.support.ceremonies import refused
+
+founded, scene = hidden.founded, hidden.scene
+
+
+@pytest.fixture
+def theft(scene):
+    """The second roster gives ch-1 new keys. No profile has followed it yet."""
+    scene.inbox("olga").view()
+    first, now = scene.board.register.chain[0], int(time.time())
+    scene.join("custodian", "ch-1", folder="new")
+    second = change_roster(
+        first.roster,
+        issued_at=now,
+        expires_at=now + 365 * DAY,
+        cards=[scene.request("new").parts["card"]],
+        signers=[key_of(scene, each) for each in OPERATORS[:2]],
+    )
+    with scene.custodian("ch-1") as node:
+        stolen = node.keystore.identity()
+
+    def card(at):
+        return make_card(EnrolmentCard("demo", first.roster.custodian("ch-1"), at), stolen)
+
+    return SimpleNamespace(first=first, second=second, card=card, now=now, profile=scene.root / "olga" / "profile.toml")
+
+
+@pytest.mark.parametrize("knows_first", [True, False])
+def test_rekey_refuses_the_card_from_before(scene, theft, monkeypatch, knows_first):
+    follow_profile(theft.profile, [theft.second.envelope])
+    if not knows_first:
+        (theft.profile.parent / "rosters" / "1.json").unlink()
+    monkeypatch.setattr("keyquorum.cli.operators.renew._look_ahead", lambda *_: [])
+    (card := scene.root / "card.json").write_bytes(theft.card(theft.now if knows_first else theft.now - DAY))
+    said = scene.client("olga", "rekey", card, "--yes")
+    assert not (theft.profile.parent / "roster-3.json").exists()
+    assert ("keys that were replaced" if knows_first else "older than") in said
+
+
+def test_offers_count_only_for_the_roster_that_they_were_verified_with(scene, theft, monkeypatch):
+    """The coordinator keeps the profile at the first roster, under which the thief's offer is valid."""
+    client = Mock(profile=load_profile(theft.profile))
+    client.certificate_offers.return_value = CertificateOffers((theft.card(theft.now),), "")
+    monkeypatch.setattr("keyquorum.cli.ui.output.client_of", lambda *_: nullcontext(client))
+    (file := scene.root / "second.json").write_bytes(theft.second.envelope)
+    signing = "--operator-key", theft.profile.parent / "olga.key.json", "--out", scene.root / "third.json"
+    said = scene.client("olga", "roster", "change", file, "--certificates", *signing)
+    assert not (scene.root / "third.json").exists()
+    assert "roster follow" in said
+
+
+def test_a_plan_brings_back_no_keys_from_before_the_operator_joined(scene, theft):
+    """cluster.yaml still has the first words of ch-1. The operator's chain begins with the second roster."""
+    scene.inbox("olga")._member.board.post(theft.second.envelope)
+    scene.inbox("olga").view()
+    (theft.profile.parent / MEMORY).unlink()
+    scene.join("operator", "olga", "--first")
+    assert [each.version for each in scene.inbox("olga").view().register.chain] == [2]
+    declared = {"operators": scene.words(*OPERATORS), "owners": scene.words("alice", "mallory")}
+    assert [each for each in scene.plan(**declared) if each.kind == "roster"] == []
+    scene.board.lie = lambda items: [each for each in items if each != theft.first.envelope]
+    assert "custodian ch-1" in refused(Reason.ROSTER, lambda: scene.plan(**declared)).message
