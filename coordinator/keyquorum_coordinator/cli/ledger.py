@@ -213,6 +213,7 @@ def continue_(
     The old log's files stay as they are. Custodians accept the new log when the operators have signed a roster that
     names it.
     """
+    from keyquorum_coordinator import migrations
     from keyquorum_coordinator.config import load_config
     from keyquorum_coordinator.ledger.restoring.continuing import continue_log
     from keyquorum_coordinator.ledger.signing_key import LOG_VKEY
@@ -227,6 +228,8 @@ def continue_(
         with lock_folder(config.directory):
             jobs = Database(make_engine(config.database_url))
             try:
+                # The database can be empty, or from a backup that an older release made.
+                migrations.upgrade(jobs.engine)
                 made = continue_log(
                     config,
                     jobs,

@@ -186,6 +186,7 @@ def _judge_operators(content: bytes, change: Bulletin, state: State) -> Effect:
     )
     require_predecessor(change, state.newest(topic))
     require_in_time(change, state)
+    standing.require_entries_kept(change, state)
     return Effect(topic, change.digest, str(change.version), standing.marks_of(change, state))
 
 

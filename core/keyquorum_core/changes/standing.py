@@ -9,10 +9,10 @@ from keyquorum_core.changes.state import State
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
-from keyquorum_core.operators.bulletin import Bulletin
-from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin
+from keyquorum_core.revocations import REVOCATIONS, Revocations, check_follows
 
-__all__ = ["first_named", "marks_of", "renamed", "require_not_revoked", "revoked"]
+__all__ = ["first_named", "marks_of", "renamed", "require_entries_kept", "require_not_revoked", "revoked"]
 
 _REVOKED: Final = "revoked"
 _LIFTED: Final = "lifted"
@@ -38,6 +38,16 @@ def require_not_revoked(fingerprint: str, state: State) -> None:
     # Someone who has left, or a thief, still has the owner's key.
     if _means(revoked(fingerprint), state) == _REVOKED:
         raise RefusedError(Reason.REVOKED, "the operators revoked this owner", actual=fingerprint)
+
+
+def require_entries_kept(change: Bulletin, state: State) -> None:
+    """Raises :class:`RefusedError` (``ROLLBACK``) for a list of revocations that drops an entry of the one in force."""
+    before = state.newest(Topic(REVOCATIONS.name)) if change.kind == REVOCATIONS.name else None
+    if before is None:
+        return
+    # A new or restored custodian takes only the newest list, so it would not see what is missing.
+    with suppress(MalformedError):
+        check_follows(Revocations.read(peek_bulletin(before.content)), Revocations.read(change))
 
 
 def marks_of(change: Bulletin, state: State) -> dict[Topic, str]:

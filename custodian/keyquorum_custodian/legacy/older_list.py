@@ -1,7 +1,8 @@
 """Whether this custodian knows the operators' revocations from before the ledger decided, which are in no change.
 
-A custodian that has joined since then cannot know them. The coordinator could hide them from it, and also from the
-operators who sign the first change. So it waits until a quorum of the others says that the ledger covers their list.
+A custodian that is new or restored since then cannot know them. The coordinator could hide them from it, and also from
+the operators who sign the first change. So it waits until a quorum of the others says that the ledger covers their
+list. tests/explore/older_revocations.py searches all orders of these events.
 """
 
 from __future__ import annotations
@@ -29,12 +30,13 @@ class OlderList:
     def __init__(
         self, changes: Changes, bulletins: Bulletins, keystore: Keystore, restore: RestoreState, *, served_before: bool
     ) -> None:
-        self._restore = restore
         self._changes = changes
         self._bulletins = bulletins
         self._keystore = keystore
-        # The coordinator could delay the testimonies until the upgrade. Then these keys have never served before it.
-        if served_before and changes.cluster_id and restore.restored:
+        # A backup's list may be old, and testimonies do not show that if their honest authors are new.
+        self._has_list = bulletins.is_own if restore.mark is None else bulletins.is_by_hand
+        # The coordinator could delay the testimonies until the upgrade.
+        if served_before and changes.cluster_id and (restore.restored or restore.unheard):
             self._note(_RESTORED)
         self._known = self._is_noted(_KNOWN) or (served_before and not self._is_noted(_RESTORED))
         self._settled = self._known
@@ -55,23 +57,17 @@ class OlderList:
         # Before it has read the first roster, the custodian releases nothing.
         if self._settled or changes.roster is None:
             return
-        if changes.newest(UPGRADED) is None or changes.decided(OPERATORS_COVERED) is not None or self._knows():
-            self._settled = True
-        # A backup's list is in use while its admin does without some testimonies, but only until a change replaces it.
-        elif not self._bulletins.is_own(REVOCATIONS):
+        if changes.newest(UPGRADED) is not None and changes.decided(OPERATORS_COVERED) is None and not self._knows():
             raise RefusedError(
                 Reason.STALE,
-                "this custodian joined after the upgrade, and does not know what the operators revoked before it",
+                "this custodian is new or restored, and does not know what the operators revoked before the upgrade",
                 next_step="Ask the operators to sign their revocations again; see docs/guides/operator/upgrading.md.",
             )
+        self._settled = True
 
     def _knows(self) -> bool:
-        """A list from its own operator also counts, and one from its backup that the testimonies have confirmed.
-        Later versions must keep its entries."""
-        # A backup's list may be old. Testimonies would not show that once a change with a higher version replaces it.
-        is_unproven = self._restore.restored or self._restore.unheard
-        has_list = self._bulletins.is_by_hand if is_unproven else self._bulletins.is_own
-        if not self._known and has_list(REVOCATIONS):
+        """A list from its admin also counts, but none from a backup. Later versions must keep its entries."""
+        if not self._known and self._has_list(REVOCATIONS):
             self._note(_KNOWN)
             self._known = True
         return self._known

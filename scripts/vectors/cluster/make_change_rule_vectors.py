@@ -26,19 +26,33 @@ BOB, SLOTS = identity("bob").public, (b"kq-slots" + bytes(24)).hex()
 OF_ALICE: dict[str, Any] = {"owner": "alice", "identity": ALICE}
 
 
+def _revocations(after: bytes, **dates: int) -> bytes:
+    """A list in which one worker is ``revoked`` or ``lifted`` at that date."""
+    entry = {"target": "worker", "subject": "66" * 32, "reason": "lost"}
+    body: dict[str, object] = {"revoked": [], "lifted": []}
+    body |= {member: [entry | {"at": at}] for member, at in dates.items()}
+    return change("revocations", body, "ann", replaces=name_of(after).digest)
+
+
 def documents() -> list[Row]:
     early, late = owners.Withdrawal(**OF_ALICE), owners.Withdrawal(**OF_ALICE, ends=("44" * 16,))
     renamed = Bulletin("other", "inventory", 1, NOW, NOW + 600, {}, cluster_id=FIRST.digest)
     cipher = owners.CipherValue(**OF_ALICE, key_id="demo", name="secrets", oldest=2)
     ended = {late.topic: "", owners.ended(ALICE, "44" * 16): ""}
     policy = change("policy", {"seat": "coordinator"}, "ann")
+    malformed, listed = change("revocations", {}, "ann"), {Topic("revocations"): "1"}
+    revoking = _revocations(malformed, revoked=NOW)
     return [
         ("an owner before the first roster", owned(early), "ok", {early.topic: ""}),
         ("the first roster", sign_roster(FIRST, [identity("ann")]), "ok", {ROSTER: "2", UPGRADED: ""}),
         ("a withdrawal after its last moment", owned(late, last_moment=NOW - 1), "ok", ended),
         ("the coordinator's policy", policy, "ok", {Topic("policy", "coordinator"): "1"}),
         ("an unknown kind", change("minutes", {}, "ann"), "ok", {Topic("minutes"): "1"}),
-        ("a malformed list", change("revocations", {}, "ann"), "ok", {Topic("revocations"): "1"}),
+        ("a malformed list", malformed, "ok", listed),
+        ("a list after a malformed one", revoking, "ok", listed),
+        ("a list that drops an entry", _revocations(revoking), "ROLLBACK", {}),
+        ("a lift that is older than its entry", _revocations(revoking, lifted=NOW - 1), "ROLLBACK", {}),
+        ("a lift", _revocations(revoking, lifted=NOW), "ok", listed),
         ("another cluster's name", sign_bulletin(renamed, [identity("ann")]), "BULLETIN", {}),
         ("an oldest epoch", owned(cipher), "ok", {cipher.topic: "2"}),
         ("a handover", handover.sign_handover(identity("ch-1"), BOB, FIRST, NOW), "ok",

@@ -129,15 +129,29 @@ def install(committee, document):
         node.bulletins.accept(document)
 
 
-def test_a_list_in_a_backup_counts_if_the_testimonies_confirm_it(scene):
+def test_a_list_in_a_backup_proves_nothing_even_with_all_testimonies(scene):
+    """Their honest authors could be new."""
     committee = scene.committee
     install(committee, revoking(committee, 1, "a" * 64))
     backup = restoring.back_up(committee, ME)
     let_ledger_decide(committee)
     node = restore(scene, backup)
-    assert node.gate.release(committee.owner_request()).custodian == ME
+    refused(Reason.STALE, node.gate.release, committee.owner_request())
     enter(committee, revoking(committee, 2, "a" * 64, "b" * 64))
+    enter(committee, *offers(committee))
     assert node.gate.release(committee.owner_request()).custodian == ME
+
+
+def test_a_list_that_drops_an_entry_is_void_also_for_a_custodian_that_skips_the_one_before_it(scene):
+    committee = scene.committee
+    alice = committee.owner.identity.public.fingerprint
+    backup = restoring.back_up(committee, ME)
+    install(committee, revoking(committee, 1, alice))
+    let_ledger_decide(committee)
+    enter(committee, first := revoking(committee, 2, alice))
+    enter(committee, *offers(committee))
+    enter(committee, revoking(committee, 3, "b" * 64, replaces=name_of(first).digest))
+    refused(Reason.REVOKED, restore(scene, backup).gate.release, committee.owner_request())
 
 
 @pytest.mark.parametrize("way_out", ["the ledger", "its admin"])

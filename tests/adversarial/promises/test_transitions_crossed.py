@@ -7,6 +7,7 @@ import pytest
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import sign_roster
+from keyquorum_core.revocations import REVOCATIONS
 from tests.adversarial.ledger.test_continuations import last, revoke
 from tests.adversarial.ledger.test_documents_in_ledger import cluster  # noqa: F401
 from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, committee, five  # noqa: F401
@@ -111,4 +112,5 @@ def test_a_restored_custodian_takes_no_change_that_is_not_valid_in_the_ledger(cl
     node.restoration.vouch(nonce, restoring.all_say(committee, "ch-1", nonce), [content])
     vouch(committee)
     assert "ch-1" in serving(committee)
-    assert node.withdrawn.current().find("owner", stolen) is not None
+    assert node.bulletins.get(REVOCATIONS).value.find("owner", stolen) is not None
+    refused(Reason.STALE, node.withdrawn.current)  # the ledger lacks the list in its backup

@@ -50,6 +50,13 @@ def test_init_chooses_a_port_that_stays_and_protects_keys(tmp_path: Path) -> Non
         assert config.path(name).stat().st_mode & 0o777 == 0o600
 
 
+def test_a_ledger_is_continued_with_a_database_that_is_not_migrated(tmp_path: Path) -> None:
+    make(tmp_path / "c")
+    code, out, errors = run("ledger", "continue", "--anyway", "--json", "--dir", str(tmp_path / "c"))
+    assert code == 0, out + errors
+    assert json.loads(out)["continues"] == "demo/ledger"
+
+
 def test_init_makes_the_ledger_keys_and_shows_the_public_ones(tmp_path: Path) -> None:
     make(tmp_path / "c")
     path = load_config(tmp_path / "c").path("log-key.json")

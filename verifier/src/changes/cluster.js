@@ -47,6 +47,12 @@ function revocations(change, state) {
   const { marks } = document(change, state);
   const { body } = change;
   if (!isRevocations(body)) return { marks };
+  const dates = (entries) => new Map(entries.map(({ target, subject, at }) => [`${target} ${subject}`, at]));
+  const [revoked, lifted] = [dates(body.revoked), dates(body.lifted)];
+  for (const [name, at] of state.get("revocations")?.kept ?? []) {
+    need(revoked.has(name) || lifted.get(name) >= at, "ROLLBACK", "the list drops an entry of the one in force");
+  }
+  marks[0].kept = revoked;
   for (const means of ["revoked", "lifted"]) {
     for (const { target, subject } of body[means]) {
       if (target !== "owner" || state.isRevoked(subject) === (means === "revoked")) continue;

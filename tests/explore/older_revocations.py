@@ -1,0 +1,314 @@
+"""Every order of events around the upgrade of a cluster whose operators revoke the owner alice before it.
+
+``OlderList``, ``Bulletins``, ``RestoreState``, the comparison of testimonies and the ledger's rule for the operators'
+changes are the real code. Disks, signatures and the count of offers are stand-ins. A backup can have any list that
+ever existed, or none. Corrupt custodians confirm every backup, and say that the ledger has all revocations.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from contextlib import nullcontext, suppress
+from functools import cache
+from itertools import combinations
+from pathlib import Path
+from types import SimpleNamespace
+from typing import NamedTuple
+
+from keyquorum_core.backup import testimony_checks
+from keyquorum_core.changes import rules
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.topics import UPGRADED, Topic
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.legacy.revocation_lists import OPERATORS_COVERED
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_core.revocations import REVOCATIONS, Revocations
+from keyquorum_custodian.keystore.restore_state import Mark, RestoreState
+from keyquorum_custodian.legacy.older_list import OlderList
+from keyquorum_custodian.trust import bulletins
+from keyquorum_custodian.trust.bulletins import Bulletins, Source
+
+ALICE, OTHER, CLUSTER_ID, NOW = "a" * 64, "b" * 64, "c" * 64, 1_800_000_000
+TOPIC, OLGA = Topic(REVOCATIONS.name), Identity.generate()
+WAITING = Mark("", "", "", NOW)
+PROVED, UNHEARD = Mark("", "", "", NOW, NOW), Mark("", "", "", NOW, NOW, without=("another",))
+read = cache(peek_bulletin)
+
+
+def stand_in(monkeypatch):
+    for module in (bulletins, rules):
+        monkeypatch.setattr(module, "verify_bulletin", lambda envelope, *_, **__: read(envelope))
+    monkeypatch.setattr(bulletins, "replace_file", lambda *_: None)
+    monkeypatch.setattr(rules, "roster_in_force", lambda state: state.roster)
+    for each in (_run, enters):
+        each.cache_clear()
+
+
+@cache
+def signed(version, owners, *, upgraded=True, after=b""):
+    entries = [{"target": "owner", "subject": each, "reason": "test", "at": 1} for each in owners]
+    about = {"cluster_id": CLUSTER_ID, "replaces": (after and read(after).digest) or ""} if upgraded else {}
+    body = {"revoked": entries, "lifted": []}
+    return sign_bulletin(Bulletin("demo", REVOCATIONS.name, version, NOW, NOW + 9, body, **about), [OLGA])
+
+
+@cache
+def has_alice(document):
+    return bool(document) and ("owner", ALICE) in Revocations.read(read(document)).revoked
+
+
+class Ledger:
+    """The ledger after the upgrade, with the operators' newest list. All of it is decided."""
+
+    time = NOW
+    roster = SimpleNamespace(cluster="demo", operator_identities=dict, operator_threshold=1)
+
+    def __init__(self, upgraded, newest, marked):
+        self.cluster_id = CLUSTER_ID if upgraded else ""
+        topics = {UPGRADED: upgraded, OPERATORS_COVERED: marked}
+        self._topics = {topic: InForce("", "", 0, bytes) for topic, is_set in topics.items() if is_set}
+        if newest:
+            self._topics[TOPIC] = InForce(read(newest).digest, "", 0, lambda: newest)
+
+    def newest(self, topic):
+        return self._topics.get(topic)
+
+    decided = newest
+
+
+@cache
+def enters(newest, change):
+    try:
+        rules.judge(rules.leaf_of(change, NOW), change, Ledger(True, newest, False))
+    except KeyquorumError:
+        return False
+    return True
+
+
+class Custodian(NamedTuple):
+    """An honest one. ``memory`` is what its process knows besides the disk. The last three members are derived."""
+
+    served_before: bool
+    document: bytes = b""
+    mark: Mark | None = None
+    meta: frozenset = frozenset()
+    memory: tuple = ()
+    covered: bool = False
+    serves: bool = False
+    serves_alice: bool = False
+
+
+class Disk:
+    transaction = nullcontext
+
+    def __init__(self, custodian):
+        self.meta, self.document = dict(custodian.meta), custodian.document
+        self.put_meta = self.meta.__setitem__
+
+    def select(self, _, name):
+        return [(self.meta[name],)] if name in self.meta else []
+
+    def bulletin(self, _):
+        return (read(self.document).version, read(self.document).digest, self.document) if self.document else None
+
+    def save_bulletin(self, _kind, _version, _digest, envelope, _now):
+        self.document = envelope
+
+
+@cache
+def _run(custodian, upgraded, newest, marked, given, source):
+    disk, ledger = Disk(custodian), Ledger(upgraded, newest, marked)
+    restore = RestoreState(disk)
+    restore.mark = custodian.mark
+    trust = {"cluster": "demo", "operators": {}, "threshold": 1, "cluster_id": ledger.cluster_id}
+    held = Bulletins(Path(__file__).with_name("none"), [REVOCATIONS], keystore=disk, clock=lambda: NOW, **trust)
+    older = OlderList(ledger, held, disk, restore, served_before=custodian.served_before)
+    vars(older).update(custodian.memory)
+    for document, by in ((given, source), (newest, Source.LEDGER)):
+        _ = older.covered  # the coordinator can ask for offers at any time
+        with suppress(KeyquorumError):
+            held.accept(document, by)
+    try:
+        restore.require_proved()
+        older.require_known()
+    except KeyquorumError:
+        serves = False
+    else:
+        serves = True
+    covered, serves_alice = older.covered, serves and not has_alice(disk.document) and not has_alice(newest)
+    memory = tuple(each for each in vars(older).items() if isinstance(each[1], bool))
+    stored = disk.document, custodian.mark, frozenset(disk.meta.items())
+    return Custodian(custodian.served_before, *stored, memory, covered, serves, serves_alice)
+
+
+class Seat(NamedTuple):
+    """``missed``: it served without alice's revocation before the upgrade, and could not know. ``said``: the ledger has
+    its word that it covers all revocations."""
+
+    custodian: Custodian
+    missed: bool = False
+    said: bool = False
+
+
+class World(NamedTuple):
+    """``older`` and ``changes`` are the operators' lists before and after the upgrade. ``misled``: custodians that had
+    missed the revocation, and corrupt ones, were a quorum for the mark."""
+
+    seats: tuple[Seat, ...]
+    losses: int
+    older: tuple[bytes, ...] = ()
+    upgraded: bool = False
+    changes: tuple[bytes, ...] = ()
+    marked: bool = False
+    misled: bool = False
+
+    @property
+    def newest(self):
+        return self.changes[-1] if self.changes else b""
+
+    @property
+    def present(self):
+        """The owners that are revoked."""
+        return (OTHER, ALICE)[: len(self.older)]
+
+    def run(self, custodian, given=b"", source=Source.OPERATOR):
+        return _run(custodian, self.upgraded, self.newest, self.marked, given, source)
+
+    def with_seat(self, at, seat):
+        return self._replace(seats=(*self.seats[:at], seat, *self.seats[at + 1 :]))
+
+    def with_custodian(self, at, custodian, *given):
+        return self.with_seat(at, self.seats[at]._replace(custodian=self.run(custodian, *given)))
+
+    def for_all(self, step):
+        return self._replace(seats=tuple(each._replace(custodian=step(each.custodian)) for each in self.seats))
+
+    def enter(self, version, owners):
+        change = signed(version, owners, after=self.newest)
+        world = self._replace(changes=(*self.changes, change)) if enters(self.newest, change) else self
+        return world.for_all(world.run)
+
+    def install(self, at):
+        """Its admin installs the complete list, with a version above all others."""
+        return self.with_custodian(at, self.seats[at].custodian, signed(9, self.present))
+
+
+@cache
+def objects(theirs, mine):
+    named = [{REVOCATIONS.name: (read(each).version, read(each).digest)} if each else {} for each in (theirs, mine)]
+    try:
+        testimony_checks._check_documents("peer", *(SimpleNamespace(documents=each) for each in named))
+    except KeyquorumError:
+        return True
+    return False
+
+
+class Search:
+    """``honest`` and ``corrupt`` custodians, of which ``needed`` are a quorum. ``losses`` are new or restored."""
+
+    def __init__(self, honest, corrupt, needed, losses):
+        self.corrupt, self.needed = corrupt, needed
+        world = World((Seat(Custodian(served_before=True)),) * honest, losses)
+        self._start = world.for_all(world.run)
+
+    def worlds(self):
+        """Each world that can be reached, with a shortest order of events. Custodians are interchangeable."""
+        seen, queue = {self._start}, deque([(self._start, ())])
+        while queue:
+            world, story = queue.popleft()
+            yield world, story
+            for event, after in self._steps(world):
+                if (key := after._replace(seats=tuple(sorted(after.seats, key=hash)))) not in seen:
+                    seen.add(key)
+                    queue.append((after, (*story, event)))
+
+    def _steps(self, world):
+        if not world.upgraded:
+            upgraded = world._replace(upgraded=True)
+            yield "upgrade", upgraded.for_all(lambda each: upgraded.run(each._replace(memory=())))
+            if len(world.older) < 2:
+                yield f"revoke {('another', 'alice')[len(world.older)]}", self._revoke(world)
+        elif world.older and len(world.changes) < 2:
+            for version in {len(world.older), 3 + len(world.changes)}:
+                yield f"sign version {version} from the present list", world.enter(version, world.present)
+                yield f"sign version {version} from an outdated list", world.enter(version, world.present[:-1])
+        for at in range(len(world.seats)):
+            for event, after in self._steps_of(world, at):
+                yield f"{at}: {event}", after
+
+    def _revoke(self, world):
+        """It reaches every custodian that is active."""
+        document = signed(len(world.older) + 1, (OTHER, ALICE)[: len(world.older) + 1], upgraded=False)
+        world = world._replace(older=(*world.older, document))
+        return world.for_all(lambda each: each if each.mark is WAITING else world.run(each, document))
+
+    def _steps_of(self, world, at):
+        seat = world.seats[at]
+        custodian = seat.custodian
+        yield "restart", world.with_custodian(at, custodian._replace(memory=()))
+        if world.losses:
+            lost, blank = world._replace(losses=world.losses - 1), Custodian(served_before=not world.upgraded)
+            yield (
+                "new",
+                lost.with_seat(at, Seat(world.run(blank), missed=not world.upgraded and ALICE in world.present)),
+            )
+            for backup in (b"", *world.older, *world.changes):
+                restored = world.run(blank._replace(document=backup, mark=WAITING))
+                yield (
+                    f"restore with version {(backup and read(backup).version) or 0}",
+                    lost.with_seat(at, Seat(restored)),
+                )
+        if custodian.mark in (WAITING, UNHEARD):
+            others = [each for each in range(len(world.seats)) if each != at]
+            for heard in (each for count in range(len(others) + 1) for each in combinations(others, count)):
+                yield f"hear {heard}", self.testify(world, at, heard)
+        if not world.upgraded:
+            for document in world.older:
+                yield "the coordinator brings a list", world.with_custodian(at, custodian, document)
+        elif not custodian.serves:
+            yield "install", world.install(at)
+        if world.upgraded and custodian.covered and not seat.said:
+            yield "offer", self.offer(world, at)
+
+    def testify(self, world, at, heard):
+        """If some honest custodians are not ``heard``, the admin goes on without them."""
+        custodian, peers = world.seats[at].custodian, [world.seats[each].custodian for each in heard]
+        for peer in peers:
+            if peer.document in (*world.older, *world.changes):  # it takes no change that the ledger lacks
+                custodian = world.run(custodian, peer.document, Source.TESTIMONY)
+        if any(objects(peer.document, custodian.document) for peer in peers):
+            return world.with_custodian(at, custodian)
+        is_proved = len([each for each in peers if each.mark in (None, PROVED)]) == len(world.seats) - 1
+        # No honest custodian that remains has the revocation.
+        is_lost = ALICE in world.present and not any(has_alice(each.document) for each in peers)
+        seat = world.seats[at]._replace(missed=is_proved and is_lost and not world.upgraded)
+        world = world.with_seat(at, seat)
+        return world.with_custodian(at, custodian._replace(mark=PROVED if is_proved else UNHEARD))
+
+    def offer(self, world, at):
+        world = world.with_seat(at, world.seats[at]._replace(said=True))
+        said = [each for each in world.seats if each.said]
+        if world.marked or len(said) + self.corrupt < self.needed:
+            return world
+        world = world._replace(marked=True, misled=all(each.missed for each in said))
+        return world.for_all(world.run)
+
+    def healed(self, world):
+        """An honest coordinator has entered a complete list, and has brought testimonies and offers."""
+        world = world.enter(8, world.present)
+        for at, seat in enumerate(world.seats):
+            if seat.custodian.mark is WAITING:
+                world = self.testify(world, at, [each for each in range(len(world.seats)) if each != at])
+        for at in range(len(world.seats)):
+            world = self.offer(world, at) if world.seats[at].custodian.covered else world
+        return world
+
+
+def broken(world):
+    """Whether an honest custodian releases to alice, outside the limits in docs/reference/limits.md."""
+    return ALICE in world.present and any(
+        seat.custodian.serves_alice
+        and not (seat.missed or world.misled or (seat.custodian.mark is UNHEARD and not world.upgraded))
+        for seat in world.seats
+    )
