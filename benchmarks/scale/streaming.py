@@ -114,7 +114,7 @@ def measure(scratch: Path, gib: float = 2, *, s3: bool = False) -> dict[str, obj
         cipher, worker = _push(layout, client, store, size), cluster.worker.pid
         idle, ways = _peak_mib(worker), {"store": partial(_floor, store, size), "bare": partial(_bare, store, cipher)}
         ways |= {how: partial(_job, scratch / how, client, worker, store, size) for how in ("read", "mmap")}
-        turns = [{name: way() for name, way in ways.items()} for _ in range(_TURNS)]
+        turns: list[dict[str, dict[str, Any]]] = [{name: way() for name, way in ways.items()} for _ in range(_TURNS)]
         found = {name: sorted((each[name] for each in turns), key=itemgetter("mib_s"))[_TURNS // 2] for name in ways}
         for name, other in (("bare", "store"), *product(("read", "mmap"), ("store", "bare"))):
             found[name][f"speed_of_{other}"] = median(each[name]["mib_s"] / each[other]["mib_s"] for each in turns)
