@@ -21,7 +21,7 @@ from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.artifact import SEGMENT_BYTES
 from keyquorum_runtime.blocks.buffers import Buffers
 from keyquorum_runtime.blocks.checks import CHECK_HEADER, check_of
-from keyquorum_runtime.web.blocking import hang_up
+from keyquorum_runtime.web.blocking import hang_up, read_body
 from keyquorum_runtime.web.route import Route
 
 __all__ = ["Pieces", "StoreConnection"]
@@ -46,6 +46,8 @@ class StoreConnection:
         self._route: Route | None = None
         self._interrupted = False
         self._http: HTTPConnection | None = None
+        self._socket: socket.socket | None = None
+        """The connection forgets it when a store announces its last answer, although that is still being read."""
         self._segment = memoryview(b"")
 
     def exchange(self, url: str, path: str, size: int, data: Pieces | None) -> bytes | memoryview:
@@ -56,7 +58,7 @@ class StoreConnection:
         def read(connected: socket.socket, response: HTTPResponse) -> bytes | memoryview:
             if data is None and size == BLOCK_BYTES:
                 return _Body(connected, response).fill(self._buffers.take())
-            return response.read(size)
+            return read_body(response, size)
 
         return self._insist(partial(self._exchange, url, path, size, data, read))
 
@@ -123,15 +125,16 @@ class StoreConnection:
             http = route.connection(_CONNECT_SECONDS, _tls() if route.scheme == "https" else None)
             http.connect()
             http.sock.settimeout(_STALL_SECONDS)
-            self._route, self._http = route, http
+            self._route, self._http, self._socket = route, http, http.sock
+            if self._interrupted:  # that found no socket, and a store could then hold this thread for ever
+                hang_up(http.sock)
         return self._route, self._http
 
     def interrupt(self) -> None:
         """Make a running :meth:`exchange` fail. Any thread can call this."""
         self._interrupted = True
-        connected = getattr(self._http, "sock", None)
-        if connected is not None:
-            hang_up(connected)
+        if self._socket is not None:
+            hang_up(self._socket)
 
     def close(self) -> None:
         if self._http is not None:

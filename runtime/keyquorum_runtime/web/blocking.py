@@ -9,14 +9,17 @@ from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from email.message import Message
-from http.client import HTTPException
+from http.client import HTTPException, HTTPResponse
+from typing import Final
 from urllib.parse import urlsplit
 
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.times import duration
 from keyquorum_runtime.web.route import Route
 
-__all__ = ["Response", "hang_up", "request"]
+__all__ = ["Response", "hang_up", "read_body", "request"]
+
+_PIECE_BYTES: Final = 64 << 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +53,7 @@ def request(
             with _deadline(connection.sock, seconds):
                 connection.request(method, target, body, {**route.headers(), **(headers or {})})
                 with connection.getresponse() as response:
-                    data = response.read(max_bytes + 1)
+                    data = read_body(response, max_bytes + 1)
     except TimeoutError:
         raise _failed(Reason.TIMEOUT, f"no answer within {duration(seconds)}") from None
     except (OSError, ValueError, HTTPException) as error:
@@ -60,6 +63,17 @@ def request(
     if response.length:
         raise _failed(Reason.UNAVAILABLE, "the answer ended early")
     return Response(response.status, response.headers, data)
+
+
+def read_body(response: HTTPResponse, most: int) -> bytes:
+    """At most this many bytes of the body, whatever the server sends."""
+    if not response.chunked:
+        return response.read(most)
+    # `read` takes a chunk of size -1 as an order to read everything, so a server could fill the memory.
+    data, piece = bytearray(), memoryview(bytearray(_PIECE_BYTES))
+    while len(data) < most and (count := response.readinto(piece[: most - len(data)])):
+        data += piece[:count]
+    return bytes(data)
 
 
 def hang_up(connected: socket.socket) -> None:

@@ -7,7 +7,9 @@ import socket
 import ssl
 import threading
 import time
+import tracemalloc
 from contextlib import closing, contextmanager, suppress
+from http.client import HTTPConnection
 
 import pytest
 from cryptography import x509
@@ -292,3 +294,72 @@ def test_a_block_ends_with_its_answer_or_at_its_size(sent, size):
 
     with server(store) as address, closing(signed_urls.StoreConnection()) as connection:
         assert read_block(connection, f"http://{address}/block?signed") == bytes(size)
+
+
+@pytest.mark.parametrize("reader", ["store", "blocking"])
+def test_a_chunk_of_negative_size_does_not_fill_the_memory(reader):
+    """For ``http.client``, the size -1 means everything that comes."""
+    piece = bytes(1 << 20)
+
+    def hostile(connected):
+        head(connected)
+        connected.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n-1\r\n")
+        for _ in range(32):
+            connected.sendall(piece)
+
+    def from_store(url):
+        with closing(signed_urls.StoreConnection()) as connection:
+            connection.exchange(url, "block", 10, None)
+
+    read = from_store if reader == "store" else blocking
+    tracemalloc.start()
+    try:
+        with server(hostile) as address, pytest.raises(UnavailableError):
+            read(f"http://{address}/block?signed")
+        assert tracemalloc.get_traced_memory()[1] < 8 << 20
+    finally:
+        tracemalloc.stop()
+
+
+@pytest.mark.parametrize("size", [0, 10, 200_000, 200_001])
+def test_an_answer_in_chunks_is_read_up_to_its_limit(size):
+    data = os.urandom(size)
+
+    def store(connected):
+        head(connected)
+        chunks = (data[at : at + 7000] for at in range(0, size, 7000))
+        body = b"".join(b"%x\r\n%s\r\n" % (len(each), each) for each in (*chunks, b""))
+        connected.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n" + body)
+
+    with server(store) as address, closing(signed_urls.StoreConnection()) as connection:
+        assert connection.exchange(f"http://{address}/block?signed", "block", 200_000, None) == data[:200_000]
+
+
+@pytest.mark.parametrize("when", ["in a last answer", "while it connects"])
+def test_a_store_that_keeps_sending_cannot_hold_an_interrupted_thread(monkeypatch, when):
+    """The end of a transfer waits for its threads, and a job's end waits for that."""
+    connection, connect, held = signed_urls.StoreConnection(), HTTPConnection.connect, []
+
+    def store(connected):
+        if head(connected):
+            connected.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: 9000\r\n\r\n")
+            connected.settimeout(10)
+            try:
+                connected.recv(1)
+            except TimeoutError:
+                held.append(True)
+
+    def use(segments):
+        if when == "in a last answer":
+            connection.interrupt()
+        return list(segments)
+
+    def interrupted(http):
+        connection.interrupt()
+        connect(http)
+
+    if when == "while it connects":
+        monkeypatch.setattr(HTTPConnection, "connect", interrupted)
+    with server(store) as address, closing(connection), suppress(UnavailableError):
+        connection.read_through(f"http://{address}/block?signed", "block", 9000, use)
+    assert not held
