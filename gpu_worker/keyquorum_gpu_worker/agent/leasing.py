@@ -60,16 +60,11 @@ class Leasing:
         self.sources.probe()
         self._instance = instance
         self._rosters = RosterInUse(config)
-        self._tls = load_tls(config)
         self._fetched = ""
-        self._connected = asyncio.Lock()  # closing a channel would cancel the task that reports
         self.problem: KeyquorumError | None = None
         """Why the latest request for a lease has failed, or has no quorum yet. None after a lease."""
-        self._connect()
-
-    def _connect(self) -> None:
         self._pinned = self._rosters.current.coordinator_tls
-        self.link = Link(self.config, self._rosters.current, self._tls)
+        self.link = Link(self.config, self._rosters.current, load_tls(config))
         self._stub = ServicesStub(self.link.channel)
 
     async def fetch(self, wanted: str) -> bytes:
@@ -137,9 +132,8 @@ class Leasing:
             if envelope := to_verify(await self.link.once(self.link.workers.GetChallenge, request)).roster:
                 await asyncio.to_thread(self._rosters.follow, envelope)
         if self._rosters.current.coordinator_tls != self._pinned:
-            async with self._connected:
-                await self.link.close()
-                self._connect()
+            self._pinned = self._rosters.current.coordinator_tls
+            self.link.follow(self._rosters.current)  # streamed data sets keep using this link
 
     def _say_why(self, answers: Answers, event: str, values: dict[str, object]) -> None:
         """A lease can end while :func:`gather` still asks again, and its error would then never be seen."""
@@ -154,8 +148,7 @@ class Leasing:
             request = pb.StayRequest(service_id=self.binding.job_id, instance=self._instance)
             # The lease alone decides how long the service runs. A coordinator of release 0.2 lacks this call.
             with suppress(KeyquorumError):
-                async with self._connected:
-                    answer = hint(await self.link.once(self._stub.Stay, request, timeout=2 * pause))
+                answer = hint(await self.link.once(self._stub.Stay, request, timeout=2 * pause))
                 pause = min(max(answer.seconds, _REPORT_SECONDS), _LONGEST_PAUSE)
                 if answer.ask_again:
                     renew_now.set()

@@ -44,9 +44,7 @@ class Link(CoordinatorConnection):
         self.config = config
         tls = CallerTls(
             files,
-            config.coordinator,
-            [pem.encode() for pem in roster.coordinator_tls],
-            dns_name(config.cluster, "coordinator", config.coordinator_name),
+            *self._place(roster),
             peer=self._peer,
             remedy="Put the newest roster into the worker's folder.",
             report=logger().info,
@@ -57,6 +55,14 @@ class Link(CoordinatorConnection):
         self.changes = ChangesStub(self.channel)
         self.confirmed: Cache[str, bool] = Cache(1024)
         """The digests of the epoch certificates that custodians have confirmed over this connection."""
+
+    def follow(self, roster: Roster) -> None:
+        """For new calls, trust only this roster's certificates of the coordinator."""
+        self._tls.move(*self._place(roster), peer=self._peer)
+
+    def _place(self, roster: Roster) -> tuple[str, list[bytes], str]:
+        config, roots = self.config, [pem.encode() for pem in roster.coordinator_tls]
+        return config.coordinator, roots, dns_name(config.cluster, "coordinator", config.coordinator_name)
 
     @property
     def _peer(self) -> str:

@@ -1,0 +1,35 @@
+"""An agent follows a new roster without ending the connection that its streamed data sets use."""
+
+import asyncio
+import dataclasses
+import time
+
+from keyquorum_core.operators.roster import sign_roster
+from keyquorum_gpu_worker.agent.leasing import Leasing
+from keyquorum_gpu_worker.config import load_config
+from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
+from keyquorum_runtime.tls.certificates import self_signed
+from tests.support.fakes.fake_worker_service import CLUSTER, FakeCluster
+
+
+async def test_a_mounted_data_set_reaches_a_coordinator_with_a_new_certificate(tmp_path):
+    cluster = FakeCluster()
+    await cluster.start()
+    leasing = Leasing(load_config(cluster.worker_dir(tmp_path)), "agent-1")
+    try:
+        mounted = leasing.link  # a mount keeps it for as long as the service runs
+        await cluster.stop()
+        cluster.tls = self_signed(CLUSTER, "coordinator", "main", now=int(time.time()))
+        cluster.roster = dataclasses.replace(
+            cluster.roster,
+            version=2,
+            previous=cluster.roster.digest,
+            coordinator_tls=(cluster.tls.certificate.decode(),),
+        )
+        await asyncio.to_thread(leasing._rosters.follow, sign_roster(cluster.roster, [cluster.operator]))
+        await cluster.start()
+        await leasing._follow_roster()
+        await mounted.unary(mounted.workers.GetChallenge, GetChallengeRequest(roster_version=2))
+    finally:
+        await leasing.close()
+        await cluster.stop()
