@@ -14,6 +14,7 @@ from keyquorum_core.ceremony.plan import MAX_SKIPPED, CeremonyPlan, OrderedBy, c
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.epochs import key_topic
 from keyquorum_core.crypto.hpke import suite_available
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.context import CeremonySeat
@@ -109,7 +110,7 @@ def _check_follows(
     """Check that the plan names ``before``, the key's newest epoch, and that the new epoch may follow it.
     ``newest`` is the newest one that this custodian has."""
     # A plan could follow an older epoch, and so return to that epoch's weaker policy.
-    if before.digest != plan.certificate and not _replaces_imported(seat, plan, before, signers):
+    if before.digest != plan.certificate and not _follows_the_ledger(seat, plan, before, signers):
         older = {held.certificate_digest for held in seat.epochs.of(plan.key_id)}
         if plan.certificate not in older:
             raise stale(seat, plan)
@@ -139,16 +140,36 @@ def _check_follows(
         _check_rotates(seat, plan, before.plan, held)
 
 
-def _replaces_imported(
+def _follows_the_ledger(
     seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate, signers: Sequence[str]
 ) -> bool:
-    """Whether the plan makes a fresh epoch after the imported one, which this custodian lacks. The ledger takes no
-    other, and a repair is impossible if that epoch is destroyed or lost."""
-    imported = seat.changes.newest(old_key(plan.key_id))
-    if imported is None or plan.kind is not Kind.GENERATE:
+    """Whether the plan makes a fresh epoch after the only one that the ledger accepts, which is not ``before``."""
+    if plan.kind is not Kind.GENERATE:
         return False
     # This custodian cannot see whether the plan weakens that epoch's policy.
     if len(signers) < seat.roster.operator_threshold:
+        return False
+    return _replaces_imported(seat, plan, before) or _replaces_left_out(seat, plan)
+
+
+def _replaces_left_out(seat: CeremonySeat, plan: CeremonyPlan) -> bool:
+    """Whether this custodian keeps a certificate that a new log lacks, and the plan follows that log's newest epoch.
+    The certificate is void under the new roster, so the key could otherwise never have another epoch."""
+    changes, topic = seat.changes, key_topic(plan.key_id)
+    kept = changes.newest(topic)
+    if kept is None or changes.index_of(kept.digest) is not None:
+        return False
+    if (in_log := changes.at(topic.tag, MAX_INTEGER)) is not None:
+        return in_log.digest == plan.certificate
+    imported = changes.at(old_key(plan.key_id).tag, MAX_INTEGER)
+    return imported is not None and imported.means.endswith(f"/{plan.certificate}")
+
+
+def _replaces_imported(seat: CeremonySeat, plan: CeremonyPlan, before: EpochCertificate) -> bool:
+    """Whether the plan follows the imported epoch, which this custodian lacks. A repair is impossible if that epoch is
+    destroyed or lost."""
+    imported = seat.changes.newest(old_key(plan.key_id))
+    if imported is None:
         return False
     number, _, digest = imported.means.partition("/")
     return bool(digest) and digest == plan.certificate and before.plan.epoch <= int(number)

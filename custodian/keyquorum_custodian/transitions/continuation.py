@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from keyquorum_core.changes.epochs import KEY
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
@@ -139,6 +140,10 @@ class NewLog:
             problems.append(f"it lacks a change of {f'{topic.kind} {topic.name}'.strip()}: {digest}")
         if len(missing) > _NAMED:
             problems.append(f"it lacks {len(missing) - _NAMED} more changes")
+        if any(name_of(earlier.content(digest)).topic.kind == KEY for digest in missing):
+            problems.append(
+                "it lacks an epoch. If that epoch was ever active, data under it cannot be read after an approval"
+            )
         # A restriction is in force before it is decided. What it has cancelled could be put in front of it.
         if not self._changes.knows(earlier.history):  # check
             problems.append(
