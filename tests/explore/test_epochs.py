@@ -21,6 +21,8 @@ THREE, FIVE = "2 of 3", "3 of 5"
 OLDER, LOSS = "rotate|rotate-0.1", "reset|restore|new"
 QUICK = [
     (THREE, "upgrade create-some rotate"),
+    (THREE, "upgrade create-some destroy"),
+    (THREE, "create destroy upgrade import"),
     (THREE, "create upgrade import new"),
     (THREE, "create rotate upgrade import reset"),
     (FIVE, "create upgrade new rotate"),

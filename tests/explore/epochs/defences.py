@@ -88,6 +88,7 @@ DEFENCES = {
         "erased = (lambda holds: any(map(holds, current.values())))(",
         "create upgrade",
     ),
+    "an erasure must be decided": Defence(keys._as_stated, ".decided_means", ".newest_means", f"{_NEW} destroy"),
     "no holder of a destroyed epoch": Defence(keys._is_gone, "and not any(", "or False and any(", "create upgrade"),
     "a quorum knows a destroyed epoch": Defence(keys._is_gone, "is_known and ", "", "create upgrade new"),
     "only the newest is returned": Defence(keys.get_key, "epoch is None and not is_newest", "False", _ROTATED),
@@ -144,7 +145,7 @@ DEFENCES = {
         make_checks._check_follows, "before.digest != plan.certificate", "False", "create rotate rotate"
     ),
     "a lost epoch can be replaced": Defence(
-        make_checks._replaces_imported, "imported is None or", "True or", f"{_OLD_ROTATED} reset"
+        make_checks._replaces_imported, "imported is None:", "True:", f"{_OLD_ROTATED} reset"
     ),
     "an epoch waits for the decision": Defence(Making.activate, "seat.require_decided(found)", "pass", _NEW),
     "a certificate retires earlier epochs": Defence(Following._retire, "if any(", "if False and any(", _ROTATED),
@@ -157,6 +158,12 @@ DEFENCES = {
         OlderEpochs.stated, "if epoch and (imported", "if 0 and (imported", _NEWCOMER
     ),
     "it states imported seeds": Defence(OlderEpochs.has_seeds, "imported.means.endswith(HELD)", "False", _NEWCOMER),
+    "also after its own erasure": Defence(
+        OlderEpochs.has_seeds,
+        " and row.state != DESTROYED:\n        return True",
+        ":\n        return row.state != DESTROYED",
+        "create destroy upgrade import",
+    ),
     "a withheld epoch has seeds": Defence(
         OlderEpochs._entries, "row.state == DESTROYED", "True", "create restore new upgrade import"
     ),

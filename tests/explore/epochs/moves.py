@@ -42,6 +42,8 @@ class World(NamedTuple):
     """The numbers of the epochs whose erasure all custodians have agreed to."""
     listed: frozenset[Epoch] | None = None
     """The epochs in the honest lists of the import."""
+    held: frozenset[Epoch] = frozenset()
+    """Those of them whose seeds an honest custodian had."""
     in_force: Epoch | None = None
     """The last epoch that a command can have reported as in force. ``decided`` is the same for that outcome."""
     decided: Epoch | None = None
@@ -201,7 +203,7 @@ class Moves:
                 if None not in lists:
                     log = (*world.log, self._cluster.lists(lists, lists[0]))
                     if self._custodians.entries(self.reader(log)) is None:
-                        yield "import without one list", world._replace(log=log, listed=_kept(world.disks))
+                        yield "import without one list", world._replace(log=log, **_in_lists(world.disks))
 
     def imported(self, world: World, disks: list[Disk], lie: tuple[str, ...]) -> World | None:
         lists = [self._custodians.entries(each) for each in disks]
@@ -209,7 +211,7 @@ class Moves:
             return None
         members = tuple(sorted(each._replace(first=self._custodians.empty) for each in world.members))
         log = (*world.log, self._lists(tuple(sorted(lists)), lie))
-        return world._replace(members=members, log=log, listed=_kept(disks))
+        return world._replace(members=members, log=log, **_in_lists(disks))
 
     def _lists(self, honest: tuple[tuple[str, ...], ...], lie: tuple[str, ...]) -> tuple[bytes, ...]:
         """Of all imports that set the same marks, only the first is searched."""
@@ -243,5 +245,11 @@ def entry(epoch: Epoch) -> str:
     return f"{KEY}/{epoch.number}/{epoch.digest}"
 
 
-def _kept(disks: list[Disk]) -> frozenset[Epoch]:
-    return frozenset(epoch for each in disks for epoch in each.epochs if epoch.older)
+def _in_lists(disks: list[Disk]) -> dict[str, frozenset[Epoch]]:
+    listed = frozenset(epoch for each in disks for epoch in each.epochs if epoch.older)
+    return {"listed": listed, "held": with_seeds(disks)}
+
+
+def with_seeds(disks: list[Disk]) -> frozenset[Epoch]:
+    """The older epochs whose seeds are on any of these disks."""
+    return frozenset(epoch for each in disks for epoch in each.epochs if epoch.older and each.has_seeds(epoch))

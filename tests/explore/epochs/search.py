@@ -12,12 +12,15 @@ import pytest
 
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.agreement import Outcome
+from keyquorum_core.changes.epochs import ERASURE, Erasure
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.legacy.epoch_lists import IMPORTED, old_epoch, old_key
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_custodian.keystore.records import DESTROYED
 from tests.explore.epochs.client import Client, Conclusions, Memory, Shown
 from tests.explore.epochs.cluster import KEY, Cluster, Epoch
 from tests.explore.epochs.custodian import Custodians, Disk, Log
-from tests.explore.epochs.moves import STEPS, Moves, World, entry
+from tests.explore.epochs.moves import STEPS, Moves, World, entry, with_seeds
 
 LOST = "What no honest custodian has at the import"
 GOES_BACK = "A rotation of a key whose newest epoch was not imported"
@@ -43,6 +46,7 @@ class Search:
         """How often each limit was needed."""
         self._checked: dict[World, World] = {}
         self._marks, self._returns, self._judge = cache(self._marks), cache(self._returns), cache(self._judge)
+        self._erased = cache(self._erased)
 
     def run(self, story: str) -> int:
         """Returns the number of states. In the story, ``a|b`` is either step, and ``*`` is any. Raises ``Broken``."""
@@ -128,14 +132,16 @@ class Search:
         return world
 
     def _check_client(self, world: World, serving: list[Disk], found: Conclusions, reported: Epoch | None) -> None:
-        facts = world._replace(members=(), in_force=None, decided=None)
+        held = world.held if world.listed is not None else with_seeds(world.disks)
+        facts = world._replace(members=(), in_force=None, decided=None, held=held)
         entered = self._entered(world.log)
         # What a rotation has passed by is under the limit GOES_BACK.
         kept = frozenset(each for each in self._kept(world) if not entered or entered[0].follows(each))
         decided = frozenset(epoch for each in world.disks for epoch in self._entered(each.log[: each.decided]))
-        self._judge(facts, tuple(serving), found, reported, kept, decided)
+        erased = frozenset(number for each in world.disks for number in self._erased(each.log[: each.decided]))
+        self._judge(facts, tuple(serving), found, reported, kept, decided, erased)
 
-    def _judge(self, world, serving, found: Conclusions, reported, kept, decided) -> None:
+    def _judge(self, world, serving, found: Conclusions, reported, kept, decided, erased) -> None:
         older = [each for each in world.made if each.older]
         for shown in found.newest:
             if shown.state != "active":
@@ -148,7 +154,9 @@ class Search:
                     self._excuse(LOST, old not in world.listed, f"{takes}, although {old} was made")
         lists = (*found.key_lists, *found.epoch_lists)
         for shown in {*found.newest, *found.single, *(each for listed in lists for each in listed)}:
-            self._judge_shown(world, serving, shown, decided)
+            self._judge_shown(serving, shown, decided)
+            if shown.state == "destroyed" and shown.epoch.number not in erased:
+                self._judge_destroyed(world, serving, shown.epoch)
         for shown in found.newest:
             _require(reported is None or shown.epoch.follows(reported), f"{shown} is the newest after {reported}")
             imported = {self._marks(each.log, 1)[1].partition("/")[2] for each in serving}
@@ -169,10 +177,17 @@ class Search:
                 problem = f"a list of epochs has {list(listed)}, and lacks {epoch}"
                 self._excuse(NOT_IMPORTED, self._is_unknown(serving, epoch), problem)
 
-    def _judge_shown(self, world: World, serving, shown: Shown, decided) -> None:
+    def _judge_destroyed(self, world: World, serving, epoch: Epoch) -> None:
+        """No honest custodian knows a decided erasure. So all of them must have erased it before the upgrade."""
+        problem = f"a client shows {epoch} as destroyed"
+        _require(epoch.older and epoch.number in world.ordered, problem)
+        if epoch in world.held:
+            erasers = (each for each in serving if each.epochs.get(epoch) == DESTROYED)
+            is_unmarked = any(not self._marks(each.log, epoch.number)[2] for each in erasers)
+            self._excuse(NOT_IMPORTED, is_unmarked, f"{problem}, although an honest custodian has its seeds")
+
+    def _judge_shown(self, serving, shown: Shown, decided) -> None:
         epoch = shown.epoch
-        if shown.state == "destroyed":
-            _require(epoch.number in world.ordered, f"a client shows {shown}")
         if epoch.invented or not (epoch.older or epoch in decided):
             is_harmless = epoch.older and shown.state != "active"
             excused = is_harmless and any(self._cannot_object(each, epoch.number) for each in serving)
@@ -232,6 +247,11 @@ class Search:
 
     def _entered(self, log: Log) -> list[Epoch]:
         return [epoch for each in log if (epoch := self.cluster.by_envelope.get(each[0]))]
+
+    def _erased(self, log: Log) -> list[int]:
+        """The numbers of the epochs with an erasure in this log."""
+        changes = (peek_bulletin(each[0]) for each in log[1:] if each[0] not in self.cluster.by_envelope)
+        return [Erasure.read(each).epoch for each in changes if each.kind == ERASURE]
 
     def _marks(self, log: Log, number: int) -> tuple[bool, str, str]:
         """Whether the import is in this log, and what it says of the key and of this epoch."""
