@@ -145,8 +145,9 @@ class Register:
                 Reason.DIGEST,
                 f"the coordinator shows no request with the words of {whose}",
                 actual=f"{others} with other words" if others else "none at all",
-                next_step="Compare the words again, and check that you both used a link to the same cluster. If so, "
-                "the request was withheld or exchanged on the way: do not continue with this coordinator.",
+                next_step="Compare the words again, and check that you both used a link to the same cluster. A member "
+                "that was removed needs a new request, with new words. Otherwise the request was withheld or exchanged "
+                "on the way: do not continue with this coordinator.",
             )
         # Someone could read out true words, and be admitted in another role or name.
         if found.role != role or name not in ("", found.name):

@@ -465,3 +465,30 @@ async def test_what_several_custodians_say_is_shown_once(world: World, tmp_path:
         f"· {second}: a full disk",
         "· demo: a full disk",
     ]
+
+
+async def test_the_order_of_its_signatures_makes_no_other_roster(world: World, tmp_path: Path) -> None:
+    def change(message: pb.ClusterStatusResponse) -> None:
+        envelope = json.loads(message.roster)
+        envelope["signatures"].reverse()
+        reordered = json.dumps(envelope, separators=(",", ":")).encode()
+        assert reordered != message.roster
+        message.roster = reordered
+
+    async with cluster(world, tmp_path) as (coordinator, client):
+        coordinator.change = change
+        status = await client.status()
+    assert status.roster_pinned
+
+
+async def test_a_custodian_that_is_away_may_have_the_newest_revocations(world: World, tmp_path: Path) -> None:
+    def change(message: pb.ClusterStatusResponse) -> None:
+        for each in message.custodians:
+            each.described.revocations_version = 2
+        custodian(message, "ch-1").described.revocations_version = 1
+        custodian(message, "ch-1").health.reachable = False
+
+    async with cluster(world, tmp_path) as (coordinator, client):
+        coordinator.change = change
+        status = await client.status()
+    assert texts(status)["revocations"] == "version 2 may not have reached ch-1"

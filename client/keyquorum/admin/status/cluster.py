@@ -8,7 +8,6 @@ names no oldest release, custodians sign nothing, and only the certificates are 
 from __future__ import annotations
 
 import asyncio
-import hmac
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from itertools import islice
@@ -26,6 +25,8 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.known_keys import KnownKeys, Unconfirmed
 from keyquorum.cluster.profile import Profile
+from keyquorum_core.errors import MalformedError
+from keyquorum_core.operators.roster import peek_roster_payload
 from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_runtime.outlook.calendar import MAX_DELEGATION_ENDS, CalendarEntry, of_expiry, of_roster
 from keyquorum_runtime.outlook.prospects import Prospect
@@ -222,7 +223,7 @@ async def cluster_status(
     unconfirmed = await asyncio.to_thread(KnownKeys(profile.state_dir).unconfirmed)
     ending = tuple(each for each in roster_expiries(profile.roster) if each.due(now))
     workers = workers_health(message)
-    pinned = hmac.compare_digest(message.roster, profile.roster_envelope)
+    pinned = _is_same_roster(message.roster, profile.roster_envelope)
     judged = Judged() if outlooks is None else await asyncio.to_thread(judge, outlooks, custodians, keys, message)
     callers = [of_expiry(own_expiry(each.tls), "caller") for each in (profile.owner, profile.operator) if each]
     reported = [*message.ends[:256], *message.delegation_ends[:MAX_DELEGATION_ENDS]]
@@ -288,3 +289,11 @@ async def cluster_status(
         + tuple(Finding(False, "collateral", each[:1024]) for each in message.collateral_warnings[:64])
         + tuple(worker_findings(workers)),
     )
+
+
+def _is_same_roster(shown_envelope: bytes, pinned_envelope: bytes) -> bool:
+    """Copies of one roster can have their signatures in different orders."""
+    try:
+        return peek_roster_payload(shown_envelope) == peek_roster_payload(pinned_envelope)
+    except MalformedError:
+        return False

@@ -84,8 +84,11 @@ def find(
     found += [finding for each in custodians for finding in _of_custodian(each, version, roster, max_skew)]
     if len({each.revocations_version for each in custodians if each.described_at}) > 1:
         newest = max(each.revocations_version for each in custodians)
-        behind = [each.custodian for each in custodians if each.described_at and each.revocations_version < newest]
-        found.append(Finding(False, "revocations", f"version {newest} has not reached {', '.join(behind)}"))
+        behind = [each for each in custodians if each.described_at and each.revocations_version < newest]
+        # A custodian that is away may have read the list after its last description.
+        verb = "has not reached" if all(each.reachable for each in behind) else "may not have reached"
+        names = ", ".join(each.custodian for each in behind)
+        found.append(Finding(False, "revocations", f"version {newest} {verb} {names}"))
     if not roster_pinned:
         found.append(Finding(False, "roster", "the coordinator has another roster than this profile"))
     found += [

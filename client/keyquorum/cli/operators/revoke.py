@@ -291,6 +291,8 @@ def _revoke(wish: _Wish, profile: Path | None, passphrase_file: Path | None, as_
             output.emit({**item.as_dict(), "version": made.version, "sha256": made.digest, "sent": False})
         else:
             show_changes(item.title, item.digest, item.changes)
+        if is_listed:
+            output.note(f"This {wish.target} is listed already, so the list is only signed again.")
         output.note("NOT IN FORCE YET. Call the other operators: they must run `keyquorum sign`.")
         return
     missing = found.roster.operator_threshold - len({each.identity.public for each in signers})

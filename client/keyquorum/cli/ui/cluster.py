@@ -192,8 +192,9 @@ def _key(key: KeyHealth, now: int, star: str) -> Sequence[Text]:
         losses = Text("NO QUORUM", style="bold red")
     else:
         style = "green" if survival.losses and survival.jurisdiction_losses else "yellow"
-        losses = Text(f"{_any(survival.losses)}; {_any(survival.jurisdiction_losses)} jurisdiction", style=style)
-        if survival.jurisdiction_losses != 1:
+        countries = _any(survival.jurisdiction_losses) if survival.jurisdiction_losses else "no"
+        losses = Text(f"{_any(survival.losses)}; {countries} jurisdiction", style=style)
+        if survival.jurisdiction_losses > 1:
             losses.append("s")
     serving = f"{len(survival.serving)} of {len(record.quorum.ids)}"
     canary = " (canary)" if key.canary else ""
