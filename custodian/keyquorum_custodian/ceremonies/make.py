@@ -88,7 +88,8 @@ class Making:
         # Without the bond, a coordinator could open the parts and seal them again, and nobody would notice.
         self._unsigned = unsigned and bound
         # An answer without a signature binds this custodian to nothing, so it may be lost in a power failure.
-        self._durable = not self._unsigned
+        # But seeds in a token outlast that, and only the ceremony's row shows that they must be destroyed.
+        self._durable = not self._unsigned or seat.keystore.token_seeds is not None
 
     # -- propose, share --------------------------------------------------------------------------------------------
 

@@ -6,8 +6,13 @@ import pytest
 
 from keyquorum_core.errors import Reason
 from keyquorum_custodian.keystore.database import Vault
+from keyquorum_custodian.keystore.rekey import reseal
+from keyquorum_custodian.keystore.sealing.record import Scheme
+from keyquorum_custodian.keystore.sealing.schemes import TokenWrapping
+from keyquorum_custodian.keystore.sealing.token import Token
 from tests.adversarial.ceremonies.test_unsigned_rotations import ME, Unsigned
 from tests.support.ceremonies import Make, derived, refused
+from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
 from tests.support.scenes.changes import enter, let_ledger_decide, show
 from tests.support.scenes.promises import open_committee
 
@@ -36,7 +41,7 @@ def cut_power(committee, monkeypatch):
             path.unlink()
         for path, data in on_disk.items():
             path.write_bytes(data)
-        committee.open(ME)
+        committee.open(ME, shown=False)
 
     monkeypatch.setattr(Vault, "_commit", committed)
     committee.open(ME).keystore.make_durable()
@@ -72,6 +77,50 @@ def test_a_lost_activation_is_repeated(committee, cut_power):
     enter(committee, Unsigned.rotate(committee, "key-1").confirm().certificate)
     before = derived(committee, 2)
     cut_power()
+    assert committee.open(ME).keystore.epoch("key-1", 2) is None
     show(committee)
     assert [row.state for row in committee.open(ME).keystore.epochs("key-1")] == ["retired", "active"]
     assert derived(committee, 2) == before
+
+
+def test_a_lost_activation_does_not_bring_the_earlier_epoch_back(committee, cut_power):
+    make = Unsigned.rotate(committee, "key-1").confirm()
+    enter(committee, make.certificate)
+    cut_power()
+    node = committee.open(ME)
+    assert node.keystore.epoch("key-1", 2) is None
+    # The coordinator shows it nothing more, and cancels the ceremony.
+    refused(Reason.LEDGER_UNWITNESSED, node.reader.require_current, int(committee.clock()))
+    node.ceremonies.cancel(make.id)
+    show(committee)
+    assert [row.state for row in node.keystore.epochs("key-1")] == ["retired", "active"]
+    assert derived(committee, 2) != derived(committee, 1)
+
+
+def test_parts_that_were_dealt_twice_never_meet_in_a_certificate(committee, cut_power):
+    make = Unsigned.rotate(committee, "key-1").propose()
+    committee.open(ME).keystore.make_durable()
+    make.share().deliver()
+    cut_power()
+    make.share_one(ME)
+    make.deliver_one(ME)
+    for name in committee.ids:
+        refused(Reason.SIGNATURE_MISSING, make.confirm_one, name)
+
+
+@needs_softhsm
+def test_a_token_keeps_no_seeds_of_a_lost_ceremony(committee, cut_power):
+    def in_token():
+        return committee.open(ME).keystore.token.seeds(f"keyquorum seed {ME}")
+
+    config = committee.directory(ME) / "custodian.toml"
+    config.write_text(config.read_text().replace('pkcs11_module = ""', f'pkcs11_module = "{MODULE}"'))
+    reseal(committee.open(ME).keystore, TokenWrapping(Token.open(MODULE, PIN, a_token().label), Scheme.PKCS11_SEEDS))
+    committee.secrets[ME] = PIN
+    committee.open(ME).keystore.make_durable()
+    before = in_token()
+    make = Unsigned.rotate(committee, "key-1").deliver()
+    assert in_token() > before
+    cut_power()
+    make.cancel()
+    assert in_token() == before

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 
 import pytest
 
+from keyquorum_coordinator.ceremonies.stream_steps import over_stream
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import RELEASE
 from keyquorum_custodian.server.calls import services
 from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
 from keyquorum_custodian.server.calls.stream_steps import answer_step, take_steps, together
+from keyquorum_custodian.server.listener import MAX_CALLS
 from keyquorum_protos.v1 import coordinator_pb2
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_runtime.rpc.errors import from_status
@@ -102,3 +105,44 @@ def test_steps_leave_their_group_and_their_answers_join_it():
     assert take_steps(too_large) == (too_large, [])
     a, b, c = (pb.ReleaseAnswer(request_id=name) for name in "abc")
     assert together([pb.ReleaseAnswer(group=[a, b]), c]) == pb.ReleaseAnswer(group=[a, b, c])
+
+
+async def test_steps_over_the_stream_count_as_calls(scene, monkeypatch):
+    def counted(step, reason="OK"):
+        return scene.servers[ONE].metrics.calls.labels(f"/keyquorum.v1.Ceremonies/{step.title()}", reason)._value.get()
+
+    seen, before = watch(monkeypatch), [counted(step) for step in STEPS]
+    assert await rotates(scene)
+    assert seen == STEPS
+    assert all(counted(step) > count for step, count in zip(STEPS, before, strict=True))
+    await over_stream(scene.running.server.fanout.links[ONE], pb.CeremonyStep(share={"ceremony_id": "unknown"}))
+    assert counted("share", "NOT_FOUND") == 1
+
+
+async def test_no_more_steps_wait_than_calls_may(scene, monkeypatch):
+    """Each waiting step keeps its message in memory. The limit is for all streams together."""
+    service, go_on, waiting = scene.servers[ONE]._custodian, asyncio.Event(), []
+
+    async def share(request, context):
+        waiting.append(request)
+        await go_on.wait()
+        return pb.ShareResponse()
+
+    async def flood():
+        for _ in range(MAX_CALLS // MAX_GROUP):
+            yield pb.ReleaseRequest(group=[pb.ReleaseRequest(step={"share": {}})] * MAX_GROUP)
+        sent.release()
+
+    async def answers():
+        return [each async for answer in service.Release(flood(), None) for each in answer.group or [answer]]
+
+    monkeypatch.setattr(service.ceremonies, "Share", share)
+    sent, streams = asyncio.Semaphore(0), [asyncio.create_task(answers()) for _ in range(3)]
+    for _ in streams:
+        await sent.acquire()
+    go_on.set()
+    outcomes = [each for stream in streams for each in await stream]
+    assert len(waiting) == MAX_CALLS
+    refusals = [from_status(each.refusal).reason for each in outcomes if each.HasField("refusal")]
+    assert refusals == [Reason.QUOTA] * 2 * MAX_CALLS
+    assert [each.WhichOneof("outcome") for each in await answers()].count("step") == MAX_CALLS

@@ -29,7 +29,8 @@ from keyquorum_custodian.server.calls.description import Description
 from keyquorum_custodian.server.calls.late_answers import ReleaseStream, for_token
 from keyquorum_custodian.server.calls.release_stream import Answering
 from keyquorum_custodian.server.calls.statements import state
-from keyquorum_custodian.server.calls.stream_steps import answer_step, take_steps, together
+from keyquorum_custodian.server.calls.stream_steps import answer_step, count, take_steps, together, too_many
+from keyquorum_custodian.server.listener import MAX_CALLS
 from keyquorum_custodian.trust.bulletins import Accepted
 from keyquorum_protos.v1 import custodian_pb2 as pb
 from keyquorum_protos.v1 import custodian_pb2_grpc as rpc
@@ -57,6 +58,8 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
         self._log = logger()
         self._answering = Answering(node, metrics)
         self._streams: set[ReleaseStream] = set()
+        self._metrics = metrics
+        self._steps_running = 0
 
     async def Release(
         self, request_iterator: AsyncIterable[pb.ReleaseRequest], context: _Context
@@ -77,7 +80,7 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
                 answers = [] if request is None else self._at_once(request, stream)
                 if steps:
                     for step in steps:
-                        stream.later(answer_step(self.ceremonies, self._node.config.id, step))
+                        stream.later(self._step(step))
                     await asyncio.sleep(0)  # most steps are then due
                     answers += stream.due()
                 if answers:
@@ -90,6 +93,21 @@ class CustodianService(DataSetCalls, rpc.CustodianServicer):
         finally:
             stream.close()
             self._streams.discard(stream)
+
+    async def _step(self, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
+        """Answer a step. It is limited and counted like a call."""
+        me = self._node.config.id
+        # A coordinator could fill the memory with steps that wait, on many streams.
+        if self._steps_running >= MAX_CALLS:
+            answer = too_many(me, request)
+        else:
+            self._steps_running += 1
+            try:
+                answer = await answer_step(self.ceremonies, me, request)
+            finally:
+                self._steps_running -= 1
+        count(self._metrics, request, answer)
+        return answer
 
     def _at_once(self, message: pb.ReleaseRequest, stream: ReleaseStream) -> list[pb.ReleaseAnswer]:
         """The answer to a message, unless all of it comes later."""

@@ -8,13 +8,14 @@ from __future__ import annotations
 import secrets
 from typing import Any, Final
 
-from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
+from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, UnavailableError
+from keyquorum_custodian.metrics import Metrics
 from keyquorum_custodian.server.calls.release_stream import MAX_GROUP
 from keyquorum_protos.v1 import custodian_pb2 as pb
-from keyquorum_runtime.rpc.errors import to_status
+from keyquorum_runtime.rpc.errors import from_status, to_status
 from keyquorum_runtime.system.logs import report
 
-__all__ = ["answer_step", "take_steps", "together"]
+__all__ = ["answer_step", "count", "take_steps", "together", "too_many"]
 
 _METHODS: Final = frozenset({"propose", "share", "deliver", "confirm", "activate"})
 
@@ -50,6 +51,23 @@ async def answer_step(ceremonies: Any, custodian: str, request: pb.ReleaseReques
         answer.refusal.CopyFrom(to_status(error))
     except Exception as error:  # it could contain secrets
         reference = secrets.token_hex(8)
-        report(f"/keyquorum.v1.Ceremonies/{name.title()}", reference, error)
+        report(_method(name), reference, error)
         answer.refusal.CopyFrom(to_status(KeyquorumError(Reason.INTERNAL, f"see log entry {reference}")))
     return answer
+
+
+def too_many(custodian: str, request: pb.ReleaseRequest) -> pb.ReleaseAnswer:
+    """The refusal of a step for which there is no room."""
+    error = UnavailableError(Reason.QUOTA, "too many steps of ceremonies are running")
+    return pb.ReleaseAnswer(request_id=request.request_id, custodian=custodian, refusal=to_status(error))
+
+
+def count(metrics: Metrics, request: pb.ReleaseRequest, answer: pb.ReleaseAnswer) -> None:
+    """Count a step as the call of the same name."""
+    if (name := request.step.WhichOneof("request")) in _METHODS:
+        reason = str(from_status(answer.refusal).reason) if answer.HasField("refusal") else "OK"
+        metrics.calls.labels(_method(str(name)), reason).inc()
+
+
+def _method(step: str) -> str:
+    return f"/keyquorum.v1.Ceremonies/{step.title()}"
