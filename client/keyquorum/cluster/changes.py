@@ -139,6 +139,7 @@ class Changes:
                     raise
                 await asyncio.sleep(pause)
             else:
+                _warn_of_left_out(reading.statements, topics)
                 return reading
 
     async def enter(self, content: bytes, *, restricts: bool = False) -> Confirmation:
@@ -237,6 +238,15 @@ class Changes:
         except (OSError, ValueError):
             return ""
         return found if SHA256_HEX.fullmatch(found) else ""
+
+
+def _warn_of_left_out(statements: Statements, topics: Sequence[Topic]) -> None:
+    if left_out := next(filter(statements.is_left_out, topics), None):
+        _LOG.warning(
+            "warning: the continued ledger lacks a change of %s. Its signer must repeat it, because a new change builds"
+            " on the older value",
+            f"{left_out.kind} {left_out.name}".strip(),
+        )
 
 
 def _keep(path: Path, data: bytes) -> None:

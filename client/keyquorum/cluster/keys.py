@@ -55,7 +55,8 @@ _PAUSES = (0.05, 0.2, 0.5, 1.0)
 _IMPORT_PAUSES = (0.25, 0.5, 1.0, *[2.0] * 9)
 """The same just after an upgrade. The coordinator asks for the custodians' lists of epochs every ten seconds."""
 UNCONFIRMED = "unconfirmed"
-"""The state of an epoch from before the upgrade that seems to be the newest, unless the ledger has imported it so."""
+"""The state of an epoch that seems to be the newest, but takes no new work. Either it is from before the upgrade, and
+the ledger has not imported it so. Or a continuation has left out its successor or its erasure."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +90,7 @@ class KeyRecord:
     certificate_sha256: str
     policy: KeyPolicy
     state: str
-    """Active, retired or destroyed. After an upgrade also unconfirmed: it may be the newest, but takes no new work."""
+    """Active, retired or destroyed. Also unconfirmed: it may be the newest, but takes no new work."""
     retired_at: int = 0
     ended_at: int = 0
     stale: tuple[str, ...] = ()
@@ -138,10 +139,11 @@ class KeyRecord:
         if self.state == UNCONFIRMED:
             raise UnavailableError(
                 Reason.NO_QUORUM,
-                f"key {self.key_id} is from before the upgrade, and epoch {self.epoch} is not confirmed as its newest",
-                expected="a list of epochs from every custodian, and no later epoch in any",
+                f"epoch {self.epoch} of key {self.key_id} is not confirmed as its newest",
+                expected="no later epoch at any custodian; after an upgrade, a list of epochs from each",
                 next_step="All custodians must run with the newest roster; see `keyquorum cluster status`. If they do,"
-                f" an operator runs: keyquorum key rotate {self.key_id}",
+                f" an operator runs: keyquorum key rotate {self.key_id} (with --fresh after a continuation of the"
+                " ledger)",
             )
 
     def check_usable_by(self, owner: LoadedKeys, profile: Profile) -> None:
@@ -315,12 +317,15 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
             expected=profile.quorum.words(),
             next_step="Try again. `keyquorum cluster status` shows the epochs that custodians hold.",
         )
-    tag = epoch_topic(found.key_id, found.epoch).tag
+    tag, key_tag = epoch_topic(found.key_id, found.epoch).tag, key_topic(found.key_id).tag
     erased = quorum_says(lambda each: each.topic(tag).decided_means == ERASED)
     # The ledger does not know of erasures from before its say. The coordinator could invent one, to keep stolen seeds.
     if erased or (found.state == "destroyed" and _is_gone(claimed, statements, profile.quorum)):
         return replace(found, state="destroyed"), is_newest
     newest = "active" if entered or imported else UNCONFIRMED
+    # A continuation could leave out the rotation away from stolen seeds, or the erasure of this epoch.
+    if not quorum_says(lambda each: not each.topic(key_tag).kept and each.topic(tag).kept_means != ERASED):
+        newest = UNCONFIRMED
     return replace(found, state=newest if is_newest else "retired"), is_newest
 
 

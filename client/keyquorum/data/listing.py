@@ -54,7 +54,7 @@ async def require_meant(session: Session, header: DataSetHeader) -> None:
         return
     topic, name = Topic(DataSetValue.KIND, about.name, about.owner_identity), f"{about.owner}/{about.name}"
     statements = (await changes.read([topic, UPGRADED])).statements
-    stated = statements.newest(topic)
+    stated = statements.latest(topic)
     if not stated.digest and statements.newest(UPGRADED).digest:
         _LOG.warning(
             "warning: only the coordinator says that %s means %s, because release 0.2 pushed it", name, header.digest

@@ -130,6 +130,20 @@ class Statements:
         tag = topic.tag
         return self.agreed(_words(topic), lambda each: Stated(each.topic(tag).decided, each.topic(tag).decided_means))
 
+    def latest(self, topic: Topic) -> Stated:
+        """As :meth:`newest`, but also a change that a continuation has left out. Raises ``NO_QUORUM``."""
+
+        def used(each: Statement) -> Stated:
+            state = each.topic(topic.tag)
+            return Stated(state.kept, state.kept_means) if state.kept else Stated(state.newest, state.newest_means)
+
+        return self.agreed(_words(topic), used)
+
+    def is_left_out(self, topic: Topic) -> bool:
+        """Whether a custodian keeps a change of this topic that the ledger lacks, and no quorum denies that."""
+        others = [name for name, each in self.current.items() if not each.topic(topic.tag).kept]
+        return len(others) < len(self.current) and not self._quorum.is_qualified(others)
+
     def fingerprint_of(self, name: str) -> str:
         """The identity of ``name``, the question's ``owner``. Raises ``UNKNOWN_OWNER`` and ``NO_QUORUM``."""
         if found := self.agreed(f"the identity of {name}", lambda each: each.owner_fingerprint):

@@ -72,6 +72,9 @@ class TopicState:
     newest_means: Annotated[str, string(256, 0)] = ""
     decided: Annotated[str, _DIGEST_OR_NONE] = ""
     decided_means: Annotated[str, string(256, 0)] = ""
+    kept: Annotated[str, optional(text(SHA256_HEX), "")] = ""
+    """A change that a continuation has left out, and that the custodian uses in place of ``newest``."""
+    kept_means: Annotated[str, optional(string(256), "")] = ""
 
     def __post_init__(self) -> None:
         check_members(self, "state of a topic")

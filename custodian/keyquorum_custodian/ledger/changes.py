@@ -158,7 +158,13 @@ class Changes:
 
     def states_of(self, tags: Iterable[str]) -> tuple[TopicState, ...]:
         size = self.stated_size
-        return tuple(TopicState(tag, *_stated(self.at(tag, MAX_INTEGER)), *_stated(self.at(tag, size))) for tag in tags)
+        return tuple(self._state_of(tag, size) for tag in tags)
+
+    def _state_of(self, tag: str, size: int) -> TopicState:
+        newest = self.at(tag, MAX_INTEGER)
+        used = newest if self.restricted is None else self.restricted(tag, newest)
+        kept = None if used is newest else used
+        return TopicState(tag, *_stated(newest), *_stated(self.at(tag, size)), *_stated(kept))
 
     @property
     def stated_size(self) -> int:

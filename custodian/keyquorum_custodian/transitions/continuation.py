@@ -140,6 +140,11 @@ class NewLog:
             problems.append(f"it lacks a change of {f'{topic.kind} {topic.name}'.strip()}: {digest}")
         if len(missing) > _NAMED:
             problems.append(f"it lacks {len(missing) - _NAMED} more changes")
+        if missing:
+            problems.append(
+                "the signers must repeat what it lacks. Otherwise their next change builds on the older value, and can"
+                " bring back a removed member or right"
+            )
         if any(name_of(earlier.content(digest)).topic.kind == KEY for digest in missing):
             problems.append(
                 "it lacks an epoch. If that epoch was ever active, data under it cannot be read after an approval"

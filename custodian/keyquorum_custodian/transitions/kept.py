@@ -1,8 +1,9 @@
 """The restrictions that a custodian keeps after its admin has approved a new log that lacks their changes.
 
 The custodian offers these changes to the new log. But the coordinator may not enter them, or they may be void there. So
-each stays the newest of its topics, until the log has it or its signers have made a new one. This limits only what this
-custodian releases. It never decides whether a change is valid, and it grants nothing, because it is never decided.
+each stays the newest of its topics, until the log has it or its signers have made a new one. This limits what this
+custodian releases, and its statements name it. It never decides whether a change is valid, and it grants nothing,
+because it is never decided.
 """
 
 from __future__ import annotations
@@ -10,13 +11,17 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
+from keyquorum_core.ceremony.certified import peek_certificate
+from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import owners
+from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import peek_type
 from keyquorum_core.encoding.names import MAX_INTEGER
-from keyquorum_core.operators.bulletin import CHANGE_TYPE, MAX_BULLETIN_ENVELOPE, peek_bulletin
+from keyquorum_core.operators.bulletin import CHANGE_TYPE, peek_bulletin
 from keyquorum_custodian.keystore.database import number
+from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
 
@@ -28,7 +33,7 @@ AND digest NOT IN (SELECT digest FROM changes WHERE log = ?) ORDER BY leaf_index
 """
 _KEEP: Final = """
 INSERT OR REPLACE INTO kept_changes SELECT tag, digest, means, content_sha256, ?
-FROM change_topics AS kept JOIN changes USING (log, leaf_index) WHERE log = ? AND leaf_index = ? AND tag <> ?
+FROM change_topics AS kept JOIN changes USING (log, leaf_index) WHERE log = ? AND leaf_index = ? AND tag NOT IN (?, ?)
 AND leaf_index = (SELECT max(leaf_index) FROM change_topics WHERE log = kept.log AND tag = kept.tag)
 """
 _OFFERED: Final = 16
@@ -38,8 +43,16 @@ def _is_time(mark: InForce) -> bool:
     """Whether this is an owner's mark ``withdrawn`` or ``granted``."""
     if not mark.means.isdecimal() or len(mark.means) > len(str(MAX_INTEGER)):  # a digest can have only digits
         return False
-    is_change = peek_type(mark.content, "change", MAX_BULLETIN_ENVELOPE) == CHANGE_TYPE
-    return is_change and peek_bulletin(mark.content).kind in (owners.Withdrawal.KIND, owners.DataSetValue.KIND)
+    return _kind(mark) in (owners.Withdrawal.KIND, owners.DataSetValue.KIND)
+
+
+def _type(change: InForce) -> str:
+    return peek_type(change.content, "change", len(change.content))
+
+
+def _kind(change: InForce) -> str:
+    """Empty for a roster or a certificate."""
+    return peek_bulletin(change.content).kind if _type(change) == CHANGE_TYPE else ""
 
 
 class Kept:
@@ -68,7 +81,7 @@ class Kept:
         lost = self.lost()
         with self._keystore.transaction():
             for index, _ in lost:
-                self._keystore.change(_KEEP, now, self._earlier.log, index, ROSTER.tag)
+                self._keystore.change(_KEEP, now, self._earlier.log, index, ROSTER.tag, CATALOGUE.tag)
         self._load()
 
     def warnings(self) -> list[str]:
@@ -97,12 +110,25 @@ class Kept:
         # A mark with a later time ends more, whenever its change was signed.
         if in_log is not None and _is_time(kept) and int(in_log.means) >= int(kept.means):
             return in_log
+        # The new log takes notices for an epoch whose erasure it lacks. They do not bring the seeds back.
+        if in_log is not None and in_log.means != ERASED and self._has_erased(kept):
+            return kept
         # The coordinator could enter an older change that it has held back.
-        return in_log if in_log is not None and self._is_new(in_log, since) else kept
+        return in_log if in_log is not None and self._is_new(in_log, kept, since) else kept
 
-    def _is_new(self, change: InForce, since: int) -> bool:
-        if peek_type(change.content, "change", MAX_BULLETIN_ENVELOPE) == CHANGE_TYPE:
+    def _has_erased(self, kept: InForce) -> bool:
+        if kept.means != ERASED or _kind(kept) != ERASURE:
+            return False
+        erasure = Erasure.read(peek_bulletin(kept.content))
+        row = self._keystore.epoch(erasure.key_id, erasure.epoch)
+        return row is not None and row.state == DESTROYED
+
+    def _is_new(self, change: InForce, kept: InForce, since: int) -> bool:
+        if _type(change) == CHANGE_TYPE:
             return peek_bulletin(change.content).issued_at > since
+        # The certificate of a ceremony that was given up is in no earlier log either.
+        if _type(change) == _type(kept) == CERTIFICATE_TYPE:
+            return peek_certificate(change.content).plan.epoch > peek_certificate(kept.content).plan.epoch
         query = "SELECT 1 FROM changes WHERE digest = ? AND log <> ?"
         return not self._keystore.select(query, change.digest, self._changes.log)
 

@@ -91,6 +91,10 @@ async def mount_data_set(
             errors.append(error)
             failed(error)
             raise
+        except Exception as error:  # a read waits until its program is ended
+            errors.append(_unexpected(error))
+            failed(errors[-1])
+            raise errors[-1] from error
 
     async def serve() -> None:
         async with transfer:
@@ -121,6 +125,11 @@ async def mount_data_set(
     except BaseException:
         end()
         raise
+
+
+def _unexpected(error: Exception) -> KeyquorumError:
+    """Only the error's type is named, because its text could have plaintext."""
+    return KeyquorumError(Reason.INTERNAL, "a block of a data set could not be loaded", actual=type(error).__name__)
 
 
 def _mount(mount: Mount, target: Path, *, folder: bool) -> int:

@@ -3,7 +3,7 @@
 import pytest
 
 from keyquorum_coordinator.ledger.restoring.lost_log import in_order
-from keyquorum_core.changes.owners import Withdrawal, ended, withdrawn
+from keyquorum_core.changes.owners import CipherValue, Withdrawal, ended, withdrawn
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.errors import Reason
 from keyquorum_core.leaves.continuation import Continuation
@@ -187,6 +187,24 @@ def test_a_change_that_a_kept_one_hides_is_named_before_it_is_decided(committee)
     approve(committee.nodes["ch-1"], "continuation")
     vouch(committee)
     assert ask(committee).valid["ch-1"].held_back == (name_of(earlier).digest,)
+
+
+def test_statements_name_a_value_that_was_left_out(committee):
+    owner = committee.owner
+    about = {"owner": owner.name, "identity": owner.identity.public, "key_id": "key-1", "name": "cards"}
+    for oldest in (2, 3):
+        value = CipherValue(**about, oldest=oldest)
+        committee.ledger.enter(owners_change(committee, owner.identity, value))
+        vouch(committee)
+    assert not ask(committee, [value.topic]).is_left_out(value.topic)
+    continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
+    vouch(committee)
+    for node in committee.nodes.values():
+        assert any("can bring back" in each for each in approve(node, "continuation").difference)
+    vouch(committee)
+    statements = ask(committee, [value.topic])
+    assert (statements.newest(value.topic).means, statements.latest(value.topic).means) == ("2", "3")
+    assert statements.is_left_out(value.topic)
 
 
 def test_a_change_that_only_one_custodian_has_read_must_be_in_the_new_log(committee):

@@ -1,22 +1,50 @@
-"""Promise: a key returns to service after a new log has left out one of its certificates."""
+"""Promise: if a new log leaves out a key's certificate, no client takes a replaced epoch, and the key can return."""
 
 import dataclasses
+from types import SimpleNamespace
 
 import pytest
 
+from keyquorum.cluster import keys
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.epochs import key_topic
+from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.epochs import epoch_topic, key_topic
+from keyquorum_core.changes.statement import Question
 from keyquorum_core.errors import Reason
+from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.offload import at_once
+from keyquorum_protos.v1.coordinator_pb2 import Key
 from tests.adversarial.promises.test_epochs_in_the_ledger import committee, epochs
 from tests.support import ceremonies
 from tests.support.ceremonies import Make, certificate_of, refused
-from tests.support.scenes.changes import ask, enter
+from tests.support.scenes.changes import ask, enter, signed_statements
 from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch
 
 __all__ = ["committee"]
+
+
+def shown(committee, certificate):
+    """The state that a client gives this epoch, if the coordinator calls it active."""
+    roster, plan = committee.roster, certificate.plan
+    found = keys.record_of(Key(key_id=plan.key_id, epoch=plan.epoch, state="active"), certificate)
+    topics = key_topic(plan.key_id), epoch_topic(plan.key_id, plan.epoch), old_key(plan.key_id)
+    tags, names = tuple(sorted(each.tag for each in topics)), (plan.key_id, f"{plan.key_id}/{plan.epoch}")
+    question = Question("ab" * 16, tags, (certificate.digest,), keys=names)
+    statements = Statements(roster, question, signed_statements(committee, question), {})
+    profile = SimpleNamespace(quorum=roster.quorum_of(), roster_of=lambda _: roster)
+    return keys._as_stated(found, statements, profile)[0].state
+
+
+def continue_with(committee, changes):
+    """Continue the log with only these changes. Every admin who is asked approves."""
+    continue_log(committee, committee.ledger.checkpoint().checkpoint, changes)
+    vouch(committee)
+    for node in committee.nodes.values():
+        if asked(node, "continuation"):
+            approve(node, "continuation")
+    assert not vouch(committee)
 
 
 @pytest.mark.parametrize(("before", "read_by"), [("entered", "one"), ("entered", "all"), ("imported", "one")])
@@ -29,7 +57,8 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     else:
         enter_offers(committee, *committee.ids)
         vouch(committee)
-    old, in_log = committee.ledger, certificate_of(committee, "key-1", number)[1].digest
+    earlier = certificate_of(committee, "key-1", number)[1]
+    old, in_log = committee.ledger, earlier.digest
     changes = dict(old.contents)
     old.enter(Make.rotate(committee, "key-1").confirm().certificate)
     vouch(committee, ["ch-1"] if read_by == "one" else None)
@@ -41,6 +70,7 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
     assert not vouch(committee)
     enter_offers(committee, *committee.ids)  # under the new roster, the certificate is void
     vouch(committee)
+    assert shown(committee, earlier) == ("unconfirmed" if read_by == "all" else "active")
 
     make = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=number + 2, certificate=in_log)
     seat = committee.nodes["ch-1"].ceremonies._seat
@@ -60,3 +90,17 @@ def test_the_operators_threshold_replaces_an_epoch_whose_certificate_was_left_ou
 
     back = dataclasses.replace(make.plan, epoch=number + 3, ceremony_id="cd" * 16)
     refused(Reason.CEREMONY, at_once, check_making(seat, back, ["olga"]))
+    assert shown(committee, peek_certificate(make.certificate)) == "active"
+    continue_with(committee, committee.ledger.contents)
+    assert shown(committee, peek_certificate(make.certificate)) == "active"
+
+
+def test_an_imported_epoch_takes_no_new_work_if_its_successor_was_left_out(committee):
+    enter_offers(committee, *committee.ids)
+    vouch(committee)
+    imported, changes = certificate_of(committee, "key-1", 1)[1], dict(committee.ledger.contents)
+    assert shown(committee, imported) == "active"
+    committee.ledger.enter(Make.rotate(committee, "key-1").confirm().certificate)
+    vouch(committee)
+    continue_with(committee, changes)
+    assert shown(committee, imported) == "unconfirmed"

@@ -1,5 +1,6 @@
 """The window over a data set's blocks, and the tree of its files."""
 
+import asyncio
 import errno
 import io
 import os
@@ -8,6 +9,7 @@ import sys
 import threading
 from concurrent.futures import Future
 from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import pytest
 
@@ -15,7 +17,7 @@ from keyquorum_core.datasets.body import BLOCK_BYTES, BodyCipher, encrypt_blocks
 from keyquorum_core.datasets.listing import Entry, encode_listing
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason
 from keyquorum_gpu_worker.jail import fuse
-from keyquorum_gpu_worker.streaming import server
+from keyquorum_gpu_worker.streaming import mounting, server
 from keyquorum_gpu_worker.streaming.server import Server
 from keyquorum_gpu_worker.streaming.tree import Node, read_tree
 from keyquorum_gpu_worker.streaming.window import AHEAD, AbandonedError, Window
@@ -99,6 +101,22 @@ def test_a_reader_learns_of_a_bad_block_only_when_it_is_killed():
     with pytest.raises(AbandonedError):
         Window(lambda index: failed, 1, 5).read(0, 5, lambda: next(looks))
     assert not list(looks)
+
+
+async def test_an_unexpected_error_of_a_block_is_reported_without_its_text(tmp_path, monkeypatch):
+    transfer, header, failures = MagicMock(), Mock(), []
+    header.description.body_size = 4096
+    transfer.layout = Mock(count=1, body_size=4096)
+    transfer.read, transfer.expect = AsyncMock(), Mock(return_value=[b"digest"])
+    transfer.read_with = AsyncMock(side_effect=ValueError("plaintext"))
+    monkeypatch.setattr(mounting, "Transfer", Mock(return_value=transfer))
+    monkeypatch.setattr(mounting, "cache_of", lambda _: Mock(digests=set))
+    how = {"mount": Mock(), "user": None, "until": 0, "waits": Mock(), "failed": failures.append}
+    with pytest.raises(KeyquorumError) as caught:
+        await asyncio.wait_for(mounting.mount_data_set(Mock(), Mock(), "job", header, KEY, tmp_path, **how), 30)
+    assert failures == [caught.value]
+    assert (caught.value.reason, caught.value.actual) == (Reason.INTERNAL, "ValueError")
+    await asyncio.gather(*mounting._SERVING)
 
 
 def opened(sealed, listed):

@@ -124,7 +124,7 @@ class Epochs:
         """The limit in the newest change, and in the decided one."""
         topics = [cipher_topic(each, self._scope.owner, self._scope.key_id, self._scope.name) for each in holders]
         statements = (await self._changes.read(topics)).statements
-        reads = statements.newest, statements.decided
+        reads = statements.latest, statements.decided
         return [int(next((each.means for each in map(read, topics) if each.means), 1)) for read in reads]
 
     async def state(self) -> CipherState:
