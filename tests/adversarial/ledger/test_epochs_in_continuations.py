@@ -11,14 +11,15 @@ from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import epoch_topic, key_topic
 from keyquorum_core.changes.statement import Question
+from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
 from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.offload import at_once
 from keyquorum_protos.v1.coordinator_pb2 import Key
-from tests.adversarial.promises.test_epochs_in_the_ledger import committee, epochs
+from tests.adversarial.promises.test_epochs_in_the_ledger import cancellation, committee, epochs, is_valid, notice
 from tests.support import ceremonies
-from tests.support.ceremonies import Make, certificate_of, refused
+from tests.support.ceremonies import Destroy, Make, certificate_of, refused
 from tests.support.scenes.changes import ask, enter, signed_statements
 from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch
 
@@ -104,3 +105,31 @@ def test_an_imported_epoch_takes_no_new_work_if_its_successor_was_left_out(commi
     vouch(committee)
     continue_with(committee, changes)
     assert shown(committee, imported) == "unconfirmed"
+
+
+def test_the_certificate_of_a_ceremony_that_was_given_up_does_not_replace_a_later_epoch(committee):
+    log, changes = committee.ledger, dict(committee.ledger.contents)
+    given_up = Make.rotate(committee, "key-1").confirm()
+    enter(committee, cancellation(committee, given_up.id))
+    for node in committee.nodes.values():
+        node.ceremonies.cancel(given_up.id)
+    enter(committee, Make.rotate(committee, "key-1", epoch=3).confirm().certificate)
+    enter(committee, given_up.certificate)
+    assert not is_valid(committee, given_up.certificate)
+    continue_with(committee, [*changes, max(log.contents)])
+    assert is_valid(committee, given_up.certificate)
+    assert shown(committee, peek_certificate(given_up.certificate)) == "unconfirmed"
+
+
+def test_an_epoch_takes_no_new_work_if_its_erasure_was_left_out(committee):
+    certificate = Make.rotate(committee, "key-1").confirm().certificate
+    enter(committee, certificate)
+    enter(committee, merge(list(Destroy(committee, "key-1", 2).approve().propose().consents.values())))
+    assert shown(committee, peek_certificate(certificate)) == "destroyed"
+    continue_with(committee, list(committee.ledger.contents)[:-1])
+    assert shown(committee, peek_certificate(certificate)) == "unconfirmed"
+    committee.clock.now += 10
+    committee.ledger.enter(late := notice(committee, epoch=2))
+    vouch(committee)
+    assert is_valid(committee, late)
+    assert shown(committee, peek_certificate(certificate)) == "unconfirmed"

@@ -249,11 +249,11 @@ def test_an_epoch_that_the_ledger_lacks_is_not_repaired(committee, roster):
 # -- notices and erasures ----------------------------------------------------------------------------------------------
 
 
-def notice(committee, change=REGISTER, signer=None):
+def notice(committee, change=REGISTER, signer=None, epoch=1):
     signer, now = signer or committee.owner.identity, int(committee.clock())
     committee.clock.now += 1
     files, until = ((), now + DAY) if change == POSTPONE else (("ab" * 32,), 0)
-    said = DataNotice("demo", "key-1", 1, "alice", now * 1000, change, files, until)
+    said = DataNotice("demo", "key-1", epoch, "alice", now * 1000, change, files, until)
     return owners_change(committee, signer, Notice(owner="alice", identity=signer.public, notice=said), replaces="")
 
 
