@@ -120,6 +120,7 @@ _SERVICES = tuple(
 _MAX_RECEIVE = (4 << 20) + (64 << 10)  # the largest message has an evidence document and its presentation
 _MAX_CALLS = 1024  # of each role
 _MAX_WAITING = 20_000  # workers that wait for a job, and owners that watch one
+_ANSWER_LEAVES = 0.02  # seconds
 _SWEEP_SECONDS = 1.0
 _MEASURE_SECONDS = 5.0
 _OUTLOOK_SECONDS = 30.0
@@ -499,8 +500,9 @@ class CoordinatorServer:
             await self._health.set(name, states.SERVING if serves else states.NOT_SERVING)
 
     def _ceremony_ended(self) -> None:
-        self.outbox.wake()
-        self.tending.wake()
+        # The caller's answer goes first. If the process ends meanwhile, the next start does this work.
+        for wake in (self.outbox.wake, self.tending.wake):
+            asyncio.get_running_loop().call_later(_ANSWER_LEAVES, wake)
         self.sealing_keys.wake()
 
     async def _resume(self) -> None:

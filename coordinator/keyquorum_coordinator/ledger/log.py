@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
+from collections import ChainMap
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
@@ -95,6 +96,8 @@ class Log:
         self._reading = threading.Lock()  # for the tree, which is not thread-safe
         self._witnessing = threading.Lock()
         self._steps: Cache[tuple[int, int], tuple[bytes, ...]] = Cache(_KEPT_PROOFS)
+        self._last_added: tuple[tuple[int, int, dict[tuple[int, int], bytes]], ...] = ()
+        """For each of the last two batches: the sizes before and after it, and the subtrees for its proofs."""
         self._failure: KeyquorumError | None = None
         self.confirmed = not unconfirmed
         """Whether the log may write."""
@@ -319,8 +322,10 @@ class Log:
         self, requests: Sequence[tuple[bytes, bytes]], numbers: Sequence[int], addition: Addition
     ) -> list[Entry | KeyquorumError]:
         signed, begin, size = self._latest, addition.start.end, addition.range.end
-        node = reader_of(addition.nodes())
+        nodes = addition.nodes()
+        node = reader_of(nodes)
         if 0 < begin < size:
+            self._last_added = (*self._last_added[-1:], (begin, size, nodes))
             self._keep((begin, size), consistency_proof(begin, size, node))
         out: list[Entry | KeyquorumError] = []
         for number, (_, leaf) in zip(numbers, requests, strict=True):
@@ -428,7 +433,13 @@ class Log:
 
     def kept_consistency(self, old: int, new: int) -> tuple[bytes, ...] | None:
         """A consistency proof that is in memory because both checkpoints are recent, or None."""
-        return () if old in (0, new) else self._steps.get((old, new))
+        kept = () if old in (0, new) else self._steps.get((old, new))
+        # Custodians often lack the checkpoint before too, because nothing has waited for its leaves.
+        if kept is None and len(last := self._last_added) == 2:
+            (first, middle, earlier), (begin, end, later) = last
+            if (first, middle, end) == (old, begin, new):
+                return consistency_proof(old, new, reader_of(ChainMap(later, earlier)))
+        return kept
 
     def consistency(self, old: int, new: int) -> tuple[bytes, ...]:
         """The consistency proof from size ``old`` to size ``new``. Raises :class:`MalformedError`."""

@@ -96,6 +96,7 @@ class PolicySeat:
         self._time = time
         self._how_to_install = how_to_install
         self._situation = Situation(seat, quorum, 0)
+        self._last_ceremony: tuple[object, Decision] | None = None
 
     def check_submission(self, job: JobFacts) -> Decision:
         """Decide whether this job may be submitted. Raises the errors of :meth:`decide`, like all ``check_…``
@@ -128,10 +129,15 @@ class PolicySeat:
         ``action`` is ``rotate`` or ``destroy``. ``operators`` have signed the plan, or the key's own certified policy
         has ``scheduled`` it.
         """
-        who = custodian_entity(self.seat.id, self.seat.jurisdiction)
-        key = key_entity(key_id, epoch, age_seconds)
         names = tuple(operators)
-        return self.decide(lambda situation: situation.ceremony(action, who, key, names, scheduled=scheduled))
+        # Each step of a ceremony asks again. The same policies, lists, second and question give the same decision.
+        asked = *self.in_force(), action, key_id, epoch, age_seconds, names, scheduled
+        if self._last_ceremony is None or self._last_ceremony[0] != asked:
+            who = custodian_entity(self.seat.id, self.seat.jurisdiction)
+            key = key_entity(key_id, epoch, age_seconds)
+            decision = self.decide(lambda situation: situation.ceremony(action, who, key, names, scheduled=scheduled))
+            self._last_ceremony = asked, decision
+        return self._last_ceremony[1]
 
     def check_enrolment(self, enrolled: Entity, cluster: str, operators: Iterable[str]) -> Decision:
         """Decide whether a custodian (:func:`custodian_entity`) may be enrolled. ``operators`` have approved it."""

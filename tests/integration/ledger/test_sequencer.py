@@ -172,6 +172,22 @@ def test_every_proof_holds_across_sealing_and_restarts(tmp_path: Path) -> None:
     log.close()
 
 
+def test_the_proof_across_the_last_two_batches_needs_no_store(tmp_path: Path) -> None:
+    _, log = make_log(tmp_path)
+    sizes = [0]
+    for count in (1, 1, 1, 1, 2, 1, 1, 8, 3, 1, 1, 240, 1, 300, 1, 1):
+        log.add([(b"%d" % number, leaf(number)) for number in range(sizes[-1], sizes[-1] + count)])
+        seal_all(log)
+        sizes.append(log.size)
+        if len(sizes) > 3:
+            old, new = sizes[-3], sizes[-1]
+            proof = log.kept_consistency(old, new)
+            assert proof is not None
+            verify_consistency(old, log.root(old), new, log.root(new), proof)
+    assert log.kept_consistency(sizes[-4], sizes[-1]) is None
+    log.close()
+
+
 def test_sealed_leaves_leave_the_database_and_partial_tiles_are_prefixes(tmp_path: Path) -> None:
     config, log = make_log(tmp_path)
     add(log, *range(700))

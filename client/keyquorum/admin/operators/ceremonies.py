@@ -130,8 +130,15 @@ class _Early:
         self._changes, self._profile = changes, profile
         self.question = changes.early_question()
         self._asked = time.monotonic()
+        self._opened: tuple[bytes, EpochCertificate] | None = None
         self.in_force = ""
         """The digest of the certificate that all custodians have stated as in force."""
+
+    def open(self, certificate: bytes) -> EpochCertificate:
+        """:func:`open_certificate`. Three reports bring the same one."""
+        if self._opened is None or self._opened[0] != certificate:
+            self._opened = certificate, open_certificate(certificate, self._profile)
+        return self._opened[1]
 
     async def take(self, claimed: Claimed[pb.CeremonyEvent]) -> None:
         # The coordinator could keep the statements back, for example until the roster has changed.
@@ -139,7 +146,7 @@ class _Early:
             return
         event = to_verify(claimed)
         with suppress(KeyquorumError):  # then the custodians are asked again
-            digest = open_certificate(event.certificate, self._profile).digest
+            digest = self.open(event.certificate).digest
             # The certificate first comes alone, so that it is verified while the ledger decides.
             if event.statements and await self._changes.in_force(
                 self.question, digest, as_claimed(StateResponse(statements=event.statements))
@@ -479,7 +486,7 @@ class Ceremonies:
             plan = again
             event = await self._run(plan, progress, b"", early)
         certificate = to_verify(event).certificate
-        made = open_certificate(certificate, self._profile)
+        made = open_certificate(certificate, self._profile) if early is None else early.open(certificate)
         if made.plan != plan:
             raise RefusedError(
                 Reason.CEREMONY,
