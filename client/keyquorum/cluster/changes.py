@@ -243,8 +243,8 @@ class Changes:
 def _warn_of_left_out(statements: Statements, topics: Sequence[Topic]) -> None:
     if left_out := next(filter(statements.is_left_out, topics), None):
         _LOG.warning(
-            "warning: the continued ledger lacks a change of %s. Its signer must repeat it, because a new change builds"
-            " on the older value",
+            "warning: a custodian says that a continuation of the ledger has left out a change of %s. If so, its signer"
+            " must repeat it, because a new change builds on the older value",
             f"{left_out.kind} {left_out.name}".strip(),
         )
 

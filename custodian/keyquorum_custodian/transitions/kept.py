@@ -31,11 +31,12 @@ _LOST: Final = """
 SELECT leaf_index, digest FROM changes WHERE log = ? AND digest <> ''
 AND digest NOT IN (SELECT digest FROM changes WHERE log = ?) ORDER BY leaf_index
 """
-_KEEP: Final = """
-INSERT OR REPLACE INTO kept_changes SELECT tag, digest, means, content_sha256, ?
+_LAST_OF_TOPICS: Final = """
+SELECT tag, digest, means, content_sha256
 FROM change_topics AS kept JOIN changes USING (log, leaf_index) WHERE log = ? AND leaf_index = ? AND tag NOT IN (?, ?)
 AND leaf_index = (SELECT max(leaf_index) FROM change_topics WHERE log = kept.log AND tag = kept.tag)
 """
+_KEEP: Final = "INSERT OR REPLACE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
 _OFFERED: Final = 16
 
 
@@ -76,17 +77,21 @@ class Kept:
 
     def keep(self, now: int) -> None:
         """Keep the lost changes from ``now`` on. Raises ``STORAGE``."""
-        if self._earlier is None:
+        if (earlier := self._earlier) is None:
             return
         lost = self.lost()
+        # The earlier log could have an older change than the one that is kept from the log before it.
+        still = {tag for tag, (change, _) in self._kept.items() if self._is_kept(earlier, tag, change)}
         with self._keystore.transaction():
             for index, _ in lost:
-                self._keystore.change(_KEEP, now, self._earlier.log, index, ROSTER.tag, CATALOGUE.tag)
+                for tag, *rest in self._keystore.select(_LAST_OF_TOPICS, earlier.log, index, ROSTER.tag, CATALOGUE.tag):
+                    if tag not in still:
+                        self._keystore.change(_KEEP, tag, *rest, now)
         self._load()
 
     def warnings(self) -> list[str]:
         """Backups and testimonies lack the kept changes, so a new or restored custodian would not have them."""
-        kept = {change.digest for tag, (change, _) in self._kept.items() if self._is_kept(tag, change)}
+        kept = {change.digest for tag, (change, _) in self._kept.items() if self._is_kept(self._changes, tag, change)}
         if not kept:
             return []
         return [
@@ -94,8 +99,8 @@ class Kept:
             " repeat them before a custodian is added or restored; see docs/guides/coordinator/ledger.md"
         ]
 
-    def _is_kept(self, tag: str, change: InForce) -> bool:
-        return self._newest(tag, self._changes.at(tag, MAX_INTEGER)) is change
+    def _is_kept(self, log: Changes, tag: str, change: InForce) -> bool:
+        return self._used(log, tag, log.at(tag, MAX_INTEGER)) is change
 
     def _load(self) -> None:
         for tag, digest, means, sha256, since in self._keystore.select("SELECT * FROM kept_changes"):
@@ -104,8 +109,11 @@ class Kept:
         self._changes.restricted = self._newest if self._kept else None
 
     def _newest(self, tag: str, in_log: InForce | None) -> InForce | None:
+        return self._used(self._changes, tag, in_log)
+
+    def _used(self, log: Changes, tag: str, in_log: InForce | None) -> InForce | None:
         kept, since = self._kept.get(tag, (None, 0))
-        if kept is None or self._changes.index_of(kept.digest) is not None:
+        if kept is None or log.index_of(kept.digest) is not None:
             return in_log
         # A mark with a later time ends more, whenever its change was signed.
         if in_log is not None and _is_time(kept) and int(in_log.means) >= int(kept.means):
@@ -114,7 +122,7 @@ class Kept:
         if in_log is not None and in_log.means != ERASED and self._has_erased(kept):
             return kept
         # The coordinator could enter an older change that it has held back.
-        return in_log if in_log is not None and self._is_new(in_log, kept, since) else kept
+        return in_log if in_log is not None and self._is_new(log, in_log, kept, since) else kept
 
     def _has_erased(self, kept: InForce) -> bool:
         if kept.means != ERASED or _kind(kept) != ERASURE:
@@ -123,14 +131,14 @@ class Kept:
         row = self._keystore.epoch(erasure.key_id, erasure.epoch)
         return row is not None and row.state == DESTROYED
 
-    def _is_new(self, change: InForce, kept: InForce, since: int) -> bool:
+    def _is_new(self, log: Changes, change: InForce, kept: InForce, since: int) -> bool:
         if _type(change) == CHANGE_TYPE:
             return peek_bulletin(change.content).issued_at > since
         # The certificate of a ceremony that was given up is in no earlier log either.
         if _type(change) == _type(kept) == CERTIFICATE_TYPE:
             return peek_certificate(change.content).plan.epoch > peek_certificate(kept.content).plan.epoch
         query = "SELECT 1 FROM changes WHERE digest = ? AND log <> ?"
-        return not self._keystore.select(query, change.digest, self._changes.log)
+        return not self._keystore.select(query, change.digest, log.log)
 
     def _in_force(self) -> list[str]:
         """The log's changes that this custodian does not use, because it keeps another in their place."""

@@ -5,6 +5,7 @@ import pytest
 from keyquorum_coordinator.ledger.restoring.lost_log import in_order
 from keyquorum_core.changes.owners import CipherValue, Withdrawal, ended, withdrawn
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.errors import Reason
 from keyquorum_core.leaves.continuation import Continuation
 from keyquorum_custodian.ledger.store import LedgerStore
@@ -207,6 +208,44 @@ def test_statements_name_a_value_that_was_left_out(committee):
     assert statements.is_left_out(value.topic)
 
 
+def leave_out_last_change(committee):
+    contents = committee.ledger.contents
+    *others, _ = (index for index, each in contents.items() if name_of(each).topic != ROSTER)
+    rosters = [index for index, each in contents.items() if name_of(each).topic == ROSTER]
+    continue_log(committee, last(committee.ledger), sorted([*others, *rosters]))
+    vouch(committee)
+    for node in committee.nodes.values():
+        approve(node, "continuation")
+    assert not vouch(committee)
+
+
+@pytest.mark.parametrize("second", ["older", "later"])
+def test_a_second_continuation_keeps_the_later_of_two_lost_withdrawals(committee, second):
+    older = withdrawal(committee, service="api")
+    committee.clock.now += 10
+    revoke(committee)
+    leave_out_last_change(committee)
+    if second == "later":
+        committee.clock.now += 10
+    committee.ledger.enter(older if second == "older" else withdrawal(committee, service="api"))
+    vouch(committee)
+    leave_out_last_change(committee)
+    mark = withdrawn(committee.owner.identity.public, "api")
+    assert {node.changes.newest(mark).means for node in committee.nodes.values()} == {str(committee.clock.now)}
+
+
+def test_a_second_continuation_does_not_exchange_a_kept_value_for_the_one_before(committee):
+    owner = committee.owner
+    about = {"owner": owner.name, "identity": owner.identity.public, "key_id": "key-1", "name": "cards"}
+    for oldest in (2, 3):
+        value = CipherValue(**about, oldest=oldest)
+        committee.ledger.enter(owners_change(committee, owner.identity, value))
+        vouch(committee)
+    for _ in range(2):
+        leave_out_last_change(committee)
+        assert ask(committee, [value.topic]).latest(value.topic).means == "3"
+
+
 def test_a_change_that_only_one_custodian_has_read_must_be_in_the_new_log(committee):
     old = committee.ledger
     before = dict(old.contents)
@@ -238,6 +277,28 @@ def test_only_all_remaining_custodians_decide_a_continuation(tmp_path):
     assert not serving(committee, four)
     vouch(committee)
     assert serving(committee) == knowing_decided(committee, committee.roster_envelope) == set(committee.ids)
+    committee.close()
+
+
+def test_only_the_admins_protect_a_change_that_one_honest_custodian_has_missed(tmp_path):
+    """This is a stated limit: after the approvals, that custodian and the two corrupt ones are a quorum."""
+    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    let_ledger_decide(committee)
+    corrupt, knowing, honest = committee.ids[:2], committee.ids[2:4], committee.ids[2:]
+    end, before = last(committee.ledger), dict(committee.ledger.contents)
+    committee.ledger.enter(change := withdrawal(committee, ends=(GRANT,)))
+    vouch(committee, knowing, corrupt)
+    assert knowing_decided(committee, change) == set(knowing)
+    continue_log(committee, end, before)
+    committee.clock.now += DAY + 1
+    assert set(vouch(committee, honest, corrupt)) == set(knowing)
+    assert not serving(committee, honest)
+    for name in knowing:
+        approve(committee.nodes[name], "continuation")
+    vouch(committee, honest, corrupt)
+    assert serving(committee, honest) == set(honest)
+    mark = ended(committee.owner.identity.public, GRANT)
+    assert {name for name in honest if committee.nodes[name].changes.newest(mark)} == set(knowing)
     committee.close()
 
 
