@@ -126,14 +126,17 @@ class StoreConnection:
             http.connect()
             http.sock.settimeout(_STALL_SECONDS)
             self._route, self._http, self._socket = route, http, http.sock
-            if self._interrupted:  # that found no socket, and a store could then hold this thread for ever
-                hang_up(http.sock)
+            # An interruption meanwhile found no socket, and a store could then hold this thread for ever.
+            self._hang_up_if_interrupted()
         return self._route, self._http
 
     def interrupt(self) -> None:
         """Make a running :meth:`exchange` fail. Any thread can call this."""
         self._interrupted = True
-        if self._socket is not None:
+        self._hang_up_if_interrupted()
+
+    def _hang_up_if_interrupted(self) -> None:
+        if self._interrupted and self._socket is not None:
             hang_up(self._socket)
 
     def close(self) -> None:
