@@ -145,6 +145,10 @@ class NewLog:
                 "the signers must repeat what it lacks. Otherwise their next change builds on the older value, and can"
                 " bring back a removed member or right"
             )
+            problems.append(
+                "tell the signers before you approve. A custodian keeps only the changes that it has read, so what was"
+                " revoked can work again until they repeat them"
+            )
         if any(name_of(earlier.content(digest)).topic.kind == KEY for digest in missing):
             problems.append(
                 "it lacks an epoch. If that epoch was ever active, data under it cannot be read after an approval"
@@ -181,5 +185,5 @@ class NewLog:
 
 _ADVICE: Final = (
     "Ask the cluster's operators why. If you approve, this custodian keeps the old checkpoint as evidence, and the"
-    " restrictions that it knows."
+    " restrictions that it has read."
 )

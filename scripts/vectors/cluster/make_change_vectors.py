@@ -23,6 +23,7 @@ ABOUT = (
     " history is the running hash after it, and means has the topics that it sets, by tag. The others are statements"
     " of the first custodian, for the question with this nonce and the data set's topic. One also answers for a key"
     " and its older epochs: the custodian has erased the first, never had the third, and holds the others."
+    " In another, it keeps a later value of the data set, which a continuation has left out."
 )
 ALICE, DATA, GRANT, SERVICE = identity("alice").public, fixed("data").hex(), "11" * 16, "22" * 16
 FIRST = Roster(
@@ -146,6 +147,7 @@ def main() -> None:
     )  # fmt: skip
     epochs = {"hr/1": f"1/{'01' * 32}", "hr/2": f"2/{'02' * 32}", "hr/3": "", "hr/4": f"4/{'04' * 32}"}
     holding = replace(stated, keys={"hr": epochs["hr/4"], **epochs}, holds=("hr/2", "hr/4"))
+    keeping = replace(stated, topics=(replace(stated.topics[0], kept="ef" * 32, kept_means="05" * 32),))
     for name, statement, by, expect in (
         ("a statement", stated, signer, "current"),
         ("a statement about older epochs", holding, signer, "current"),
@@ -155,6 +157,7 @@ def main() -> None:
         ("no topic", replace(stated, topics=()), signer, "invalid"),
         ("a statement in another cluster", replace(stated, cluster_id="ab" * 32), signer, "invalid"),
         ("a statement of another signer", stated, "alice", "invalid"),
+        ("a statement with a kept change", keeping, signer, "current"),
     ):
         vectors.append({"name": name, "expect": expect, "envelope": b64(statement.sign(identity(by)))})
     write("changes", ABOUT, vectors, cluster_id=FIRST.digest, nonce=nonce, topic=tag)

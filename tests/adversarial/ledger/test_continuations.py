@@ -201,7 +201,9 @@ def test_statements_name_a_value_that_was_left_out(committee):
     continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
     vouch(committee)
     for node in committee.nodes.values():
-        assert any("can bring back" in each for each in approve(node, "continuation").difference)
+        shown = " ".join(approve(node, "continuation").difference)
+        assert "can bring back" in shown
+        assert "keeps only the changes that it has read" in shown
     vouch(committee)
     statements = ask(committee, [value.topic])
     assert (statements.newest(value.topic).means, statements.latest(value.topic).means) == ("2", "3")

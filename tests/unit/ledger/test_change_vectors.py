@@ -93,6 +93,26 @@ def test_holds_is_left_out_or_lists_epochs(holds):
         Statement.parse(payload.replace(b'["hr/2","hr/4"]', holds))
 
 
+def test_the_members_about_a_kept_change_are_pinned():
+    plain, payload = (
+        peek_payload(NAMED[name]["envelope"], STATEMENT_TYPE, "statement")
+        for name in ("a statement", "a statement with a kept change")
+    )
+    (topic,), kept = json.loads(plain)["topics"], {"kept": "ef" * 32, "kept_means": "05" * 32}
+    assert list(topic) == ["decided", "decided_means", "newest", "newest_means", "tag"]
+    assert json.loads(payload) == {**json.loads(plain), "topics": [topic | kept]}
+    assert b'"decided_means":"","kept":"' + b"ef" * 32 + b'","kept_means":"' + b"05" * 32 + b'","newest":' in payload
+    found = Statement.parse(payload)
+    assert (found.topics[0].kept, found.topics[0].kept_means, found.payload()) == ("ef" * 32, "05" * 32, payload)
+
+
+@pytest.mark.parametrize(("right", "wrong"), [(b"ef" * 32, b""), (b"ef" * 32, b"ef"), (b"05" * 32, b"")])
+def test_the_members_about_a_kept_change_are_left_out_or_filled(right, wrong):
+    payload = peek_payload(NAMED["a statement with a kept change"]["envelope"], STATEMENT_TYPE, "statement")
+    with pytest.raises(MalformedError):
+        Statement.parse(payload.replace(right, wrong))
+
+
 def test_the_ledger_with_the_rare_kinds_and_the_exceptions():
     document, ledger = load("change-rules"), Ledger()
     ledger.cluster_id = document["cluster_id"]
