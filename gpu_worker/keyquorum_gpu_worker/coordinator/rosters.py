@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, parse_operators, peek_roster
@@ -22,6 +23,8 @@ from keyquorum_runtime.system.logs import logger
 
 __all__ = ["RosterInUse"]
 
+_OFFER_SECONDS: Final = 600
+
 
 class RosterInUse:
     """The worker's roster. It never goes back to an older version. Raises the errors of :func:`load_roster`."""
@@ -32,8 +35,14 @@ class RosterInUse:
         self._on_disk = True
         self._ask_board()
         self.current: Roster = load_roster(config, clock)
-        self.seen = self.current.version
-        """The newest version that this worker was offered, also if it could not be used."""
+        self._offered, self._offered_at = 0, 0.0
+
+    @property
+    def seen(self) -> int:
+        """The version in use, or a newer one that this worker was offered lately and could not use."""
+        # One invented version would hide every real roster, also after the coordinator is honest again.
+        is_recent = 0 <= self._clock() - self._offered_at < _OFFER_SECONDS
+        return max(self.current.version, self._offered if is_recent else 0)
 
     def refresh(self) -> None:
         """Read the file again. Raises the errors of :func:`load_roster`, and :class:`RefusedError` (``ROSTER``) if it
@@ -55,7 +64,7 @@ class RosterInUse:
         log = logger().bind(worker=self._config.name)
         self._ask_board()
         try:
-            self.seen = max(self.seen, peek_roster(envelope).version)
+            self._offered, self._offered_at = peek_roster(envelope).version, self._clock()
             operators, threshold = parse_operators(read_bytes(self._config.operators, "operators file"))
             found = open_roster(
                 envelope,
@@ -99,4 +108,3 @@ class RosterInUse:
 
     def _use(self, roster: Roster, *, on_disk: bool) -> None:
         self.current, self._on_disk = roster, on_disk
-        self.seen = max(self.seen, roster.version)
