@@ -52,8 +52,12 @@ async def _ms(call: Awaitable[object]) -> float:
 
 
 async def _revoke(client: AsyncClient, subject: str, *, lift: bool = False) -> float:
-    """The time for an operator's signed list."""
-    held, now, signer = await client.revocations(), int(time.time()), await client._session.unlocked("operator")
+    """The time for an operator's signed list, once the list before it is in force."""
+    for _ in range(100):
+        if (held := await client.revocations()).document is None or held.is_confirmed:
+            break
+        await asyncio.sleep(0.05)
+    now, signer = int(time.time()), await client._session.unlocked("operator")
     entry, signers = Revocation("worker", subject, "bench", now), [signer.identity]
     _, envelope = successor(
         held.document, CLUSTER, entry, lift=lift, now=now, expires_at=now + 3600, signers=signers, lineage=held.lineage
