@@ -249,10 +249,12 @@ class Sequencer:
     async def inclusion(self, index: int, size: int) -> tuple[bytes, ...]:
         """The inclusion proof of leaf ``index`` in the first ``size`` leaves. Raises :class:`MalformedError`
         (``LEDGER_PROOF``) if the log has no such leaf or size."""
+        await self.reach(size)  # another coordinator may have written this tree, and had it cosigned
         return await self._run(self._readers, self._ledger.inclusion, index, size)
 
     async def inclusions(self, indices: Iterable[int], size: int) -> dict[int, tuple[bytes, ...]]:
         """:meth:`inclusion` for several leaves, by their index."""
+        await self.reach(size)
         return await self._run(self._readers, lambda: {each: self._ledger.inclusion(each, size) for each in indices})
 
     async def consistency(self, old: int, new: int) -> tuple[bytes, ...]:
