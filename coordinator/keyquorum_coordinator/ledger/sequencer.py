@@ -249,23 +249,25 @@ class Sequencer:
     async def inclusion(self, index: int, size: int) -> tuple[bytes, ...]:
         """The inclusion proof of leaf ``index`` in the first ``size`` leaves. Raises :class:`MalformedError`
         (``LEDGER_PROOF``) if the log has no such leaf or size."""
-        await self.reach(size)  # another coordinator may have written this tree, and had it cosigned
-        return await self._run(self._readers, self._ledger.inclusion, index, size)
+        return await self._read_tree(size, self._ledger.inclusion, index, size)
 
     async def inclusions(self, indices: Iterable[int], size: int) -> dict[int, tuple[bytes, ...]]:
         """:meth:`inclusion` for several leaves, by their index."""
-        await self.reach(size)
-        return await self._run(self._readers, lambda: {each: self._ledger.inclusion(each, size) for each in indices})
+        return await self._read_tree(size, lambda: {each: self._ledger.inclusion(each, size) for each in indices})
 
     async def consistency(self, old: int, new: int) -> tuple[bytes, ...]:
         """The proof that the first ``new`` leaves extend the first ``old``. Raises as :meth:`inclusion`."""
         kept = self._ledger.kept_consistency(old, new)
-        return kept if kept is not None else await self._run(self._readers, self._ledger.consistency, old, new)
+        return kept if kept is not None else await self._read_tree(new, self._ledger.consistency, old, new)
 
     async def segment(self, first: int, end: int, size: int) -> Segment:
         """The leaves from ``first`` up to, but without, ``end``, with the proof of their place in the first ``size``
         leaves."""
-        return await self._run(self._readers, self._ledger.segment, first, end, size)
+        return await self._read_tree(size, self._ledger.segment, first, end, size)
+
+    async def _read_tree(self, size: int, read: Callable[..., T], *arguments: object) -> T:
+        await self.reach(size)  # another coordinator may have written this tree, and had it cosigned
+        return await self._run(self._readers, read, *arguments)
 
     async def leaves(self, first: int, end: int) -> list[bytes]:
         """The leaves from ``first`` up to, but without, ``end``. The newest ones of this process are in memory."""

@@ -589,3 +589,17 @@ async def test_a_sequencer_shows_what_another_coordinator_wrote(
     assert await sequencer.tile(Tile(0, 0)) == other.tile(Tile(0, 0))
     other.close()
     await sequencer.close()
+
+
+@pytest.mark.parametrize(
+    ("method", "arguments"), [("inclusion", (1, 3)), ("consistency", (1, 3)), ("segment", (1, 2, 3))]
+)
+async def test_a_proof_can_be_in_a_tree_that_another_coordinator_has_just_written(tmp_path, method, arguments):
+    config, log = make_log(tmp_path)
+    sequencer, other = Sequencer(log), open_log(config)
+    try:
+        add(other, 0, 1, 2)
+        assert await getattr(sequencer, method)(*arguments) == getattr(other, method)(*arguments)
+    finally:
+        other.close()
+        await sequencer.close()
