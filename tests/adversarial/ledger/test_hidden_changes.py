@@ -354,6 +354,17 @@ def test_a_removed_owner_is_refused_from_the_leaf_on(scene, case):
         assert node.owners.identity("alice") == scene.request("alice").person[1]
 
 
+def test_a_removed_owner_that_repeats_join_is_told_how_to_return(scene):
+    assert "You have joined" in scene.join("owner", "mallory")
+    agree(scene, owners=["alice"])
+    assert "the operators have removed owner mallory" in scene.join("owner", "mallory")
+    for name in ("joining.db", "profile.toml"):
+        (scene.root / "mallory" / name).unlink()
+    scene.join("owner", "mallory")
+    agree(scene)
+    assert "You have joined" in scene.join("owner", "mallory", "--words", scene.inbox("olga").words)
+
+
 @pytest.mark.parametrize("scene", ["older"], indirect=True)
 def test_a_full_disk_is_reported_and_not_taken_for_a_bad_owner(scene, monkeypatch):
     def full(*_, **__):

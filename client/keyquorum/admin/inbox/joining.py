@@ -9,6 +9,7 @@ from pathlib import Path
 from keyquorum.admin.operators.rosters import follow_profile
 from keyquorum.cluster.files.keyfiles import PublicKeys, create_keys, unlock
 from keyquorum.cluster.profile import ROSTERS, load_profile
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.register import Register
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.joining import install
@@ -16,7 +17,7 @@ from keyquorum_runtime.joining.member import Member, check_same, make_request, o
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.joining.moving import follow_move
 
-__all__ = ["begin", "catch_up", "key_file", "update_profile"]
+__all__ = ["begin", "catch_up", "key_file", "require_not_removed", "update_profile"]
 
 
 def key_file(profile: Path, role: str, name: str) -> Path:
@@ -60,6 +61,17 @@ def update_profile(member: Member, profile: Path) -> Register:
             _write_profile(member, profile, register)
         member.memory.note(joined=b"yes")
     return register
+
+
+def require_not_removed(member: Member, register: Register) -> None:
+    """A removal withdraws the member's request, so waiting would never end."""
+    if member.memory.get("joined") and str(member.request) not in register.members():
+        raise RefusedError(
+            Reason.APPROVAL,
+            f"the operators have removed {member.request}, and its words no longer work",
+            next_step=f"To return with the same key file, delete {member.memory.path} and the profile.toml beside it,"
+            " and nothing else. Then join again.",
+        )
 
 
 def catch_up(profile: Path) -> None:

@@ -60,7 +60,7 @@ def join(
     Creates your keys, shows the words to compare by telephone, waits for the operators, and writes your profile. You
     can repeat the command: your keys and words stay the same.
     """
-    from keyquorum.admin.inbox.joining import begin, update_profile
+    from keyquorum.admin.inbox.joining import begin, require_not_removed, update_profile
     from keyquorum.cluster.files.keyfiles import passphrase_for
     from keyquorum_runtime.joining.dialogue import introduce, wait_for_admission
     from keyquorum_runtime.joining.install import lacking
@@ -74,7 +74,9 @@ def join(
         return output.new_passphrase(passphrase_file, file.name)
 
     def missing() -> str:
-        text = lacking(update_profile(member, path), member.request)
+        register = update_profile(member, path)
+        require_not_removed(member, register)
+        text = lacking(register, member.request)
         signs = role == "operator" and any(not each.needs_words for each in inbox_of(path, None).items())
         return "" if first or signs else text
 
