@@ -189,13 +189,13 @@ def _unchanged(
     slots = {"roster", *view.in_ledger} - {each.slot for each in planned}
     compared = {each.digest: each for slot in sorted(slots) if (each := view.base(slot))}
     outcomes = inbox.outcomes(compared)
+    titles: dict[str, list[str]] = {}  # one absent custodian affects all documents in the same way
     for digest, found in outcomes.items():
         if not (quiet or Needs.EVERYONE.is_met_by(found)):
-            who = ", ".join(sorted(found.missing))
             age = f" No later one was decided before {utc(found.as_of)} UTC." if found.as_of else ""
-            output.note(
-                f"NOT CONFIRMED: {compared[digest].title} may not be the version in force. Not stated by: {who}.{age}"
-            )
+            titles.setdefault(f"{', '.join(sorted(found.missing))}.{age}", []).append(compared[digest].title)
+    for who, each in titles.items():
+        output.note(f"NOT CONFIRMED: {', '.join(each)} may not be the version in force. Not stated by: {who}")
     return weakest(*outcomes.values()) if outcomes else None
 
 
