@@ -101,7 +101,7 @@ def require_new(card: bytes, profile: Profile) -> None:
     name, keys = found.custodian.id, _keys(found.custodian)
     step = "Have the custodian's admin run `keyquorum-custodian rekey --again`, and compare the fingerprint."
     for roster in profile.earlier.values():
-        # Whoever carries the card could exchange it for an earlier one, whose keys were stolen.
+        # Attack: the card is exchanged on its way for an earlier one, whose keys were stolen.
         if any(keys[kind] & old for each in roster.custodians for kind, old in _keys(each).items()):
             raise RefusedError(
                 Reason.ROSTER,

@@ -196,7 +196,7 @@ class Making(Driver):
         return await self._answer(link, step, request, response, self._send(link, step, request) if short else None)
 
     def _send(self, link: Link, step: Step, request: Any) -> Awaitable[bytes | None] | None:
-        # A drill can hold a canary's step for ever, and only a call can be cancelled.
+        # Canaries use calls: a drill can stop their steps, and a message on a stream cannot be cancelled.
         if self.plan.quorum.seed_count > _FEW_SEEDS or self.plan.policy.canary:
             return None
         return over_stream(link, pb.CeremonyStep(**{str(step): request}))

@@ -609,7 +609,7 @@ async def test_a_withheld_release_does_not_end_an_epoch_that_may_decrypt_again(s
 
 
 async def test_an_old_card_is_not_taken_for_a_finished_rekey(scene, capsys):
-    """Whoever carries the card could exchange it for one with the stolen keys, which the roster has already."""
+    """The card could be exchanged on its way for one with the stolen keys, which the roster has already."""
     committee = scene.committee
     name, card = committee.ids[0], committee.folder / "old-card.json"
     entry = EnrolmentCard("demo", committee.roster.custodian(name), int(committee.clock()))

@@ -150,7 +150,7 @@ class ApprovalMethods:
             )
 
     async def _approved_for(self, identity: PublicIdentity, scope: str) -> str:
-        """The request whose approval by this person counts for a scope. Empty if there is none."""
+        """The request that this person has approved for a scope, while that approval counts. Otherwise empty."""
         changes, mark = self._changes(), approved(identity, scope)
         reading = await changes.read([mark], contents=True)
         if not (stated := reading.statements.newest(mark)).digest:
