@@ -147,9 +147,8 @@ class CeremonySeat:
 
     def require_not_erased(self, key_id: str, epoch: int) -> None:
         """Raise ``KEY_STATE`` if the ledger has the epoch's erasure."""
-        newest = self.changes.newest(epoch_topic(key_id, epoch))
         # A repair or a late certificate could bring a destroyed epoch back.
-        if newest is not None and newest.means == ERASED:
+        if any(each.means == ERASED for each in self.changes.restricting(epoch_topic(key_id, epoch))):
             raise StateError(Reason.KEY_STATE, f"epoch {epoch} of key {key_id} was destroyed", actual="destroyed")
 
     async def seeds(self, row: EpochRow | CeremonyRow) -> dict[int, Seed]:

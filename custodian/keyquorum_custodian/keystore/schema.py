@@ -396,8 +396,8 @@ CREATE TABLE revoked_grants (
 
 _V12 = """
 -- How many leaves of each log this custodian has read, their compact range, and how many it knows to be decided.
--- ``since`` is the time at which this log replaced an earlier one here, or 0. The changes about keys in the first
--- ``keys`` leaves were applied to the epochs.
+-- ``since`` is when this custodian began to read a log that replaces another, or 0. The changes about keys in the
+-- first ``keys`` leaves were applied to the epochs.
 CREATE TABLE ledger_reading (
     log     TEXT PRIMARY KEY,
     leaves  INTEGER NOT NULL,
@@ -453,13 +453,14 @@ CREATE TABLE accepted_logs (
     accepted   INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID;
 
--- The newest change of each topic that a new log has lost. ``since`` is when the operator approved that log.
+-- For each lost log, the newest change of each topic that the next log lacks. ``since`` is when the admin approved it.
 CREATE TABLE kept_changes (
-    tag            TEXT PRIMARY KEY,
+    tag            TEXT NOT NULL,
     digest         TEXT NOT NULL,
     means          TEXT NOT NULL,
     content_sha256 TEXT NOT NULL,
-    since          INTEGER NOT NULL
+    since          INTEGER NOT NULL,
+    PRIMARY KEY (tag, digest)
 ) STRICT, WITHOUT ROWID;
 """
 

@@ -13,13 +13,16 @@ from functools import cached_property, lru_cache, partial
 from typing import Final
 
 from keyquorum_core.cache import Cache
+from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.rules import NO_HISTORY, judge, next_history
 from keyquorum_core.changes.state import Effect, InForce
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.topics import ROSTER, Topic
+from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 from keyquorum_core.leaves.types import Change
+from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_custodian.keystore.database import blob, number
 from keyquorum_custodian.keystore.store import Keystore
@@ -71,8 +74,8 @@ class Changes:
         """Each returns the digests of valid changes that wait for this custodian's admin."""
         self.offers: list[Callable[[], Iterable[bytes]]] = []
         """Each returns changes that this custodian wants the coordinator to enter."""
-        self.restricted: Callable[[str, InForce | None], InForce | None] | None = None
-        """Given a topic's tag and its newest change, returns what this custodian keeps from a lost log instead."""
+        self.kept: Callable[[str, int], list[InForce]] = _nothing_kept
+        """Given a tag and a size, returns the changes from lost logs that the first leaves have not superseded."""
         self._watch: set[str] | None = None
         self._unused: Cache[str, None] = Cache(4096)
         """Tags of topics without any change. Each release asks whether its owner was transferred, and few are."""
@@ -91,9 +94,19 @@ class Changes:
     # -- what is in force ----------------------------------------------------------------------------------------------
 
     def newest(self, topic: Topic) -> InForce | None:
-        """The topic's newest valid change. Use it for restrictions."""
+        """The topic's newest valid change, or the first one that is kept from a lost log.
+
+        That can hide the log's own. So use :meth:`restricting` if a restriction depends on what the change means.
+        """
         found = self.at(topic.tag, MAX_INTEGER)
-        return found if self.restricted is None else self.restricted(topic.tag, found)
+        return next(iter(self.kept(topic.tag, MAX_INTEGER)), found)
+
+    def restricting(self, topic: Topic) -> list[InForce]:
+        """The topic's newest valid change, and then those that are kept from lost logs. Each must allow a request."""
+        found = self.at(topic.tag, MAX_INTEGER)
+        # A change that ends a kept restriction gives wider rights, so it must be decided.
+        kept = self.kept(topic.tag, self.decided_size)
+        return kept if found is None else [found, *kept]
 
     def decided(self, topic: Topic) -> InForce | None:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
@@ -143,13 +156,38 @@ class Changes:
 
     def log_began_at(self) -> int:
         """The date of the first roster that named this log in place of another. 0 if there is none."""
-        size, later = MAX_INTEGER, None
+        rosters = self._rosters_of_log()
+        if not rosters or self.at(ROSTER.tag, rosters[0][0].index) is None:
+            return 0
+        return rosters[0][1].issued_at
+
+    def log_confirmed_at(self) -> int:
+        """The time by which a quorum had said that a roster with this log is decided. 0 if none has."""
+        for leaf, roster in self._rosters_of_log():
+            tags = {each.id: self.word(leaf, each.identity).topic.tag for each in roster.custodians}
+            words = {name: self.at(tag, MAX_INTEGER) for name, tag in tags.items()}
+            dates = {name: peek_bulletin(word.content).issued_at for name, word in words.items() if word is not None}
+            for date in sorted(dates.values()):
+                # Fewer than a quorum could all give an early date.
+                if roster.quorum_of().is_qualified({name for name in dates if dates[name] <= date}):  # check
+                    return date
+        return 0
+
+    def _rosters_of_log(self) -> list[tuple[InForce, Roster]]:
+        """The last rosters that all name the same log, in order."""
+        rosters, size = list[tuple[InForce, Roster]](), MAX_INTEGER
         while (found := self.at(ROSTER.tag, size)) is not None:
             roster = peek_roster(found.content)
-            if later is not None and later.log_key != roster.log_key:
-                return later.issued_at
-            size, later = found.index, roster
-        return 0
+            if rosters and rosters[-1][1].log_key != roster.log_key:
+                break
+            rosters.append((found, roster))
+            size = found.index
+        return rosters[::-1]
+
+    def word(self, roster: InForce, custodian: PublicIdentity) -> Decided:
+        """What this custodian says when the leaf of this roster is decided."""
+        # A fork can have the same roster after other changes, so its digest would not be enough.
+        return Decided(self.before(roster.index + 1)[0], custodian.fingerprint)
 
     def leaves(self, log: str, first: int) -> list[bytes]:
         """Some change leaves of any log that this custodian has read, after the ``first`` ones."""
@@ -162,8 +200,7 @@ class Changes:
 
     def _state_of(self, tag: str, size: int) -> TopicState:
         newest = self.at(tag, MAX_INTEGER)
-        used = newest if self.restricted is None else self.restricted(tag, newest)
-        kept = None if used is newest else used
+        kept = next(iter(self.kept(tag, MAX_INTEGER)), None)
         return TopicState(tag, *_stated(newest), *_stated(self.at(tag, size)), *_stated(kept))
 
     @property
@@ -257,7 +294,7 @@ class Changes:
 
     def _judge(self, index: int, leaf: Change, content: bytes) -> Effect | None:
         state = copy.copy(self)
-        state.restricted = None  # all custodians must judge alike
+        state.kept = _nothing_kept  # all custodians must judge alike
         try:
             effect = judge(leaf, content, state)
             # A change that needs no predecessor could be replayed.
@@ -269,6 +306,10 @@ class Changes:
             logger().info("a change in the ledger is void", leaf=index, topic=leaf.kind, why=error.message)
             return None
         return effect
+
+
+def _nothing_kept(_tag: str, _size: int) -> list[InForce]:
+    return []
 
 
 @lru_cache(maxsize=8)  # each listener asks about a new change, when it is read and when it is decided

@@ -13,11 +13,10 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol, TypeVar
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.leaves.types import Change, LedgerLeaf, Run
+from keyquorum_core.leaves.types import Change, Continuation, LedgerLeaf, Run
 from keyquorum_core.ledger.compact import CompactRange
 from keyquorum_core.ledger.merkle import HASH_SIZE
 from keyquorum_core.ledger.segments import Segment
-from keyquorum_core.operators.roster import Roster
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.ledger.changes import Changes
@@ -53,14 +52,16 @@ class Reader:
         query = "SELECT leaves, hashes, decided, since FROM ledger_reading WHERE log = ?"
         if not keystore.select(query, self._log):
             with keystore.transaction():
-                row = self._log, _changed_logs_at(keystore, self._log, cluster_id, now)
+                row = self._log, now if keystore.select("SELECT 1 FROM ledgers WHERE log <> ?", self._log) else 0
                 keystore.change("INSERT INTO ledger_reading VALUES (?, 0, x'', 0, ?, 0)", *row)
         ((read, hashes, decided, since),) = keystore.select(query, self._log)
         self._tree = CompactRange.restore(0, number(read), _split(hashes))
         self.changes = Changes(keystore, self._log, cluster_id)
         self.changes.decided_size = number(decided)
         self._since = number(since)
-        self._began_at: tuple[Roster | None, int] = None, 0
+        self._opened_at = now
+        self._replaced_at = "", 0
+        """What :attr:`since` was computed from, and the result."""
         self.runs = Runs(keystore, self._log, self)
         self._recent: deque[tuple[CompactRange, Sequence[bytes]]] = deque(maxlen=_RECENT)
         """The last leaves that were read, each group with the tree before it."""
@@ -83,11 +84,16 @@ class Reader:
 
     @property
     def since(self) -> int:
-        """The unix time at which this log replaced another, or 0."""
-        if self._began_at[0] is not self.changes.roster:
-            self._began_at = self.changes.roster, self.changes.log_began_at()
-        # A custodian that joined later has never seen the other log, so it needs the rosters' word.
-        return max(self._since, self._began_at[1])
+        """The unix time by which this log had replaced another, or 0."""
+        changes, known = self.changes, f"{self.changes.history} {self._since}"
+        if self._replaced_at[0] != known:
+            signed_at, found = changes.log_began_at(), 0
+            if signed_at or self._since:
+                # The old log goes on after the date of the roster. A later custodian has not seen for how long.
+                own = self._since or self._opened_at
+                found = max(signed_at, min(own, changes.log_confirmed_at() or own))
+            self._replaced_at = known, found
+        return self._replaced_at[1]
 
     def apply_read(self) -> None:
         """After a crash or a listener's error, a restriction could be read but not applied. Raises as listeners do."""
@@ -197,6 +203,10 @@ class Reader:
 
     def _apply(self, first: int, leaves: Sequence[bytes], content_of: Callable[[str], bytes | None]) -> int:
         """Returns the number of leaves that could be read."""
+        # The rosters in the ledger do not show a continuation from before the upgrade.
+        if not first and leaves and _parse(Continuation, leaves[0]) is not None:
+            self._since = self._since or self._opened_at
+            self._keystore.change("UPDATE ledger_reading SET since = ? WHERE log = ?", self._since, self._log)
         if not first and self.transitions is not None:
             self.transitions.begins_with(leaves[0])
         for index, leaf in enumerate(leaves, first):
@@ -215,17 +225,6 @@ class Reader:
         for listener in self.changes.listeners:
             listener()
         self._told = True
-
-
-def _changed_logs_at(keystore: Keystore, log: str, cluster_id: str, now: int) -> int:
-    """When this custodian left another log for this one, which it begins to read ``now``. 0 if it knows no other."""
-    ((last_used,),) = keystore.select("SELECT max(accepted_at) FROM ledgers WHERE log <> ?", log)
-    if last_used is None:
-        return 0
-    # A restored custodian has read no log, and has missed that moment. Like a new one, it also takes the rosters' word.
-    if cluster_id and not keystore.select("SELECT 1 FROM ledger_reading"):
-        return number(last_used)
-    return now
 
 
 def _parse(kind: type[_Leaf], leaf: bytes) -> _Leaf | None:

@@ -72,9 +72,8 @@ class Workers:
         self._references = [node.bulletins.get(REFERENCE_VALUES).value]
         listed = node.bulletins.get(INVENTORY).value.machines
         # A change that waits for a review already restricts.
-        if (values := node.bulletins.upcoming(REFERENCE_VALUES)) is not None:
-            self._references.append(values.value)
-        if (inventory := node.bulletins.upcoming(INVENTORY)) is not None:
+        self._references += [each.value for each in node.bulletins.upcoming(REFERENCE_VALUES)]
+        for inventory in node.bulletins.upcoming(INVENTORY):
             later = {hardware: _kind_of(each) for hardware, each in inventory.value.machines.items()}
             listed = {hardware: each for hardware, each in listed.items() if later.get(hardware) == _kind_of(each)}
         self._images = _common_images(self._references)

@@ -13,6 +13,7 @@ import json
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import asdict, replace
 from functools import partial
+from itertools import zip_longest
 from typing import TYPE_CHECKING
 
 from keyquorum_core.attestation.appraisal import Appraisal, appraise
@@ -91,8 +92,8 @@ class Appraisals:
             kept = judge(reference, inventory)
             # A removed image or machine must not wait for a review, or for a decision that the coordinator delays.
             values, machines = self._bulletins.upcoming(REFERENCE_VALUES), self._bulletins.upcoming(INVENTORY)
-            if values is not None or machines is not None:
-                following = judge(values.value if values else reference, machines.value if machines else inventory)
+            for value, machine in zip_longest(values, machines):
+                following = judge(value.value if value else reference, machine.value if machine else inventory)
                 kept = _common(kept, following)
             if self._collateral is not None and (bundle := self._collateral.bundle) is not None:
                 # A host could leave out the vendor's list that revokes its chip.
@@ -121,7 +122,7 @@ class Appraisals:
     def rules_changed(self, before: Appraisal, now: int) -> bool:
         """Whether an unchanged machine might be refused now: by other documents, or after a grace period."""
         for kind, used in ((REFERENCE_VALUES, before.reference_digest), (INVENTORY, before.inventory_digest)):
-            if self._bulletins.digest(kind.name) != used or self._bulletins.upcoming(kind) is not None:
+            if self._bulletins.digest(kind.name) != used or self._bulletins.upcoming(kind):
                 return True
         reference = self._bulletins.get(REFERENCE_VALUES).value
         return any(before.attested_at <= until < now for _, until in reference.grace_periods)
@@ -150,8 +151,8 @@ class Appraisals:
     def _follow(self) -> None:
         """Clear the cache in memory if one of the documents has changed."""
         digests = tuple(self._bulletins.digest(kind) for kind in CONTEXT_KINDS)
-        upcoming = self._bulletins.upcoming(REFERENCE_VALUES), self._bulletins.upcoming(INVENTORY)
-        digests += tuple(each.digest for each in upcoming if each is not None)
+        upcoming = *self._bulletins.upcoming(REFERENCE_VALUES), *self._bulletins.upcoming(INVENTORY)
+        digests += tuple(each.digest for each in upcoming)
         if digests != self._digests:
             self._digests = digests
             services = (json.dumps(asdict(each)) for each in self._services)

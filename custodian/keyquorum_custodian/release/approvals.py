@@ -65,8 +65,7 @@ class Approvers:
         # The coordinator could keep using an approval whose period has ended.
         if self.now >= approval.not_after:  # check
             return None
-        newest = self.changes.newest(approval.topic)
         # The approver may have taken it back.
-        if newest is None or newest.means.startswith(REFUSED):  # check
+        if any(each.means.startswith(REFUSED) for each in self.changes.restricting(approval.topic)):  # check
             return None
         return approval

@@ -69,10 +69,10 @@ class Delegates:
     def _require_token(self, delegation: Delegation, delegate: Delegate, at: int) -> None:
         text, wanted = self._token_of(delegate)
         token = read_token(text)
-        accepted, upcoming = self._bulletins.find(ISSUERS), self._bulletins.upcoming(ISSUERS)
+        accepted = self._bulletins.find(ISSUERS)
         issuers = _NO_ISSUERS if accepted is None else accepted.value
         issuers.get(delegate.issuer).verify(token, wanted, at)
-        if upcoming is not None:
+        for upcoming in self._bulletins.upcoming(ISSUERS):
             # The removal of a stolen key must not wait for a review, or for a decision that the coordinator delays.
             upcoming.value.get(delegate.issuer).verify(token, wanted, at)
         delegation.require_claims(token)

@@ -8,7 +8,7 @@ that this custodian's clock has ever shown. It is saved in the keystore.
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from typing import Final, TypeVar
 
 from keyquorum_core.attestation.appraisal import Appraisal
@@ -104,14 +104,15 @@ class _Kept:
 
 
 class _Upcoming(_Kept):
-    """The bundle and the lists as they will be when this custodian has accepted the ledger's newest changes."""
+    """The bundle and the lists with the changes that wait. A kind can have several, and ``place`` chooses one."""
 
-    def differs(self) -> bool:
-        kinds: tuple[BulletinKind[object], ...] = (self._policy, EXPORT, SANCTIONS)
-        return any(self._bulletins.upcoming(kind) is not None for kind in kinds)
+    def __init__(self, seat: Seat, bulletins: Bulletins, place: int) -> None:
+        _Kept.__init__(self, seat, bulletins)
+        self._place = place
 
     def _find(self, kind: BulletinKind[T]) -> Accepted[T] | None:
-        return self._bulletins.upcoming(kind) or self._bulletins.find(kind)
+        upcoming = self._bulletins.upcoming(kind)
+        return upcoming[self._place] if self._place < len(upcoming) else self._bulletins.find(kind)
 
 
 class CustodianPolicy(PolicySeat):
@@ -119,22 +120,26 @@ class CustodianPolicy(PolicySeat):
 
     def __init__(self, seat: Seat, quorum: QuorumFacts, bulletins: Bulletins, time: KeptTime) -> None:
         PolicySeat.__init__(self, seat, quorum, _Kept(seat, bulletins), time, how_to_install=_HOW_TO_INSTALL)
-        self._upcoming = _Upcoming(seat, bulletins)
-        self._next_seat = PolicySeat(seat, quorum, self._upcoming, time, how_to_install=_HOW_TO_INSTALL)
+        self._waiting = [partial(bulletins.upcoming, kind) for kind in policy_kinds(seat)]
+        make = partial(PolicySeat, seat, quorum, how_to_install=_HOW_TO_INSTALL)
+        self._next_seat = cache(lambda place: make(_Upcoming(seat, bulletins, place), time))
         self._kept_time = time
         self._workers: Cache[tuple[str, str, str, int], WorkerFacts] = Cache(_KEPT_WORKERS)
 
     def decide(self, ask: Callable[[Situation], Request], approvals: FindApprovals | None = None) -> Decision:
         """Like :meth:`PolicySeat.decide`. While a change waits, the request must be permitted with and without it."""
         decision = PolicySeat.decide(self, ask, approvals)
-        if self._upcoming.differs():
+        for seat in self._next_seats():
             # A stricter policy must not wait for a review, or for a decision that the coordinator delays.
-            self._next_seat.decide(ask, approvals)  # check
+            seat.decide(ask, approvals)  # check
         return decision
 
     def all_in_force(self) -> list[tuple[PolicyEngine, Situation]]:
         """As :meth:`in_force`, and then the same for a change that waits. Each must permit a request."""
-        return [self.in_force(), *([self._next_seat.in_force()] if self._upcoming.differs() else [])]
+        return [self.in_force(), *(seat.in_force() for seat in self._next_seats())]
+
+    def _next_seats(self) -> list[PolicySeat]:
+        return [self._next_seat(place) for place in range(max(len(upcoming()) for upcoming in self._waiting))]
 
     def check_recipient(
         self, job: JobFacts, appraisal: Appraisal | None, *, logged: bool, approvers: Approvers | None = None

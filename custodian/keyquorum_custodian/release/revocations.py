@@ -58,10 +58,10 @@ class Withdrawn:
         present = NOTHING if found is None else found.value
         # An entry applies from its leaf on. A lift applies only once the change is accepted.
         upcoming = self._bulletins.upcoming(REVOCATIONS)
-        digest = present.digest if upcoming is None else f"{present.digest}+{upcoming.digest}"
+        digest = "+".join((present.digest, *(each.digest for each in upcoming)))
         if digest != self._known.digest:
-            if upcoming is not None:
-                present = Revocations(upcoming.version, digest, {**present.revoked, **upcoming.value.revoked}, {})
+            for each in upcoming:
+                present = Revocations(each.version, digest, {**present.revoked, **each.value.revoked}, {})
             self._leases.end(present.revoked.keys() - self._known.revoked.keys(), Reason.REVOKED)
             self._known = present
         return self._known

@@ -35,11 +35,11 @@ class Rights:
         # The coordinator could keep using a grant that has expired or was revoked.
         grant.require_in_force(now, revoked=self._is_ended(about.owner, about.owner_identity, grant.id))
         topic = Topic(DataSetValue.KIND, about.name, about.owner_identity)
-        newest = self._changes.newest(topic)
+        values = self._changes.restricting(topic)
         # The coordinator could keep a data set that its owner has removed or replaced.
-        if newest is not None and newest.means != header.digest:
+        if any(each.means != header.digest for each in values):
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
-        if newest is not None and grant.id in DataSetValue.of(newest.content).ids:
+        if values and all(grant.id in DataSetValue.of(each.content).ids for each in values):
             self._require_decided(DataSetValue, topic, grant.id, what)
             return
         # The coordinator could use a grant whose change it reported as failed.
@@ -50,8 +50,8 @@ class Rights:
         if self._changes.newest(replaced(about.owner_identity, about.name)) is not None:
             raise _revoked(what, about.owner, f"ended when data set {about.name} was removed")
         # The coordinator could choose a wider grant of release 0.2 instead of the newest one.
-        later = self._changes.newest(granted(about.owner_identity, header.digest, grant.to))
-        if later is not None and grant.issued_at <= int(later.means):
+        later = self._changes.restricting(granted(about.owner_identity, header.digest, grant.to))
+        if any(grant.issued_at <= int(each.means) for each in later):
             raise _revoked(what, about.owner, "was replaced by a later grant")
         self._require_covered(about.owner, what, grant.issued_at)
 
@@ -62,14 +62,14 @@ class Rights:
         if self._is_ended(signed.owner, signed.owner_identity, own_id):
             raise _revoked(what, signed.owner)
         topic = Topic(ServiceValue.KIND, name, signed.owner_identity)
-        newest = self._changes.newest(topic)
-        listed = None if newest is None else ServiceValue.of(newest.content).find(own_id)
+        entries = [ServiceValue.of(each.content).find(own_id) for each in self._changes.restricting(topic)]
+        listed = entries[0] if entries and all(entries) else None
         # The coordinator could hide a service from its owner's list, or enter it after the withdrawal.
-        withdrawal = self._changes.newest(withdrawn(signed.owner_identity, name))
-        if withdrawal is not None and (listed or signed).issued_at <= int(withdrawal.means):
+        withdrawals = self._changes.restricting(withdrawn(signed.owner_identity, name))
+        if any((listed or signed).issued_at <= int(each.means) for each in withdrawals):
             raise _revoked(what, signed.owner)
         # A service of release 0.2 is older than every change, whatever its signer's clock has said.
-        if withdrawal is not None and listed is None and not signed.service.listed:
+        if withdrawals and listed is None and not signed.service.listed:
             raise _revoked(what, signed.owner)
         if listed is not None:
             self._require_decided(ServiceValue, topic, own_id, what)

@@ -24,7 +24,8 @@ def check_slots(request: KeyRequest, seeds: int, changes: Changes, control: Cont
     # A transfer of the owner's name must not lift its limit. The latest identity that has set one counts.
     holders = request.owner_identity, *control.earlier(request.owner)
     topics = [cipher_topic(each, request.owner, request.key_id, request.name) for each in holders]
-    limits = (next(filter(None, map(read, topics)), None) for read in (changes.newest, changes.decided))
+    newest = next(filter(None, map(changes.restricting, topics)), [])
+    limits = *newest, next(filter(None, map(changes.decided, topics)), None)
     # A higher limit counts from its leaf on. A lower one must be decided, because a fork could open old data.
     oldest = max((int(each.means) for each in limits if each), default=0)
     # A thief of old ciphertexts could have them opened after their owner has moved on.

@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection
 from keyquorum_core.changes.decided import Decided
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
-from keyquorum_core.crypto.signing import Identity, PublicIdentity
+from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_custodian.ledger.changes import Changes
 
@@ -18,14 +18,9 @@ def is_confirmed(leaf: InForce, changes: Changes, installed: Roster, cosigned: C
     """Whether a quorum of the ``installed`` roster has said that a roster's ``leaf`` is decided, and has ``cosigned``
     it in this log. Raises ``STORAGE``."""
     # The keys of earlier rosters may be stolen, and fewer than a quorum may all be corrupt.
-    said = {each.id for each in installed.custodians if changes.newest(_word(leaf, changes, each.identity).topic)}
+    said = {each.id for each in installed.custodians if changes.newest(changes.word(leaf, each.identity).topic)}
     # A word also fits a fork that has the same changes, and other releases.
     return installed.quorum_of().is_qualified(said.intersection(cosigned))
-
-
-def _word(leaf: InForce, changes: Changes, custodian: PublicIdentity) -> Decided:
-    # A fork can have the same roster after other changes, so its digest would not be enough.
-    return Decided(changes.before(leaf.index + 1)[0], custodian.fingerprint)
 
 
 class Confirmations:
@@ -44,7 +39,7 @@ class Confirmations:
         # Version 1 has no earlier voters.
         if leaf is None or newest is None or leaf.means == "1":
             return []
-        said = _word(leaf, self._changes, me)
+        said = self._changes.word(leaf, me)
         # Each content enters only once, so it must not come while the ledger's roster lacks these keys.
         if self._changes.newest(said.topic) or all(each.identity != me for each in newest.custodians):
             return []

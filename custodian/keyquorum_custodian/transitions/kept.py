@@ -1,9 +1,8 @@
 """The restrictions that a custodian keeps after its admin has approved a new log that lacks their changes.
 
 The custodian offers these changes to the new log. But the coordinator may not enter them, or they may be void there. So
-each stays the newest of its topics, until the log has it or its signers have made a new one. This limits what this
-custodian releases, and its statements name it. It never decides whether a change is valid, and it grants nothing,
-because it is never decided.
+each restricts beside the log's own change of its topic, until the log supersedes it. A request needs both to allow it.
+A kept change never decides whether a change is valid, and it grants nothing, because it is never decided.
 """
 
 from __future__ import annotations
@@ -14,6 +13,7 @@ from typing import Final
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import owners
+from keyquorum_core.changes.approvals import REFUSED
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
@@ -32,11 +32,11 @@ SELECT leaf_index, digest FROM changes WHERE log = ? AND digest <> ''
 AND digest NOT IN (SELECT digest FROM changes WHERE log = ?) ORDER BY leaf_index
 """
 _LAST_OF_TOPICS: Final = """
-SELECT tag, digest, means, content_sha256
-FROM change_topics AS kept JOIN changes USING (log, leaf_index) WHERE log = ? AND leaf_index = ? AND tag NOT IN (?, ?)
+SELECT tag, digest, means, content_sha256 FROM change_topics AS kept JOIN changes USING (log, leaf_index)
+WHERE log = ?1 AND tag NOT IN (?3, ?4) AND tag IN (SELECT tag FROM change_topics WHERE log = ?1 AND leaf_index = ?2)
 AND leaf_index = (SELECT max(leaf_index) FROM change_topics WHERE log = kept.log AND tag = kept.tag)
 """
-_KEEP: Final = "INSERT OR REPLACE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
+_KEEP: Final = "INSERT OR IGNORE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
 _OFFERED: Final = 16
 
 
@@ -63,8 +63,10 @@ class Kept:
         self._keystore = keystore
         self._changes = changes
         self._earlier = earlier
-        self._kept: dict[str, tuple[InForce, int]] = {}
+        self._kept: dict[str, list[tuple[InForce, int]]] = {}
+        """By tag: each kept change, and when the admin approved its loss."""
         self._load()
+        changes.kept = partial(self._still_kept, changes)
         changes.offers.append(self._offers)
         changes.held_back.append(self._in_force)
 
@@ -79,19 +81,25 @@ class Kept:
         """Keep the lost changes from ``now`` on. Raises ``STORAGE``."""
         if (earlier := self._earlier) is None:
             return
-        lost = self.lost()
-        # The earlier log could have an older change than the one that is kept from the log before it.
-        still = {tag for tag, (change, _) in self._kept.items() if self._is_kept(earlier, tag, change)}
+        # The times also give the order of the continuations.
+        now = max([now, *(since + 1 for kept in self._kept.values() for _, since in kept)])
         with self._keystore.transaction():
-            for index, _ in lost:
-                for tag, *rest in self._keystore.select(_LAST_OF_TOPICS, earlier.log, index, ROSTER.tag, CATALOGUE.tag):
-                    if tag not in still:
-                        self._keystore.change(_KEEP, tag, *rest, now)
+            for tag, kept in self._kept.items():
+                still = self._still_kept(earlier, tag, earlier.decided_size)
+                # Otherwise it would come back if the new log lacks the change that has superseded it.
+                for change in (change for change, _ in kept if change not in still):
+                    self._keystore.change("DELETE FROM kept_changes WHERE tag = ? AND digest = ?", tag, change.digest)
+            for index, _ in self.lost():
+                for row in self._keystore.select(_LAST_OF_TOPICS, earlier.log, index, ROSTER.tag, CATALOGUE.tag):
+                    self._keystore.change(_KEEP, *row, now)
         self._load()
+        # The custodian can serve before the ledger moves again.
+        for listener in self._changes.listeners:
+            listener()
 
     def warnings(self) -> list[str]:
         """Backups and testimonies lack the kept changes, so a new or restored custodian would not have them."""
-        kept = {change.digest for tag, (change, _) in self._kept.items() if self._is_kept(self._changes, tag, change)}
+        kept = {change.digest for tag in self._kept for change in self._changes.kept(tag, MAX_INTEGER)}
         if not kept:
             return []
         return [
@@ -99,30 +107,33 @@ class Kept:
             " repeat them before a custodian is added or restored; see docs/guides/coordinator/ledger.md"
         ]
 
-    def _is_kept(self, log: Changes, tag: str, change: InForce) -> bool:
-        return self._used(log, tag, log.at(tag, MAX_INTEGER)) is change
-
     def _load(self) -> None:
-        for tag, digest, means, sha256, since in self._keystore.select("SELECT * FROM kept_changes"):
+        self._kept = {}
+        for tag, digest, means, sha256, since in self._keystore.select("SELECT * FROM kept_changes ORDER BY since"):
             change = InForce(str(digest), str(means), 0, partial(self._changes.content, str(sha256)))
-            self._kept[str(tag)] = change, number(since)
-        self._changes.restricted = self._newest if self._kept else None
+            self._kept.setdefault(str(tag), []).append((change, number(since)))
 
-    def _newest(self, tag: str, in_log: InForce | None) -> InForce | None:
-        return self._used(self._changes, tag, in_log)
+    def _still_kept(self, log: Changes, tag: str, size: int) -> list[InForce]:
+        if tag not in self._kept:
+            return []
+        in_log = log.at(tag, size)
+        return [kept for kept, since in self._kept[tag] if not (in_log and self._supersedes(log, in_log, kept, since))]
 
-    def _used(self, log: Changes, tag: str, in_log: InForce | None) -> InForce | None:
-        kept, since = self._kept.get(tag, (None, 0))
-        if kept is None or log.index_of(kept.digest) is not None:
-            return in_log
+    def _supersedes(self, log: Changes, change: InForce, kept: InForce, since: int) -> bool:
+        """Whether this change of the log ends the one that is kept in its topic."""
         # A mark with a later time ends more, whenever its change was signed.
-        if in_log is not None and _is_time(kept) and int(in_log.means) >= int(kept.means):
-            return in_log
+        if _is_time(kept):
+            return int(change.means) >= int(kept.means)
+        # The new log takes an approval whose refusal it lacks. A refusal is for good.
+        if kept.means.startswith(REFUSED):
+            return change.means.startswith(REFUSED)
         # The new log takes notices for an epoch whose erasure it lacks. They do not bring the seeds back.
-        if in_log is not None and in_log.means != ERASED and self._has_erased(kept):
-            return kept
+        if self._has_erased(kept):
+            return change.means == ERASED
+        if (index := log.index_of(kept.digest)) is not None and index <= change.index:
+            return True
         # The coordinator could enter an older change that it has held back.
-        return in_log if in_log is not None and self._is_new(log, in_log, kept, since) else kept
+        return self._is_new(log, change, kept, since)
 
     def _has_erased(self, kept: InForce) -> bool:
         if kept.means != ERASED or _kind(kept) != ERASURE:
@@ -141,11 +152,11 @@ class Kept:
         return not self._keystore.select(query, change.digest, log.log)
 
     def _in_force(self) -> list[str]:
-        """The log's changes that this custodian does not use, because it keeps another in their place."""
+        """The log's changes that this custodian does not use fully, because it keeps another beside them."""
         # A restriction is reported as in force before it is decided.
-        sizes = self._changes.decided_size, MAX_INTEGER
-        found = ((tag, self._changes.at(tag, size)) for tag in self._kept for size in sizes)
-        return [each.digest for tag, each in found if each is not None and self._newest(tag, each) is not each]
+        places = ((tag, size) for tag in self._kept for size in (self._changes.decided_size, MAX_INTEGER))
+        found = (self._changes.at(*place) for place in places if self._changes.kept(*place))
+        return [each.digest for each in found if each is not None]
 
     def _offers(self) -> list[bytes]:
         if self._earlier is None or not self._kept:

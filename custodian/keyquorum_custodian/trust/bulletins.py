@@ -11,7 +11,7 @@ restart or after the file was removed. If a file is refused, the last accepted d
 :meth:`Bulletins.warnings` reports the problem. The dates of a document are checked at every use.
 
 A change in the ledger restricts before it is accepted. Whoever decides with a document must therefore also ask for
-:meth:`Bulletins.upcoming`, and permit only what both permit.
+:meth:`Bulletins.upcoming`, and permit only what all permit.
 """
 
 from __future__ import annotations
@@ -100,6 +100,9 @@ class Accepted(Generic[T]):
         )
 
 
+_IsOlder = Callable[[Accepted[object], Sequence[str]], bool]
+
+
 @dataclass(slots=True)
 class _Slot:
     """The state of one kind: the last accepted version, the document in force, and the result of the last look at its
@@ -115,12 +118,11 @@ class _Slot:
     """The parsed body of the last accepted document, even if it is no longer in force."""
     is_change: bool = False
     """Whether the last accepted document has a cluster id."""
-    newest: Accepted[object] | None = None
-    """The newest valid change in the ledger."""
-    is_older: Callable[[Sequence[str]], bool] = lambda _: False
-    """Whether the ledger shows that change as older than a file that was made from one of these digests."""
-    overtaken: bool = False
-    """Whether this custodian's admin has installed what the operators signed after that change."""
+    expected: Sequence[Accepted[object]] = ()
+    """The newest valid change in the ledger, and those that are kept from lost logs."""
+    is_older: _IsOlder = lambda *_: False
+    upcoming: Sequence[Accepted[object]] = ()
+    """Those of them that are not accepted, nor overtaken by a later one that this custodian's admin has installed."""
     fallen: KeyquorumError | None = None
     """Why the last accepted document is no longer in force, for example because the operators changed."""
     problem: KeyquorumError | None = None
@@ -211,13 +213,10 @@ class Bulletins:
             )
         return found
 
-    def upcoming(self, kind: BulletinKind[T]) -> Accepted[T] | None:
-        """The ledger's newest change of ``kind``, while it is not accepted. It may only restrict, so its dates do not
-        matter."""
-        slot = self._slots[kind.name]
-        if slot.newest is None or slot.newest.digest == slot.digest or slot.overtaken:
-            return None
-        return cast("Accepted[T]", slot.newest)
+    def upcoming(self, kind: BulletinKind[T]) -> Sequence[Accepted[T]]:
+        """The ledger's newest change of ``kind``, and those that are kept from lost logs, unless they are accepted.
+        They may only restrict, so their dates do not matter."""
+        return cast("Sequence[Accepted[T]]", self._slots[kind.name].upcoming)
 
     def is_own(self, kind: BulletinKind[object]) -> bool:
         """Whether the last accepted document of ``kind`` is older than the cluster's id, or was installed by hand."""
@@ -247,21 +246,20 @@ class Bulletins:
 
     def versions(self) -> tuple[str, ...]:
         """The digests of all accepted documents, and of those that wait. They change when any document does."""
-        waiting = [self.upcoming(slot.kind) for slot in self._slots.values()]
-        return (*map(self.digest, self._slots), *("" if each is None else each.digest for each in waiting))
+        waiting = (" ".join(each.digest for each in slot.upcoming) for slot in self._slots.values())
+        return (*map(self.digest, self._slots), *waiting)
 
     # -- accepting -------------------------------------------------------------------------------------------------
 
-    def expect(
-        self, kind: BulletinKind[object], newest: Accepted[object] | None, is_older: Callable[[Sequence[str]], bool]
-    ) -> None:
-        """Note the ledger's newest change of ``kind``. It is not stored, so a fork has no lasting effect.
+    def expect(self, kind: BulletinKind[object], changes: Sequence[Accepted[object]], is_older: _IsOlder) -> None:
+        """Note the changes of ``kind`` that restrict. They are not stored, so a fork has no lasting effect.
 
-        ``is_older`` says whether the ledger shows it as older than a file that was made from one of some digests.
+        ``is_older`` says whether the ledger shows one as older than a file that was made from one of some digests.
         """
         slot = self._slots[kind.name]
-        slot.newest, slot.is_older, slot.overtaken = newest, is_older, False
-        slot.overtaken = self._is_overtaken(slot)
+        slot.expected, slot.is_older = changes, is_older
+        slot.upcoming = [each for each in changes if each.digest != slot.digest]  # also if the next line fails
+        slot.upcoming = [each for each in slot.upcoming if not self._is_overtaken(slot, each)]
 
     def _is_by_hand(self, slot: _Slot) -> bool:
         """Whether this custodian's admin has installed the accepted document, under a roster with a cluster id."""
@@ -273,9 +271,9 @@ class Bulletins:
         rows = self._keystore.select(_BY_HAND, f"{_by_hand(slot)}-bases")
         return [digest for (value,) in rows for digest in blob(value).decode().split()]
 
-    def _is_overtaken(self, slot: _Slot) -> bool:
-        newest, accepted = slot.newest, slot.accepted
-        if newest is None or accepted is None:
+    def _is_overtaken(self, slot: _Slot, newest: Accepted[object]) -> bool:
+        accepted = slot.accepted
+        if accepted is None:
             return False
         if accepted.version <= newest.version or accepted.issued_at < newest.issued_at:
             return False
@@ -283,7 +281,7 @@ class Bulletins:
         if not self._is_by_hand(slot):
             return False
         # One operator could draft a later change with an old version and date, so that it never restricts here.
-        if not slot.is_older(self._bases(slot)):
+        if not slot.is_older(newest, self._bases(slot)):
             return False
         # The coordinator could have shown its signers an old list of revocations.
         try:
@@ -400,8 +398,8 @@ class Bulletins:
         if source is not Source.OPERATOR or slot.kind is REVOCATIONS or not (bulletin.replaces and slot.is_change):
             return
         # Its signers may have seen only the difference to an old version, and so undo a change that they never saw.
-        newest = slot.newest.digest if slot.newest else ""
-        if bulletin.replaces not in (slot.digest, newest) and bulletin.digest != newest:
+        newest = [each.digest for each in slot.expected]
+        if bulletin.replaces not in (slot.digest, *newest) and bulletin.digest not in newest:
             raise RefusedError(
                 Reason.ROLLBACK,
                 f"{bulletin.name} replaces another version than the one that this custodian has",
@@ -433,7 +431,7 @@ class Bulletins:
         self._keystore.save_bulletin(slot.kind.name, accepted.version, accepted.digest, envelope, now)
         slot.version, slot.digest, slot.accepted, slot.fallen = accepted.version, accepted.digest, accepted, None
         slot.last, slot.envelope_sha256, slot.is_change = accepted.value, sha256, bool(bulletin.cluster_id)
-        self.expect(slot.kind, slot.newest, slot.is_older)
+        self.expect(slot.kind, slot.expected, slot.is_older)
         self._events.append(
             (
                 "bulletin accepted",

@@ -160,8 +160,8 @@ class Control:
         # A list of members has no say about a name that another owner has inherited.
         if not keeps_name and (inherited := self._changes.place_of(steps[-1][1].digest)) is not None:
             given = [each for each in given if each < inherited]
-        marks = self._changes.newest(recovered(name)), *(mark for step, mark in steps if step.by_operators)
-        for place in (*given[-1:], *(self._changes.place_of(each.digest) for each in marks if each is not None)):
+        marks = *self._changes.restricting(recovered(name)), *(mark for step, mark in steps if step.by_operators)
+        for place in (*given[-1:], *(self._changes.place_of(each.digest) for each in marks)):
             self._require_recoverable(name, epoch, place)
 
     def require_credible(self, transfer: Transfer) -> None:

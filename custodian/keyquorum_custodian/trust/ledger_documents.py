@@ -6,7 +6,7 @@ approved it, and when it passes the checks that every document must pass.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -36,7 +36,8 @@ class _Followed:
     kind: BulletinKind[object]
     foreign: bool
     """Whether this custodian has signers of its own for the kind, so that the operators have no say."""
-    newest: str = ""
+    expected: tuple[str, ...] = ()
+    """The changes that restrict."""
     held: str = ""
     """The decided change that is not accepted."""
     why: str = ""
@@ -61,7 +62,7 @@ class LedgerDocuments:
         self._review = DocumentReview(config)
         foreign = own_kinds if config.policy_signers != config.operators else ()
         self._followed = [_Followed(bulletins.kind_of(name), name in foreign) for name, _, _ in bulletins.states()]
-        self._histories: tuple[str, str] | None = None
+        self._histories: object = None
         self._for_me: dict[str, bool] = {}
         changes.listeners.append(self._ledger_moved)
         changes.held_back.append(self.held_back)
@@ -74,7 +75,8 @@ class LedgerDocuments:
             return
         # All restrictions first, so that a failure below cannot delay one.
         for each in self._followed:
-            self._expect(each, self._own(each, changes.newest(Topic(each.kind.name))))
+            found = (self._own(each, change) for change in changes.restricting(Topic(each.kind.name)))
+            self._expect(each, {change.digest: change for change in found if change is not None})
         for each in self._followed:
             self._accept(each, self._own(each, changes.decided(Topic(each.kind.name))))
             with suppress(KeyquorumError, OSError):  # it is tried again, and `status` says that the change waits
@@ -90,28 +92,26 @@ class LedgerDocuments:
             f"the ledger's {each.kind.name} is not in force here: {each.why}" for each in self._followed if each.held
         ]
 
-    def _present_histories(self) -> tuple[str, str]:
-        return self._changes.history, self._changes.before(self._changes.decided_size)[0]
+    def _present_histories(self) -> object:
+        changes = self._changes
+        kept = [changes.kept(Topic(each.kind.name).tag, 0) for each in self._followed]
+        return changes.history, changes.before(changes.decided_size)[0], kept
 
     def _ledger_moved(self) -> None:
         if self._present_histories() != self._histories:
             self.update()
 
-    def _expect(self, followed: _Followed, newest: InForce | None) -> None:
-        digest = "" if newest is None else newest.digest
-        if digest == followed.newest or followed.foreign:
+    def _expect(self, followed: _Followed, restricting: Mapping[str, InForce]) -> None:
+        if tuple(restricting) == followed.expected or followed.foreign:
             return
-        parsed = None
-        if newest is not None:
-            content, accepted = newest.content, self._bulletins.accepted(followed.kind)
+        parsed, accepted = [], self._bulletins.accepted(followed.kind)
+        for digest, change in restricting.items():
+            content, known = change.content, accepted if accepted and accepted.digest == digest else None
             # A change that cannot be read is reported once it is decided.
             with suppress(KeyquorumError):
-                known = accepted if accepted and accepted.digest == digest else None
-                parsed = known or Accepted.of(peek_bulletin(content), followed.kind)
-        self._bulletins.expect(
-            followed.kind, parsed, lambda bases: parsed is not None and self._is_older(parsed, bases)
-        )
-        followed.newest = digest
+                parsed.append(known or Accepted.of(peek_bulletin(content), followed.kind))
+        self._bulletins.expect(followed.kind, parsed, self._is_older)
+        followed.expected = tuple(restricting)
 
     def _is_older(self, change: Accepted[object], bases: Sequence[str]) -> bool:
         """Whether the change is one of ``bases``, or before one in the ledger. Its own date proves nothing."""
@@ -185,7 +185,7 @@ class LedgerDocuments:
     def _show(self, followed: _Followed) -> None:
         """Keep the newest change in a file while it is not accepted. The review runs in another process."""
         upcoming = self._bulletins.upcoming(followed.kind)
-        digest = "" if upcoming is None else upcoming.digest
+        digest = next((each.digest for each in upcoming if self._changes.index_of(each.digest) is not None), "")
         if digest == followed.shown:
             return
         path = self._review.file(followed.kind.name, LEDGER)

@@ -12,7 +12,7 @@ __all__ = ["require_member"]
 def require_member(bulletins: Bulletins, name: str, request: str) -> None:
     """Raises :class:`RefusedError`: ``UNKNOWN_OWNER`` unless the list gives this name to this request, and the errors
     of :meth:`Bulletins.find`, such as ``EXPIRED``."""
-    accepted, upcoming = bulletins.find(ADMITTED), bulletins.upcoming(ADMITTED)
+    accepted = bulletins.find(ADMITTED)
     if accepted is None or (name, request) not in accepted.value:
         raise RefusedError(
             Reason.UNKNOWN_OWNER,
@@ -21,9 +21,10 @@ def require_member(bulletins: Bulletins, name: str, request: str) -> None:
             next_step="Ask the custodian's admin to run `keyquorum-custodian status` and `review`.",
         )
     # A removal must not wait for a review, or for a decision that the coordinator delays.
-    if upcoming is not None and (name, request) not in upcoming.value:
-        raise RefusedError(
-            Reason.UNKNOWN_OWNER,
-            "the operators have removed the manifest's owner from the list of members",
-            actual=f"version {upcoming.version}",
-        )
+    for upcoming in bulletins.upcoming(ADMITTED):
+        if (name, request) not in upcoming.value:
+            raise RefusedError(
+                Reason.UNKNOWN_OWNER,
+                "the operators have removed the manifest's owner from the list of members",
+                actual=f"version {upcoming.version}",
+            )

@@ -21,7 +21,16 @@ from tests.support.data_sets import FIVE, Scene
 from tests.support.policies import ALLOW_ALL
 from tests.support.scenes import restoring
 from tests.support.scenes.changes import ask, enter, let_ledger_decide, owners_change, show
-from tests.support.scenes.transitions import DAY, approve, asked, continue_log, knowing_decided, serving, vouch
+from tests.support.scenes.transitions import (
+    DAY,
+    approve,
+    asked,
+    continue_log,
+    enter_offers,
+    knowing_decided,
+    serving,
+    vouch,
+)
 from tests.support.vendor import bulletin
 
 ME = "ch-1"
@@ -289,6 +298,8 @@ def test_a_restore_after_a_continuation_ends_no_grant_with_runs(scene, made):
     earlier, backup = counted(), restoring.back_up(committee, ME)
     committee.clock.now += 600
     continue_log(committee, committee.ledger.checkpoint().checkpoint, committee.ledger.contents)
+    vouch(committee)
+    enter_offers(committee, *committee.ids)
     vouch(committee)
     later, backup = counted(), restoring.back_up(committee, ME) if made == "after it" else backup
     committee.clock.now += 600

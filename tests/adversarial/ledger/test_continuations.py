@@ -1,14 +1,23 @@
 """A coordinator that claims a lost ledger removes no release and no change without the custodians' admins."""
 
+from dataclasses import replace
+from types import SimpleNamespace
+
 import pytest
 
 from keyquorum_coordinator.ledger.restoring.lost_log import in_order
+from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.owners import CipherValue, Withdrawal, ended, withdrawn
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
 from keyquorum_core.leaves.continuation import Continuation
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.ledger.store import LedgerStore
+from keyquorum_custodian.release.approvals import Approvers
 from tests.support import ceremonies
 from tests.support.custodian import build_committee
 from tests.support.scenes.changes import ask, let_ledger_decide, owners_change
@@ -190,13 +199,18 @@ def test_a_change_that_a_kept_one_hides_is_named_before_it_is_decided(committee)
     assert ask(committee).valid["ch-1"].held_back == (name_of(earlier).digest,)
 
 
-def test_statements_name_a_value_that_was_left_out(committee):
+def raise_the_oldest_epoch_twice(committee):
     owner = committee.owner
     about = {"owner": owner.name, "identity": owner.identity.public, "key_id": "key-1", "name": "cards"}
     for oldest in (2, 3):
         value = CipherValue(**about, oldest=oldest)
         committee.ledger.enter(owners_change(committee, owner.identity, value))
         vouch(committee)
+    return value
+
+
+def test_statements_name_a_value_that_was_left_out(committee):
+    value = raise_the_oldest_epoch_twice(committee)
     assert not ask(committee, [value.topic]).is_left_out(value.topic)
     continue_log(committee, last(committee.ledger), list(committee.ledger.contents)[:-1])
     vouch(committee)
@@ -237,15 +251,85 @@ def test_a_second_continuation_keeps_the_later_of_two_lost_withdrawals(committee
 
 
 def test_a_second_continuation_does_not_exchange_a_kept_value_for_the_one_before(committee):
-    owner = committee.owner
-    about = {"owner": owner.name, "identity": owner.identity.public, "key_id": "key-1", "name": "cards"}
-    for oldest in (2, 3):
-        value = CipherValue(**about, oldest=oldest)
-        committee.ledger.enter(owners_change(committee, owner.identity, value))
-        vouch(committee)
+    value = raise_the_oldest_epoch_twice(committee)
     for _ in range(2):
         leave_out_last_change(committee)
         assert ask(committee, [value.topic]).latest(value.topic).means == "3"
+
+
+def revocations(committee, job):
+    """A first list, in which the operators revoke one job."""
+    now, entry = committee.clock.now, {"target": "job", "subject": job, "reason": "stolen", "at": 1}
+    body, cluster_id = {"revoked": [entry], "lifted": []}, committee.roster.cluster_id
+    change = Bulletin(committee.cluster, "revocations", 1, now, now + DAY, body, cluster_id=cluster_id)
+    return sign_bulletin(change, [committee.operator.identity])
+
+
+@pytest.mark.parametrize("decided", [True, False])
+def test_a_kept_list_of_revocations_and_the_one_of_the_new_log_both_apply(committee, decided):
+    lost, other = "a" * 26, "b" * 26
+    committee.ledger.enter(revocations(committee, lost))
+    if decided:
+        vouch(committee)
+    else:
+        for node in committee.nodes.values():
+            node.witness.update(committee.ledger.update(node.witness.size))
+    leave_out_last_change(committee)
+    committee.ledger.enter(revocations(committee, other))
+    vouch(committee)
+    for node in committee.nodes.values():
+        assert node.withdrawn.current().revoked.keys() == {("job", lost), ("job", other)}
+
+
+def test_a_kept_mark_of_a_replaced_approval_does_not_hide_its_refusal(committee):
+    owner, now, asker = committee.owner, committee.clock.now, Asker("bob", "", Identity.generate().public)
+    about = {"owner": owner.name, "identity": owner.identity.public, "request": "11" * 32}
+    first = Approval(**about, scope=asker.for_document("ab" * 32), reason="audit", not_after=now + DAY)
+    for each in (first, replace(first, request="22" * 32)):
+        committee.ledger.enter(owners_change(committee, owner.identity, each))
+        vouch(committee)
+    leave_out_last_change(committee)
+    changes, job = committee.nodes["ch-1"].changes, SimpleNamespace(key="key-1", classification="internal")
+    approvers = Approvers(changes, lambda _: owner.identity.public, NOTHING, asker, asker.identity, "ab" * 32, now)
+    committee.ledger.enter(owners_change(committee, owner.identity, Approval(**about, refusal="a mistake")))
+    vouch(committee)
+    assert not approvers.find(job, [owner.name])
+
+
+@pytest.mark.parametrize("confirmed", [True, False])
+def test_a_later_custodian_does_not_trust_the_date_of_the_roster_that_named_the_new_log(committee, confirmed):
+    """The old log counts runs until the custodians follow that roster, which can be days after its date."""
+
+    def require_left(name, issued_at):
+        identity = committee.owner.identity.public.fingerprint
+        grant = Grant("ab" * 32, "alice", issued_at, issued_at + DAY, GRANT, runs=1, to_identity=identity)
+        committee.nodes[name].gate.runs.require_left(grant, "a" * 26, "2" * 64)
+
+    continue_log(committee, last(committee.ledger), committee.ledger.contents, late_by=7200)
+    followed_at = committee.clock.now
+    vouch(committee)
+    if confirmed:
+        enter_offers(committee, *committee.ids)
+        vouch(committee)
+    committee.clock.now += 7200
+    next_roster(committee, add=("se-1", "SE"))
+    vouch(committee)
+    for name in committee.ids:
+        ceremonies.refused(Reason.GRANT, require_left, name, followed_at - 1)
+        require_left(name, followed_at if confirmed else committee.clock.now)
+
+
+def test_a_later_custodian_notices_a_continuation_from_before_the_upgrade(tmp_path):
+    committee = build_committee(tmp_path, clock=Clock())
+    now, identity = committee.clock.now, committee.owner.identity.public.fingerprint
+    grant = Grant("ab" * 32, "alice", now, now + DAY, GRANT, runs=1, to_identity=identity)
+    committee.ledger.fill(1)
+    continue_log(committee, last(committee.ledger), [], late_by=7200)
+    let_ledger_decide(committee)
+    next_roster(committee, add=("se-1", "SE"))
+    vouch(committee)
+    ceremonies.refused(Reason.GRANT, committee.nodes["se-1"].gate.runs.require_left, grant, "a" * 26, "2" * 64)
+    committee.close()
 
 
 def test_a_change_that_only_one_custodian_has_read_must_be_in_the_new_log(committee):

@@ -32,10 +32,13 @@ def add_witness(committee, name="w1"):
     return IndependentWitness(name, f"https://{name}.example", cosigner.witness_key.pair)
 
 
-def next_roster(committee, *, entered=True, **changes):
-    """Install the next roster at every custodian, and restart them. They are shown nothing yet."""
+def next_roster(committee, *, entered=True, late_by=0, **changes):
+    """Install the next roster at every custodian, and restart them ``late_by`` seconds after it was signed. They are
+    shown nothing yet."""
     committee.close()
     new_roster(committee, **changes)
+    if late_by:
+        committee.clock.now += late_by
     if entered:
         committee.ledger.enter(committee.roster_envelope)
     for name in committee.ids:
@@ -102,4 +105,4 @@ def continue_log(committee, last, changes, **roster):
     for index in changes:
         new.contents[new.size] = old.contents[index]
         new.append(old.tail(old.size).leaves[index])
-    next_roster(committee, log_key=new.signer.keys, **roster)
+    next_roster(committee, log_key=new.signer.keys, entered=bool(committee.roster.cluster_id), **roster)

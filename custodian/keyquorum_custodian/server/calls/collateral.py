@@ -31,6 +31,8 @@ class CollateralService(CollateralKeeperServicer):
     async def Keep(self, request: pb.CollateralBundle, context: Any) -> pb.KeptCollateral:
         kept = self._kept
         if request.envelope:
-            await self._work(kept.take, request.envelope, self._changes.newest(Topic(SIGNER.name)))
+            appointments = self._changes.restricting(Topic(SIGNER.name))
+            latest = max(appointments, key=lambda each: int(each.means), default=None)
+            await self._work(kept.take, request.envelope, latest)
             logger().info("collateral accepted", digest=kept.digest.hex())
         return pb.KeptCollateral(known=kept.digest, max_ages=kept.max_ages(), warnings=kept.warnings())
