@@ -120,9 +120,9 @@ class _Round:
         if self._past is not None:
             self.continues = self._past.saved.follow(self.added.first_leaf)
         known = {} if self._past is None else self._past.vouched
-        max_age = self._watching.max_decision_age
+        now, max_age = int(time.time()), self._watching.max_decision_age or DECISION_AGE
         self.decision = await look_for_decision(
-            self._source, self._trust, latest.signed, now=int(time.time()), max_age=max_age or DECISION_AGE, known=known
+            self._source, self._trust, latest.signed, now=now, max_age=max_age, known=known, leaves=self.added
         )
         return latest
 

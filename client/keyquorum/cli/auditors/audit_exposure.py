@@ -73,7 +73,9 @@ def exposure(
 
     async def read(source: LogSource) -> tuple[QuorumCheckpoint, int, list[Exposed]]:
         latest = (await verify_log(source, who.trust, leaves=releases.add, patience=wait)).latest
-        decision = await look_for_decision(source, who.trust, latest.signed, now=int(time.time()), max_age=max_age)
+        decision = await look_for_decision(
+            source, who.trust, latest.signed, now=int(time.time()), max_age=max_age, leaves=releases.add
+        )
         return latest, min(decision.decided_at, latest.quorum_time), await _find(releases, suspect, profile)
 
     latest, until, found = auditor.read_log(who, log, ca, read)

@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum.cluster.ledger.source import LogSource, read_name
+from keyquorum.cluster.ledger.verification import Leaves, verify_since
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
@@ -32,7 +33,8 @@ class Decision:
     """When a deciding set last cosigned the log's history. Times are unix seconds.
 
     ``decided_at`` is 0 if no deciding set is known to have cosigned it. ``times`` says when each custodian and witness
-    last cosigned, as far as is known. ``notes`` has the additional checkpoints that prove this, by name.
+    last cosigned, as far as is known. ``notes`` has the additional checkpoints that prove this, by name, except
+    those of a longer log.
     """
 
     decided_at: int
@@ -52,11 +54,13 @@ async def look_for_decision(
     now: int,
     max_age: int,
     known: Mapping[str, int] | None = None,
+    leaves: Leaves | None = None,
 ) -> Decision:
     """Find out when a deciding set last cosigned the history of ``latest``, which the caller has verified.
 
     Other checkpoints are read only if ``latest`` and the times in ``known`` (from an earlier call) show no decision
-    within the last ``max_age`` seconds.
+    within the last ``max_age`` seconds. They can be of a longer log. A caller that must miss no leaf gives ``leaves``,
+    which gets those after ``latest``.
 
     Raises the errors of :meth:`LogSource.read`, and :class:`RefusedError` (``SIGNATURE``, ``LEDGER_FORK``,
     ``LEDGER_PROOF``) if a cosigned checkpoint belongs to another history.
@@ -64,6 +68,7 @@ async def look_for_decision(
     times = dict(known or {})
     _add(times, trust.look(latest, now=now).current)
     notes: dict[str, bytes] = {}
+    longest = latest.checkpoint
     for name in trust.voters:
         if now - trust.decided_at(times) <= max_age:
             break
@@ -76,9 +81,15 @@ async def look_for_decision(
                 raise
             continue  # it has never cosigned, or an earlier release serves the log
         signed = trust.open(data)
-        await _check_same(source, *sorted((signed.checkpoint, latest.checkpoint), key=lambda each: each.size))
+        # Two checkpoints could each extend ``latest``, and contradict each other.
+        shorter, longest = sorted((signed.checkpoint, longest), key=lambda each: each.size)
+        await _check_same(source, shorter, longest)
         _add(times, trust.look(signed, now=now).current)
-        notes[name] = data
+        if signed.checkpoint.size <= latest.checkpoint.size:
+            notes[name] = data
+    # A stale quorum could cosign ``latest`` for ever, while the others decide a longer log with more releases.
+    if leaves is not None and longest.size > latest.checkpoint.size:
+        await verify_since(source, longest, latest.checkpoint, leaves=leaves)
     return Decision(trust.decided_at(times), times, notes)
 
 
