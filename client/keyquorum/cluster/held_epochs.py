@@ -115,7 +115,7 @@ class HeldEpochs:
             active = tuple(name for name, at in retired.items() if not at)
             ended = tuple(name for name, at in retired.items() if at)
             # An epoch counts as active unless that is disproved: a key in trouble must not look unimportant.
-            is_retired = not active or is_quorum(ended)
+            is_retired = is_quorum(ended) or all(all(each.values()) for each in listed.values())
             record = replace(
                 template,
                 key_id=where[0],

@@ -240,11 +240,14 @@ def _late(status: ClusterStatus, roster: Roster) -> list[str]:
 
 
 def _hidden(status: ClusterStatus) -> list[str]:
-    """The keys that have no active epoch in the status, although custodians hold an epoch that it lacks.
+    """The keys that have no active epoch that a quorum states, although custodians hold an epoch that the status lacks.
 
-    The coordinator can leave out what no quorum holds, such as every key after the roster has grown."""
-    held = set[tuple[str, int]]().union(*holds_of(status).values()) - {(key.key_id, key.epoch) for key in status.keys}
-    return sorted({key_id for key_id, _ in held} - {key.key_id for key in status.keys if key.active})
+    The coordinator can leave out what no quorum holds, such as every key after the roster has grown, and show an
+    invented epoch in its place."""
+    shown = {((key.key_id, key.epoch), key.record.certificate_sha256) for key in status.keys if key.record}
+    held = {each for custodian in status.custodians for each in custodian.holds.items()} - shown
+    active = {key.key_id for key in status.keys if key.active and (key.verified or not status.verified)}
+    return sorted({key_id for (key_id, _), _ in held} - active)
 
 
 def _asked_admins(status: ClusterStatus) -> Iterator[str]:

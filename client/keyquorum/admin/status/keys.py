@@ -61,7 +61,7 @@ class KeysStatus:
         """The status after ``message``, the answer to a request with this digest. ``stated`` is None with an older
         roster.
 
-        ``certificates`` has the verified epochs by digest. Those that no custodian lists are fetched, verified and
+        ``certificates`` has the verified epochs by digest. Those that no quorum lists are fetched, verified and
         added."""
         said = {each.health.custodian: each for each in message.custodians}
         health = custodian_health if stated is None else stated.health
@@ -78,10 +78,15 @@ class KeysStatus:
                 return replace(self, custodians=custodians)
         listed = {} if stated is None else await asyncio.to_thread(stated.epochs)
         claimed = {(each.key_id, each.epoch): each for each in epochs}
+        serves = profile.quorum.is_qualified([each.custodian for each in custodians if each.serving])
+        # Liars could list a real key as a canary, or with a rule that they meet alone. So a certificate must say that.
+        # While no quorum serves, the status fails anyway.
+        doubted = {where: each.record for where, each in listed.items() if serves and not each.verified}
         unlisted = [each for where, each in claimed.items() if where not in listed]
+        unlisted += [_as_listed(claimed[where], record) for where, record in doubted.items() if where in claimed]
         wanted = sorted({each.key_id for each in unlisted if each.certificate_digest not in certificates})
         problems: dict[str, KeyquorumError] = {}
-        for key_id in wanted if stated is None else wanted[:_MAX_FETCHED]:
+        for key_id in wanted if stated is None or serves else wanted[:_MAX_FETCHED]:
             try:
                 for record in await fetch_epochs(connection, profile, key_id, patient=patient):
                     certificates[record.certificate_sha256] = record
@@ -93,7 +98,11 @@ class KeysStatus:
         ]
         # The coordinator cannot hide what a quorum holds, and one custodian cannot invent a key without a quorum.
         shown = {where: each for where, each in listed.items() if each.verified or where in claimed}
-        keys += [_stated_health(each, claimed.get(where), custodians) for where, each in shown.items()]
+        keys += [
+            _stated_health(each, claimed.get(where), custodians)
+            for where, each in shown.items()
+            if where not in doubted
+        ]
         if listed:
             keys.sort(key=lambda key: (key.key_id, -key.epoch))
         findings = [finding for key in keys for finding in key_findings(key)]
@@ -139,6 +148,18 @@ async def import_is_due(changes: Changes, profile: Profile, keys: Sequence[KeyHe
         stated = await changes.about_keys((UPGRADED, IMPORTED), (), (older.key_id,))
         return bool(stated.newest(UPGRADED).digest) and not stated.newest(IMPORTED).digest
     return True
+
+
+def _as_listed(said: pb.EpochStatus, record: KeyRecord) -> pb.EpochStatus:
+    """The coordinator's claim, with the state that custodians list."""
+    return pb.EpochStatus(
+        key_id=said.key_id,
+        epoch=said.epoch,
+        certificate_digest=said.certificate_digest,
+        stale=said.stale,
+        state=record.state,
+        retired_at=record.retired_at,
+    )
 
 
 def _stated_health(

@@ -1,0 +1,53 @@
+"""A custodian lists an epoch with terms of its own, and the coordinator shows that one in place of the real epoch."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+from unittest.mock import Mock
+
+import pytest
+
+from keyquorum.admin.inbox.completion import Completion
+from keyquorum_core.ceremony.key_policy import KeyPolicy
+from keyquorum_custodian.server.calls import description
+from tests.adversarial.promises.test_keys_as_stated import connect, next_roster, older, scene  # noqa: F401
+
+LIAR = "no-1"
+LIES = {
+    "it is a canary": {"policy": KeyPolicy(canary=True).as_dict()},
+    "only the coordinator shows it": {"quorum": "unreadable"},
+    "it has the roster's rule": {"quorum": {"at_least": 3}},
+}
+
+
+@pytest.mark.parametrize("lie", LIES)
+async def test_an_invented_epoch_does_not_make_a_key_look_ready(scene, monkeypatch, lie):  # noqa: F811
+    """With the new rule, ``key-1`` needs a renewal, and the honest custodians alone are no quorum."""
+    honest_list = description._epoch_list
+
+    def epoch_list(node):
+        listed = honest_list(node)
+        if node is scene.committee.nodes[LIAR]:
+            listed.epochs[0].epoch = 2
+            listed.terms[0] = json.dumps(json.loads(listed.terms[0]) | LIES[lie]).encode()
+        return listed
+
+    monkeypatch.setattr(description, "_epoch_list", epoch_list)
+    await next_roster(scene, rule={"at_least": 3})
+    reporter, roster, inbox = scene.running.server.status_reporter, scene.committee.roster, Mock()
+    told = await reporter.status()
+    told.epochs[0].epoch = 2
+
+    async def false_status(_known=""):
+        return told
+
+    monkeypatch.setattr(reporter, "status", false_status)
+    async with connect(scene) as client:
+        status = dataclasses.replace(await client.status(), roster_pinned=True)  # the scene signs its roster twice
+    inbox.view().register.chain = [Mock(digest=roster.digest, roster=roster)]
+    monkeypatch.setattr("keyquorum.admin.inbox.completion.as_operator", lambda *_: status)
+    monkeypatch.setattr(Completion, "_advance", lambda _, step, *__: str(step))
+    awaited = Completion(inbox, []).keys()
+    believed = [key for key in status.keys if key.canary or (key.survival and key.survival.quorum)]
+    assert (status.healthy, "key-1" in awaited, believed) == (False, True, [])
