@@ -194,8 +194,8 @@ def _unchanged(
         if not (quiet or Needs.EVERYONE.is_met_by(found)):
             age = f" No later one was decided before {utc(found.as_of)} UTC." if found.as_of else ""
             titles.setdefault(f"{', '.join(sorted(found.missing))}.{age}", []).append(compared[digest].title)
-    for who, each in titles.items():
-        output.note(f"NOT CONFIRMED: {', '.join(each)} may not be the version in force. Not stated by: {who}")
+    for who, some in titles.items():
+        output.note(f"NOT CONFIRMED: {', '.join(some)} may not be the version in force. Not stated by: {who}")
     return weakest(*outcomes.values()) if outcomes else None
 
 
