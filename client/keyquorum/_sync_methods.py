@@ -510,6 +510,7 @@ class SyncMethods(ABC):
         """Return the verified sealing key of the newest epoch. Its ``encoded`` bytes are the ``.kqpub`` file.
 
         Raises ``NO_QUORUM`` unless a deciding set has signed it, and ``UNSUPPORTED`` if the committee is too large.
+        Raises ``KEY_STATE`` if the epoch was destroyed.
         """
         return self._run(self._async.key_export(key_id))
 
@@ -847,7 +848,8 @@ class SyncMethods(ABC):
 
         The heir can open only what is under epochs whose policy has ``recoverable``. If ``to`` is None, this cancels
         the transfer that waits. ``old_identity`` is the fingerprint or public key file of the identity that retires. It
-        is needed if the custodians no longer name it. ``operator_keys`` are the key files of other operators who sign.
+        is needed if the owner is removed or replaced, and to cancel a transfer that is not in the ledger yet.
+        ``operator_keys`` are the key files of other operators who sign.
         """
         return self._run(
             self._async.order_transfer(

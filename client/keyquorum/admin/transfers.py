@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import secrets
 from collections.abc import Sequence
@@ -10,7 +11,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from keyquorum.admin.operators.subjects import known_owners, typed
+from keyquorum.admin.operators.subjects import claimed_owners, identity_with, stated_owners, typed, unverified
 from keyquorum.cluster.arguments import wrong
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.files.keyfiles import read_public_keys
@@ -34,10 +35,12 @@ from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.names import MAX_INTEGER, PRINCIPAL, SHA256_HEX, check
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
+from keyquorum_runtime.rpc.claimed import shown
 from keyquorum_runtime.timestamps import LAST_SECOND
 
 __all__ = ["OwnerRecord", "TransferMethods", "TransferRecord"]
 
+_LOG = logging.getLogger("keyquorum")
 _TO_SIGN: Final = 7 * 86400
 """Seconds that operators have to sign their transfer and to send it."""
 
@@ -100,7 +103,7 @@ class TransferMethods:
         # Custodians do not name an owner that is revoked or removed, but its transfer can wait.
         candidates = {present, *(step.heir_fingerprint for _, step in steps[-1:])} - {""}
         if profile.operator is not None:
-            candidates |= {identity.fingerprint for _, identity in await known_owners(self._session, name)}
+            candidates |= {*await stated_owners(self._session, name), *shown(await claimed_owners(self._session, name))}
         if profile.owner is not None and name == profile.owner.name:
             candidates.add((await self._session.unlocked("owner")).identity.public.fingerprint)
         if not candidates:
@@ -133,11 +136,14 @@ class TransferMethods:
 
         The heir can open only what is under epochs whose policy has ``recoverable``. If ``to`` is None, this cancels
         the transfer that waits. ``old_identity`` is the fingerprint or public key file of the identity that retires. It
-        is needed if the custodians no longer name it. ``operator_keys`` are the key files of other operators who sign.
+        is needed if the owner is removed or replaced, and to cancel a transfer that is not in the ledger yet.
+        ``operator_keys`` are the key files of other operators who sign.
         """
         check(PRINCIPAL, owner, "owner name")
         heir = "" if to is None else await self._heir(to, identity)
         value = Transfer(owner, await self._giver(owner, old_identity, heir), to or "", heir, by_operators=True)
+        if to is None and old_identity is None:
+            await self._require_waiting(value)
         signers = [await self._session.unlocked("operator")]
         signers += [await self._session.other_operator(Path(each)) for each in operator_keys]
         return sign_bulletin(await self._change(value, _TO_SIGN), [each.identity for each in signers])
@@ -228,21 +234,44 @@ class TransferMethods:
         return await self._fingerprint_of(name, needed=True) if file is None else (await _read(name, file)).fingerprint
 
     async def _giver(self, name: str, given: str | os.PathLike[str] | None, heir: str) -> PublicIdentity:
+        """The identity that retires. The operator or a quorum chooses it, and never the coordinator."""
         if given is not None and os.fspath(given).endswith(".json"):
             return await _read(name, given)
-        text = await self._fingerprint_of(name) if given is None else typed("owner", os.fspath(given))
-        if text not in ("", heir, name):
-            found = {identity for _, identity in await known_owners(self._session, text)}
-            if len(found) == 1:
-                return found.pop()
-        # Only the coordinator says whose these identities are, so an operator must choose.
-        others = sorted({each.fingerprint for _, each in await known_owners(self._session, name)} - {heir})
-        raise StateError(
-            Reason.NOT_FOUND,
-            f"it is not known which identity of {name} is to retire",
-            next_step="Give its public key file or its fingerprint with --old-identity."
-            + (f" The coordinator knows: {', '.join(others)}" if others else ""),
-        )
+        session, acting = self._session, await self._fingerprint_of(name)
+        present = (acting,) if acting else await stated_owners(session, name)
+        meant = present if given is None else await stated_owners(session, typed("owner", os.fspath(given)))
+        # The order would retire someone else, and its signers would read this name.
+        if len(meant) == 1 and meant[0] not in present and meant != await stated_owners(session, name):
+            message = f"this is the identity of another owner than {name}"
+            raise RefusedError(Reason.UNKNOWN_OWNER, message, expected=", ".join(present), actual=meant[0])
+        digest = meant[0] if len(meant) == 1 else "" if given is None else typed("owner", os.fspath(given))
+        found = await identity_with(session, digest)
+        if found is None or found.fingerprint == heir:
+            raise StateError(
+                Reason.NOT_FOUND,
+                f"it is not known which identity of {name} is to retire",
+                next_step="Give its public key file or its whole fingerprint with --old-identity."
+                + unverified(await claimed_owners(session, name), heir),
+            )
+        if not meant:
+            _LOG.warning(
+                "warning: no quorum confirms that %s was an identity of %s%s. Compare it with your own records",
+                *(found.fingerprint, name, "".join(f"; custodians know {name} as {each}" for each in present)),
+            )
+        return found
+
+    async def _require_waiting(self, value: Transfer) -> None:
+        """An earlier identity can have had the same name. Its transfer would go on."""
+        await _require_not_retired(self._changes(), value.identity)
+        found = await self._newest(self._changes(), value.identity.fingerprint)
+        if found is None or found.state != "waiting":
+            raise StateError(
+                Reason.NOT_FOUND,
+                f"no transfer of the present identity of {value.owner} waits",
+                actual=value.identity.fingerprint,
+                next_step="For an earlier identity, or for an order that the coordinator may withhold, give the public"
+                " key file or the whole fingerprint with --old-identity.",
+            )
 
     async def _change(self, value: Transfer, seconds: int) -> Bulletin:
         roster, now, mark = (

@@ -26,7 +26,7 @@ from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, to_verify
 
 if TYPE_CHECKING:
     from keyquorum_core.crypto.keywrap import LoadedKeys
@@ -56,7 +56,8 @@ _IMPORT_PAUSES = (0.25, 0.5, 1.0, *[2.0] * 9)
 """The same just after an upgrade. The coordinator asks for the custodians' lists of epochs every ten seconds."""
 UNCONFIRMED = "unconfirmed"
 """The state of an epoch that seems to be the newest, but takes no new work. Either it is from before the upgrade, and
-the ledger has not imported it so. Or a continuation has left out its successor or its erasure."""
+the ledger has not imported it so. Or a continuation has left out its successor or its erasure. Or a custodian
+states its erasure, and no quorum denies that."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +152,12 @@ class KeyRecord:
         if self.suite not in set(Suite):
             owner.recipient_for(self.suite)
         self.require_rule_of(profile)
+        self.require_sealable()
+
+    def require_sealable(self) -> None:
+        """Raise ``NO_QUORUM`` or ``KEY_STATE`` if nothing may be encrypted to this epoch, even by its number."""
         self.require_confirmed()
+        # No one could open the data. The coordinator can replay the sealing key from before the erasure.
         if self.state == "destroyed":
             raise RefusedError(
                 Reason.KEY_STATE,
@@ -229,7 +235,7 @@ async def get_key(connection: Connection, profile: Profile, key_id: str, epoch: 
     """
     pauses = iter(_PAUSES)
     while True:
-        found = await fetch_key(connection, profile, key_id, epoch)
+        found = to_verify(await fetch_key(connection, profile, key_id, epoch))
         if not profile.roster.cluster_id:
             return found
         statements = await _ask(connection, profile, [found])
@@ -326,6 +332,9 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     # A continuation could leave out the rotation away from stolen seeds, or the erasure of this epoch.
     if not quorum_says(lambda each: not each.topic(key_tag).kept and each.topic(tag).kept_means != ERASED):
         newest = UNCONFIRMED
+    # One corrupt custodian could deny an erasure, so that no quorum states it.
+    if not quorum_says(lambda each: each.topic(tag).newest_means != ERASED):
+        newest = UNCONFIRMED
     return replace(found, state=newest if is_newest else "retired"), is_newest
 
 
@@ -377,7 +386,9 @@ async def if_still_newest(connection: Connection, profile: Profile, known: KeyRe
     return found if is_newest and found.state != UNCONFIRMED else None
 
 
-async def fetch_key(connection: Connection, profile: Profile, key_id: str, epoch: int | None = None) -> KeyRecord:
+async def fetch_key(
+    connection: Connection, profile: Profile, key_id: str, epoch: int | None = None
+) -> Claimed[KeyRecord]:
     """Fetch one epoch of a key, by default the one that the coordinator calls the newest. No custodian is asked.
 
     Raises :class:`StateError` (``UNKNOWN_KEY``, ``EPOCH``) if it does not exist, and :class:`RefusedError` if its
@@ -391,7 +402,7 @@ async def fetch_key(connection: Connection, profile: Profile, key_id: str, epoch
         raise RefusedError(
             Reason.EPOCH, "the coordinator sent another epoch of the key", expected=epoch, actual=message.epoch
         )
-    return record(message, profile)
+    return as_claimed(record(message, profile))
 
 
 async def list_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:

@@ -22,6 +22,7 @@ from keyquorum_core.changes import real_epochs
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_runtime.rpc.claimed import to_verify
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord, MadeFor
@@ -192,7 +193,7 @@ class Session:
         """The committee and quorum rule of an epoch's certificate. The current roster may have others."""
         record = self._known(key_id, epoch)
         if record is None and self.profile.roster.cluster_id:  # a result can be verified while custodians are away
-            claimed = await keyring.fetch_key(connection, self.profile, key_id, epoch)
+            claimed = to_verify(await keyring.fetch_key(connection, self.profile, key_id, epoch))
             # A quorum of an earlier roster could invent a certificate, so that its own receipts count.
             if real_epochs.same_committee(self.profile.roster_of(claimed.roster_digest), self.profile.roster):
                 record = claimed

@@ -41,8 +41,9 @@ class DataMethods:
         """Return the verified sealing key of the newest epoch. Its ``encoded`` bytes are the ``.kqpub`` file.
 
         Raises ``NO_QUORUM`` unless a deciding set has signed it, and ``UNSUPPORTED`` if the committee is too large.
+        Raises ``KEY_STATE`` if the epoch was destroyed.
         """
-        return await opening.fetch_sealing_key(self._session, key_id, (await self._session.key(key_id)).epoch)
+        return await opening.fetch_sealing_key(self._session, key_id)
 
     async def age_recipient(
         self, key: str, *, classification: str, export_control: str = "", until: Time | None = None

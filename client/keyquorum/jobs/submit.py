@@ -18,7 +18,7 @@ from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage
 from keyquorum.cluster.session import Session
-from keyquorum.data.sealed.opening import fetch_sealing_key
+from keyquorum.data.sealed.opening import sealing_key_of
 from keyquorum.data.sealed.sealing import describe
 from keyquorum.jobs.apart import Apart
 from keyquorum.jobs.folders.bundling import EncryptedFolder
@@ -130,7 +130,7 @@ def prepare(
 
 async def seal_for_team(session: Session, record: KeyRecord, settings: JobSettings) -> tuple[bytes, JobSettings]:
     """A new key for a delegate's job, and the settings with that key sealed to the quorum. The key is SECRET."""
-    to, owner = await fetch_sealing_key(session, record.key_id, record.epoch), await session.unlocked("owner")
+    to, owner = await sealing_key_of(session, record), await session.unlocked("owner")
     labels = settings.classification, settings.export_control, settings.regions
     about, root = describe(to, owner, owner.identity.public.fingerprint, *labels), secrets.token_bytes(32)
     header = await asyncio.to_thread(make_header, replace(about, layout="job"), root, to, owner.identity)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,6 +17,7 @@ from functools import partial
 
 import grpc
 from google.protobuf.descriptor import FieldDescriptor, MethodDescriptor
+from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 from grpc_status import rpc_status
 
@@ -66,7 +67,7 @@ def all_rpcs() -> dict[str, MethodDescriptor]:
 
 class Liar(grpc.GenericRpcHandler):
     """Listens on loopback at :attr:`address`, and at :attr:`board_address` if there is a board. It is honest except
-    within :meth:`lying`, :meth:`losing` and :meth:`without_shares_of`."""
+    within :meth:`lying`, :meth:`losing`, :meth:`editing` and :meth:`without_shares_of`."""
 
     def __init__(self, layout: Layout) -> None:
         self._layout, self._rpcs = layout, all_rpcs()
@@ -75,6 +76,7 @@ class Liar(grpc.GenericRpcHandler):
         self._tape: list[Exchange] = []
         self._plan: tuple[str, Lie, Sequence[Exchange]] | None = None
         self._lost: tuple[int, Lie] | None = None
+        self._edits: dict[str, Callable[[Message], object]] = {}
         self._absent = self._silent = ""
         self._most, self._end = 0, 0.0
         self.calls: list[str] = []
@@ -137,6 +139,17 @@ class Liar(grpc.GenericRpcHandler):
             self._lost, self._absent = None, ""
 
     @contextmanager
+    def editing(self, name: str, edit: Callable[[Message], object]) -> Iterator[None]:
+        """Let ``edit`` change each answer of the RPC ``SERVICE/METHOD``."""
+        rpc = f"/keyquorum.v1.{name}"
+        assert rpc in self._rpcs
+        self._edits[rpc] = edit
+        try:
+            yield
+        finally:
+            del self._edits[rpc]
+
+    @contextmanager
     def without_shares_of(self, custodian: str) -> Iterator[None]:
         """Tell owners who ask for a key that this custodian is away."""
         self._silent = custodian
@@ -154,6 +167,13 @@ class Liar(grpc.GenericRpcHandler):
         sent = list(requests)
         first = sent[0] if sent else b""
         self.calls.append(rpc)
+        if edit := self._edits.get(rpc):
+            for answer in map(
+                GetMessageClass(self._rpcs[rpc].output_type).FromString, self._pass_on(rpc, sent, context)
+            ):
+                edit(answer)
+                yield answer.SerializeToString()
+            return
         if self._silent and rpc == _DERIVE:
             for answer in self._pass_on(rpc, sent, context):
                 yield _without(self._silent, AnswerEvent.FromString(answer)).SerializeToString()

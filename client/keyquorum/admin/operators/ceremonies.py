@@ -190,7 +190,7 @@ class Ceremonies:
     async def rotate(self, key_id: str, *, now: int, progress: ProgressCallback) -> KeyRecord:
         """Rotate a key without any change. Custodians refuse a plan that does not name their newest epoch, so they
         need not be asked for it first."""
-        claimed = await fetch_key(self._connection, self._profile, key_id)
+        claimed = hint(await fetch_key(self._connection, self._profile, key_id))
         try:
             return await self.make(await self.plan_rotation(key_id, now=now, before=claimed), progress)
         except (RefusedError, StateError):
@@ -403,6 +403,10 @@ class Ceremonies:
         # The coordinator could have all signatures on the outcome, and enter it later.
         if self._profile.roster.cluster_id:
             await self._cancel_in_ledger(ceremony_id, now)
+        # It could also show another ceremony as the cancelled one.
+        if record.ceremony_id != ceremony_id:
+            message = "the coordinator answers with another ceremony"
+            raise RefusedError(Reason.CEREMONY, message, expected=ceremony_id, actual=record.ceremony_id)
         return record
 
     async def _cancel_in_ledger(self, ceremony_id: str, now: int) -> None:
@@ -456,7 +460,7 @@ class Ceremonies:
             return
         what = str(plan.kind) if plan.kind in (Kind.DESTROY, Kind.REPLACE) else ""
         if plan.kind in MAKING and plan.certificate not in ("", NO_EPOCH):
-            before = await fetch_key(self._connection, self._profile, plan.key_id)
+            before = hint(await fetch_key(self._connection, self._profile, plan.key_id))
             changed = needs_threshold(replace(plan, suite=before.suite, policy=before.policy), plan)
             what = f"weaken a key's policy or change its suite ({', '.join(changed)})" if changed else ""
         if what:

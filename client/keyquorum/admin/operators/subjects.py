@@ -1,7 +1,7 @@
 """Finds out which subject an operator means (docs/spec/revocations.md, "Naming a subject").
 
 A revocation of the wrong subject looks like a success, and stops no one. So a name or a shortened digest counts only if
-a quorum states its meaning, or if it can be checked here.
+a quorum states its meaning, or if it can be checked here. The coordinator only supplies the identity of a whole digest.
 """
 
 from __future__ import annotations
@@ -11,17 +11,28 @@ from contextlib import suppress
 from pathlib import Path
 
 from keyquorum.cluster.files.keyfiles import read_public_keys
+from keyquorum.cluster.heirs import steps_from
 from keyquorum.cluster.profile import Profile
 from keyquorum.cluster.session import Session
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.crypto.signing import PublicIdentity
+from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.revocations import TARGETS, Revocations
 from keyquorum_core.subjects import MAX_FOUND, MAX_TEXT, Known, find, is_beginning, plain
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from keyquorum_runtime.rpc.claimed import to_verify
+from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, part, shown, to_verify
 
-__all__ = ["known_here", "known_owners", "require_exact", "resolve", "typed"]
+__all__ = [
+    "claimed_owners",
+    "identity_with",
+    "known_here",
+    "require_exact",
+    "resolve",
+    "stated_owners",
+    "typed",
+    "unverified",
+]
 
 _LOG = logging.getLogger("keyquorum")
 
@@ -52,8 +63,8 @@ def require_exact(target: str, text: str, why: str) -> tuple[str, ...]:
             f"{text} cannot be looked up, because {why}",
             next_step=f"Give the {target} in full; see `keyquorum revoke {target} --help`.",
         )
-    hint = " The ledger's owner_sha256 is not the fingerprint." if target == "owner" else ""
-    _LOG.warning("warning: no one has confirmed that this %s exists, because %s.%s", target, why, hint)
+    note = " The ledger's owner_sha256 is not the fingerprint." if target == "owner" else ""
+    _LOG.warning("warning: no one has confirmed that this %s exists, because %s.%s", target, why, note)
     return (text,)
 
 
@@ -66,23 +77,24 @@ async def resolve(session: Session, target: str, text: str) -> tuple[str, ...]:
     statements = None if changes is None else await changes.about_subject(asked)
     stated = _stated(statements, asked)
     if stated:
-        return _unambiguous(target, text, stated)
-    # One custodian can have a policy or a quarantine of its own.
-    if statements is not None and any(text in each.subjects for each in statements.valid.values()):
-        return (text,)
-    said = await _ask_coordinator(session, target, text)
-    owners = _owners_in(said)
-    # An identity proves its own digests, but not its name.
-    if checked := find(text, (Known.owner(identity) for _, identity in owners)):
-        return _unambiguous(target, text, checked)
-    if said.known and TARGETS[target].fullmatch(text):
-        return (text,)
-    if named := sorted({identity.fingerprint for name, identity in owners if name == text}):
-        raise StateError(
-            Reason.NOT_FOUND,
-            f"no quorum of custodians states who {text} is now",
-            next_step=f"Give the public key file, or the fingerprint. The coordinator knows: {', '.join(named)}",
-        )
+        found = _unambiguous(target, text, stated)
+        if target == "owner":
+            await _warn_if_retired(session, found[0])
+        return found
+    if target == "owner":
+        if (identity := await identity_with(session, text)) is not None:
+            return _unconfirmed(target, identity.fingerprint)
+        if others := unverified(await claimed_owners(session, text)):
+            raise StateError(
+                Reason.NOT_FOUND,
+                f"no quorum of custodians states who {text} is now",
+                next_step=f"Give the public key file, or the whole fingerprint.{others}",
+            )
+    elif TARGETS[target].fullmatch(text):
+        # One custodian can have a policy or a quarantine of its own, and only the coordinator has a job that waits.
+        has_it = statements is not None and any(text in each.subjects for each in statements.valid.values())
+        if has_it or hint(await _ask_coordinator(session, target, text)).known:
+            return _unconfirmed(target, text)
     if stated is None:  # a revocation must be possible while custodians are away
         why = "no quorum of custodians agrees on it" if changes else "the roster names no oldest release"
         return require_exact(target, text, why)
@@ -94,14 +106,55 @@ async def resolve(session: Session, target: str, text: str) -> tuple[str, ...]:
     )
 
 
-async def known_owners(session: Session, text: str) -> list[tuple[str, PublicIdentity]]:
-    """The identities that the coordinator knows by this name or digest. Their names are NOT VERIFIED."""
-    found = _owners_in(await _ask_coordinator(session, "owner", text))
-    return [(name, identity) for name, identity in found if Known.owner(identity, name).matches(text)]
+async def stated_owners(session: Session, text: str) -> tuple[str, ...]:
+    """The fingerprints that a quorum states for a name or a digest, also revoked ones. Raises ``NO_QUORUM``."""
+    changes, asked = session.changes("operator"), f"owner {text}"
+    return () if changes is None else (await changes.about_subject(asked)).agreed(asked, lambda each: each.subjects)
 
 
-def _owners_in(said: pb.FindSubjectResponse) -> list[tuple[str, PublicIdentity]]:
-    return [(each.name, PublicIdentity.from_bytes(each.identity)) for each in said.owners[:MAX_FOUND]]
+async def identity_with(session: Session, digest: str) -> PublicIdentity | None:
+    """The identity with this whole fingerprint or ``owner_sha256``, if the coordinator sends it."""
+    # The coordinator could make identities until one begins with a shortened digest.
+    if not SHA256_HEX.fullmatch(digest):
+        return None
+    sent = to_verify(await _ask_coordinator(session, "owner", digest)).owners[:MAX_FOUND]
+    # An identity proves its own digests. Its name is the coordinator's choice, and can look like a digest.
+    identities = (PublicIdentity.from_bytes(each.identity) for each in sent)
+    return next((each for each in identities if Known.owner(each).matches(digest)), None)
+
+
+async def claimed_owners(session: Session, text: str) -> Claimed[set[str]]:
+    """The fingerprints that the coordinator has for a name or a shortened digest. It can invent them."""
+
+    def fingerprints(said: pb.FindSubjectResponse) -> set[str]:
+        known = (Known.owner(PublicIdentity.from_bytes(each.identity), each.name) for each in said.owners[:MAX_FOUND])
+        return set(find(text, known))
+
+    return part(await _ask_coordinator(session, "owner", text), fingerprints)
+
+
+def unverified(claimed: Claimed[set[str]], *known: str) -> str:
+    """A sentence that offers these fingerprints, except the ``known`` ones. Empty if there are none."""
+    others = ", ".join(sorted(shown(claimed) - set(known)))
+    return others and f" The coordinator names {others}. That is NOT VERIFIED: compare it with your own records."
+
+
+def _unconfirmed(target: str, subject: str) -> tuple[str, ...]:
+    usual = {"job": "a job that has had no key yet", "owner": "an owner that was removed or replaced"}.get(target)
+    _LOG.warning(
+        "warning: no quorum of custodians knows this %s, so this may stop no one. Check %s.%s",
+        *(target, subject, f" This is normal only for {usual}." if usual else ""),
+    )
+    return (subject,)
+
+
+async def _warn_if_retired(session: Session, fingerprint: str) -> None:
+    with suppress(KeyquorumError):  # a revocation must not wait for a warning
+        if (changes := session.changes("operator")) and (steps := await steps_from(changes, fingerprint)):
+            _LOG.warning(
+                "warning: this identity is retired. Its grants and services go on, because %s (%s) acts for it",
+                *(steps[-1].heir, steps[-1].heir_fingerprint[:16]),
+            )
 
 
 def _stated(statements: Statements | None, asked: str) -> tuple[str, ...] | None:
@@ -111,16 +164,14 @@ def _stated(statements: Statements | None, asked: str) -> tuple[str, ...] | None
     return None
 
 
-async def _ask_coordinator(session: Session, target: str, text: str) -> pb.FindSubjectResponse:
+async def _ask_coordinator(session: Session, target: str, text: str) -> Claimed[pb.FindSubjectResponse]:
     connection = session.connection("operator")
     try:
-        return to_verify(
-            await connection.unary(connection.revocations.Find, pb.FindSubjectRequest(target=target, text=text))
-        )
+        return await connection.unary(connection.revocations.Find, pb.FindSubjectRequest(target=target, text=text))
     except KeyquorumError as error:
         if error.reason is not Reason.UNSUPPORTED:  # a coordinator of release 0.2
             raise
-        return pb.FindSubjectResponse()
+        return as_claimed(pb.FindSubjectResponse())
 
 
 def _unambiguous(target: str, text: str, found: tuple[str, ...]) -> tuple[str, ...]:

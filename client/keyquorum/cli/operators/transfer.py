@@ -24,7 +24,7 @@ _Owner = Annotated[
 _Old = Annotated[
     str | None,
     typer.Option(
-        help="With --owner: fingerprint or public key file of its identity, if that is revoked, removed or replaced.",
+        help="With --owner: whole fingerprint or public key file of its identity, if that is removed or replaced.",
         show_default=False,
     ),
 ]
@@ -216,7 +216,7 @@ def _ask_the_heir(found: TransferRecord) -> None:
 
 def _in_words(found: TransferRecord) -> str:
     if not found.heir:
-        return f"No transfer of {found.owner} waits any more."
+        return f"No transfer of {found.owner} ({found.fingerprint[:16]}) waits any more."
     what = f"{found.owner} ({found.fingerprint[:16]}) to {found.heir} ({found.heir_fingerprint[:16]})"
     what = f"The {'operators' if found.by_operators else 'owner'} signed a transfer of {what}."
     if found.state != "waiting":

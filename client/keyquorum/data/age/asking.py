@@ -12,7 +12,7 @@ from keyquorum.data.age.recipient import FILE_TYPE, AgeRecipient, RecipientFile
 from keyquorum.data.age.stanza import FILE_KEY_BYTES, Stanza
 from keyquorum.data.formats.epochs import kept_epoch
 from keyquorum.data.notices import notify
-from keyquorum.data.sealed.opening import fetch_sealing_key, open_header
+from keyquorum.data.sealed.opening import open_header, sealing_key_of
 from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import REGISTER
@@ -32,7 +32,7 @@ async def make_recipient(
         raise wrong("until", "a time in the next 366 days", until)
     owner, newest = await session.unlocked("owner"), await kept_epoch(session, key_id, None)
     await session.check_usable(newest)
-    key = await fetch_sealing_key(session, key_id, newest.epoch)
+    key = await sealing_key_of(session, newest)
     # Custodians that lied could be needed to open every file.
     if not key.confirmed:
         raise UnavailableError(

@@ -96,7 +96,7 @@ async def sealing_key(session: Session, epoch: KeyRecord) -> SealingKey | None:
     except RefusedError:
         return None
     try:
-        to = await opening.fetch_sealing_key(session, epoch.key_id, epoch.epoch)
+        to = await opening.sealing_key_of(session, epoch)
         if not to.confirmed:
             raise UnavailableError(
                 Reason.NO_QUORUM,

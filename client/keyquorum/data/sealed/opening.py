@@ -11,6 +11,7 @@ from collections.abc import Callable
 
 from keyquorum.cluster.asking import gather
 from keyquorum.cluster.heirs import require_own, require_sealer
+from keyquorum.cluster.keys import KeyRecord
 from keyquorum.cluster.progress import ProgressCallback
 from keyquorum.cluster.session import Session
 from keyquorum.data.key_requests import make_request, warn_if_recoverable
@@ -25,14 +26,22 @@ from keyquorum_core.release.key_request import SignedRequest, sign_key_request
 from keyquorum_protos.v1 import sealing_pb2 as pb
 from keyquorum_runtime.rpc.claimed import to_verify
 
-__all__ = ["fetch_sealing_key", "open_header", "rewrap_header"]
+__all__ = ["fetch_sealing_key", "open_header", "rewrap_header", "sealing_key_of"]
 
 _LOG = logging.getLogger("keyquorum")
 
 
-async def fetch_sealing_key(session: Session, key_id: str, epoch: int) -> SealingKey:
-    """The sealing key of an epoch, verified against the profile's roster."""
-    connection = session.connection()
+async def fetch_sealing_key(session: Session, key_id: str, epoch: int | None = None) -> SealingKey:
+    """As :func:`sealing_key_of`, for the epoch with this number, by default the newest."""
+    return await sealing_key_of(session, await session.key(key_id, epoch))
+
+
+async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:
+    """The sealing key of an epoch as a quorum states it, verified against the profile's roster.
+
+    Raises as :meth:`KeyRecord.require_sealable`."""
+    stated.require_sealable()
+    connection, key_id, epoch = session.connection(), stated.key_id, stated.epoch
     request = pb.GetSealingKeyRequest(key_id=key_id, epoch=epoch)
     answer = to_verify(await connection.unary(connection.sealing.GetKey, request))
     key = await asyncio.to_thread(SealingKey.open, answer.file)
@@ -113,7 +122,8 @@ async def rewrap_header(
     """A header of the same data set for a later epoch, by default the newest; or ``header`` if it has that epoch.
 
     ``check_key`` gets the body's key in another thread, and can refuse it."""
-    epoch = (await session.key(header.key_id, to_epoch)).epoch
+    target = await session.key(header.key_id, to_epoch)
+    epoch = target.epoch
     if epoch == header.epoch:
         return header
     if epoch < header.epoch:
@@ -126,7 +136,7 @@ async def rewrap_header(
     # The new header replaces the only one. With a signer who may only read, no one would open the data again.
     await require_sealer(session, header.description)
     await warn_if_recoverable(session, header.key_id, header.epoch, epoch)
-    to = await fetch_sealing_key(session, header.key_id, epoch)
+    to = await sealing_key_of(session, target)
     if not to.confirmed:
         raise UnavailableError(
             Reason.NO_QUORUM,

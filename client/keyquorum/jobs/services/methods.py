@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import base64
+import logging
 import os
 import secrets
 import shutil
@@ -35,7 +37,7 @@ from keyquorum_core.crypto.hpke import suite_of
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.datasets.sealing_key import SealingKey
-from keyquorum_core.encoding.names import PRINCIPAL, within
+from keyquorum_core.encoding.names import JOB_ID, PRINCIPAL, within
 from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, StateError, UnavailableError
 from keyquorum_core.job.artifact import ciphertext_size
 from keyquorum_core.job.attachments import SOFTWARE
@@ -47,11 +49,12 @@ from keyquorum_core.release.key_request import peek_request
 from keyquorum_protos.v1 import services_pb2 as pb
 from keyquorum_protos.v1.custodian_pb2 import RevokeGrantRequest
 from keyquorum_protos.v1.services_pb2_grpc import ServicesStub
-from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, to_verify
+from keyquorum_runtime.rpc.claimed import Claimed, hint, parts, shown, to_verify
 from keyquorum_runtime.timestamps import LAST_SECOND, utc
 
 __all__ = ["ServiceMethods"]
 
+_LOG = logging.getLogger("keyquorum")
 _MAX_REPLICAS = 10_000
 
 
@@ -210,13 +213,19 @@ class ServiceMethods:
             listed = bool(PRINCIPAL.fullmatch(name)) and await listing.end_services(report, name)
             with report.attempt():
                 found = await self._stored_as(service)
-            # An id is no name. The coordinator could call its service revoked, so its word spares none.
-            if found:
-                await listing.end(report, map(_ledger_id, found), f"service {service}")
+            # The coordinator could call a service revoked, so its word spares none.
+            ids = set(map(_ledger_id, found))
+            # An id needs no list either. The coordinator could show a decoy that has this id as its name.
+            if JOB_ID.fullmatch(name):
+                ids.add(revocation_id(base64.b32decode(f"{name}aaaaaa", casefold=True)))
+            if ids:
+                await listing.end(report, ids, f"service {service}")
             if report.is_empty:
                 raise _no_service(service)
         if not (found or listed):
-            raise _no_service(service)
+            raise _no_service(service, " If you did make it, it is revoked all the same." * bool(ids))
+        for other in {each.name for each in found} - {name}:
+            await _warn_of_others(listing, other, self._session.clock())
         for each in found:
             await track(self._session, each.key_id, each.manifest_sha256, (), {each.epoch})
         return tuple(replace(each, state="revoked") for each in found)
@@ -238,7 +247,7 @@ class ServiceMethods:
         connection, profile, key_id = self._session.connection("owner"), self._session.profile, service.key_id
         try:
             if key_id not in newest:
-                newest[key_id] = (await fetch_key(connection, profile, key_id, None)).epoch
+                newest[key_id] = shown(await fetch_key(connection, profile, key_id, None)).epoch
             made_for = profile.quorum
             if profile.roster.version > 1:
                 made_for = (await self._session.certified(connection, key_id, service.epoch)).quorum
@@ -282,8 +291,19 @@ class ServiceMethods:
         )
 
 
-def _no_service(service: str) -> StateError:
-    return StateError(Reason.NOT_FOUND, f"you have no service {service}", next_step="See `keyquorum service list`.")
+def _no_service(service: str, more: str = "") -> StateError:
+    step = f"See `keyquorum service list`.{more}"
+    return StateError(Reason.NOT_FOUND, f"you have no service {service}", next_step=step)
+
+
+async def _warn_of_others(listing: Listing, name: str, now: float) -> None:
+    """The coordinator could list only an earlier version or a decoy, so that its id is revoked in vain."""
+    try:
+        state = "is" if any(each.not_after > now for each in await listing.services(name)) else ""
+    except KeyquorumError:
+        state = "may be"
+    if state:
+        _LOG.warning("another %s %s still in force; end all with: keyquorum service revoke %s", name, state, name)
 
 
 def _ledger_id(service: ServiceRecord) -> str:
