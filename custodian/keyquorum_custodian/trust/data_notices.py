@@ -136,11 +136,13 @@ class DataNotices:
         latest = max(1, min(entered.notice.number, 1000 * (int(self._clock()) + PLAN_SKEW)))
         until = min(entered.notice.until, latest // 1000 + LONGEST_POSTPONEMENT)
         notice = replace(entered.notice, number=latest, until=until)
+        # An heir that has lost the name could still sign for the retired identity, and release the next owner's files.
+        signer = entered.signer or entered.identity
         with self._keystore.transaction():
-            if not self._is_owner(notice.owner, entered.identity):
-                self._store(replace(notice, owner=_apart(notice.owner, entered.identity)))
+            if not self._is_owner(notice.owner, signer):
+                self._store(replace(notice, owner=_apart(notice.owner, signer)))
                 return
-            for each in (entered.identity, *self._control.earlier(notice.owner)):
+            for each in (signer, *self._control.earlier(notice.owner)):
                 self._take_over(notice.key_id, notice.owner, _apart(notice.owner, each))
             self._store(notice)
 

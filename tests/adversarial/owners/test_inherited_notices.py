@@ -24,11 +24,12 @@ def scene(tmp_path):
     made.committee.close()
 
 
-def tell(scene, keys, change):
+def tell(scene, keys, change, retired=None):
+    """With ``retired``, ``keys`` sign as the heir of that owner."""
     scene.passes(1)
     committee, now = scene.committee, int(scene.committee.clock())
     said = DataNotice("demo", "key-1", 1, "hospital", now * 1000, change, ("ab" * 32,))
-    value = Notice(owner="hospital", identity=keys.identity.public, notice=said)
+    value = Notice(owner="hospital", identity=(retired or keys).identity.public, notice=said)
     enter(committee, value.signed(keys.identity, committee.roster, now))
 
 
@@ -76,7 +77,15 @@ def test_a_stranger_or_a_removed_heir_releases_nothing_that_was_inherited(scene)
     tell(scene, replace(scene.bob, identity=Identity.generate()), DEREGISTER)
     scene.remove("bob")
     tell(scene, scene.bob, DEREGISTER)
+    tell(scene, scene.bob, DEREGISTER, scene.hospital)
     assert counted(scene) == [("hospital", 1)]
+
+
+def test_an_heir_can_release_under_the_retired_identity(scene):
+    tell(scene, scene.hospital, REGISTER)
+    scene.transfer()
+    tell(scene, scene.bob, DEREGISTER, scene.hospital)
+    assert counted(scene) == []
 
 
 def test_an_heir_releases_nothing_after_the_admin_has_given_the_name_to_a_third(scene):
@@ -84,6 +93,7 @@ def test_an_heir_releases_nothing_after_the_admin_has_given_the_name_to_a_third(
     scene.transfer(heir=heir)
     tell(scene, scene.admit("hospital"), REGISTER)
     tell(scene, heir, DEREGISTER)
+    tell(scene, heir, DEREGISTER, scene.hospital)
     assert counted(scene) == [("hospital", 1)]
 
 
