@@ -79,7 +79,6 @@ class Worker:
         self._sources.endorse = self._collateral.endorse
         self._tls = load_tls(config)
         self._rosters = RosterInUse(config)
-        self._coordinator_tls = self._rosters.current.coordinator_tls
         self._warnings = DailyWarnings(self._log.warning)
         self.share = whole_machine()
         self._machine = describe(self.share, config.region, self._sources.types, ALWAYS)
@@ -145,9 +144,6 @@ class Worker:
     async def close(self) -> None:
         spare.discard()
         self._provider.shelf.close()
-        await self._disconnect()
-
-    async def _disconnect(self) -> None:
         if self._link is not None:
             await self._link.close()
             self._link = None
@@ -287,6 +283,7 @@ class Worker:
             response = to_verify(await link.once(link.workers.GetChallenge, request))
             if response.roster:
                 await asyncio.to_thread(self._rosters.follow, response.roster)
+        link.follow(self._rosters.current)  # the running job keeps using this link
         await self._collateral.follow(link, self._rosters.current)  # a job can outlast its collateral
         return self._rosters.current
 
@@ -294,11 +291,9 @@ class Worker:
         """Use the newest roster. Raises the errors of :meth:`RosterInUse.refresh`; no job is then claimed."""
         await asyncio.to_thread(self._rosters.refresh)
         self._warnings.look([own_expiry(self._tls), *roster_expiries(self._rosters.current)[:1]], int(time.time()))
-        if self._rosters.current.coordinator_tls != self._coordinator_tls:
-            await self._disconnect()
 
     def _connect(self) -> Link:
         if self._link is None:
-            self._coordinator_tls = self._rosters.current.coordinator_tls
             self._link = Link(self._config, self._rosters.current, self._tls)
+        self._link.follow(self._rosters.current)
         return self._link

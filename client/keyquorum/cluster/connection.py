@@ -256,10 +256,11 @@ class Connection(CoordinatorConnection):
             _LOG.info("%s is away; waiting for it", self._peer)
         self._away, self._broke = True, time.monotonic()
         self._follow_profile()
+        self._tls.move(*_place(self._profile), peer=self._peer)  # the profile also follows rosters by itself
         return self._tls.expired() is None
 
     def _follow_profile(self) -> None:
-        """Connect to another coordinator of the same cluster, if the profile's file names one by now."""
+        """Use the profile's file, if it names another coordinator of the same cluster by now."""
         known = self._profile
         if known.path is None or time.monotonic() - self._looked < _LOOK_SECONDS:
             return
@@ -271,7 +272,6 @@ class Connection(CoordinatorConnection):
         same = found.cluster == known.cluster and found.roster.version >= known.roster.version
         if same and _place(found) != _place(known):
             self._profile = found
-            self._tls.move(*_place(found), peer=self._peer)
 
     async def unary(
         self,

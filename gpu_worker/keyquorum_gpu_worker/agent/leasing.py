@@ -63,7 +63,6 @@ class Leasing:
         self._fetched = ""
         self.problem: KeyquorumError | None = None
         """Why the latest request for a lease has failed, or has no quorum yet. None after a lease."""
-        self._pinned = self._rosters.current.coordinator_tls
         self.link = Link(self.config, self._rosters.current, load_tls(config))
         self._stub = ServicesStub(self.link.channel)
 
@@ -131,9 +130,7 @@ class Leasing:
         with suppress(KeyquorumError):  # the release itself reports what is wrong
             if envelope := to_verify(await self.link.once(self.link.workers.GetChallenge, request)).roster:
                 await asyncio.to_thread(self._rosters.follow, envelope)
-        if self._rosters.current.coordinator_tls != self._pinned:
-            self._pinned = self._rosters.current.coordinator_tls
-            self.link.follow(self._rosters.current)  # streamed data sets keep using this link
+        self.link.follow(self._rosters.current)  # streamed data sets keep using this link
 
     def _say_why(self, answers: Answers, event: str, values: dict[str, object]) -> None:
         """A lease can end while :func:`gather` still asks again, and its error would then never be seen."""

@@ -47,6 +47,8 @@ class RosterInUse:
     def refresh(self) -> None:
         """Read the file again. Raises the errors of :func:`load_roster`, and :class:`RefusedError` (``ROSTER``) if it
         was replaced by an older one."""
+        if self._clock() >= self.current.expires_at:  # the worker then makes no call that could bring the next one
+            self._ask_board()
         found = load_roster(self._config, self._clock)
         if found.version >= self.current.version:
             self._use(found, on_disk=True)

@@ -61,6 +61,7 @@ class CallerTls:
     ) -> None:
         self._files = files
         self.address = address
+        self._server_name = server_name
         self._peer = peer
         self._roots = tuple(roots)
         self._remedy = remedy
@@ -74,9 +75,10 @@ class CallerTls:
         self._stub: CertificatesAsyncStub = CertificatesStub(self.channel)
 
     def move(self, address: str, roots: Sequence[bytes], server_name: str, *, peer: str) -> None:
-        """Make new calls to the coordinator that has replaced this one."""
-        self.address, self._peer, self._roots = address, peer, tuple(roots)
-        self.channel.move(connector(address, server_name), roots)
+        """Make new calls to this coordinator, with these certificates. The connection stays if nothing differs."""
+        if (address, tuple(roots), server_name) != (self.address, self._roots, self._server_name):
+            self.address, self._roots, self._server_name, self._peer = address, tuple(roots), server_name, peer
+            self.channel.move(connector(address, server_name), roots)
 
     def expired(self) -> KeyquorumError | None:
         """Why no connection is possible: the caller's certificate or all of the coordinator's are not valid now."""

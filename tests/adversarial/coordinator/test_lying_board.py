@@ -28,6 +28,7 @@ from keyquorum_core.operators.roster import Operator, sign_roster
 from keyquorum_custodian.enrolment import initialise
 from keyquorum_custodian.node import open_node
 from keyquorum_gpu_worker import config as worker_config
+from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
 from keyquorum_runtime.joining.member import Member
 from keyquorum_runtime.joining.memory import JoiningStore
 from keyquorum_runtime.rpc.guard import Peer
@@ -331,6 +332,21 @@ def test_a_request_needs_its_words_and_the_threshold(founded):
     assert "have joined" in founded.join("owner", "bob", "--words", words.splitlines()[-1])
     founded.deliver("ch-1")
     assert (founded.root / "ch-1/owners/bob.json").exists()
+
+
+def test_a_running_worker_gets_a_roster_that_was_withheld_until_its_own_ended(founded):
+    founded.agree(regions=["eu"], evidence="development", workers=founded.words("gpu-1"))
+    assert "has joined" in founded.join("worker", "gpu-1")
+    old, now = founded.board.register.roster, time.time()
+    rosters = RosterInUse(worker_config.load_config(founded.root / "gpu-1"), lambda: now)
+    now = old.expires_at
+    with refused(Reason.EXPIRED):
+        rosters.refresh()
+    place = {"version": old.version + 1, "previous": old.digest, "first_roster": old.cluster_id}
+    new = replace(old, expires_at=now + 86400, **place)
+    founded.board.lie = lambda items: [*items, sign_roster(new, [key_of(founded, each) for each in ("olga", "per")])]
+    rosters.refresh()
+    assert rosters.current == new
 
 
 def test_a_reviewing_custodian_uses_only_what_its_operator_accepted(founded):

@@ -1,25 +1,30 @@
-"""An agent follows a new roster without ending the connection that its streamed data sets use."""
+"""Agents and workers follow a new roster without ending the connection that a service or job uses."""
 
 import asyncio
 import dataclasses
 import time
+
+import pytest
 
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.config import load_config
 from keyquorum_gpu_worker.coordinator.rosters import RosterInUse
+from keyquorum_gpu_worker.worker import Worker
 from keyquorum_protos.v1.coordinator_pb2 import GetChallengeRequest
 from keyquorum_runtime.tls.certificates import self_signed
 from tests.support.fakes.fake_worker_service import CLUSTER, FakeCluster
 
 
-async def test_a_mounted_data_set_reaches_a_coordinator_with_a_new_certificate(tmp_path):
+@pytest.mark.parametrize("role", ["agent", "worker"])
+async def test_running_work_reaches_a_coordinator_with_a_new_certificate(tmp_path, role):
     cluster = FakeCluster()
     await cluster.start()
-    leasing = Leasing(load_config(cluster.worker_dir(tmp_path)), "agent-1")
+    config = load_config(cluster.worker_dir(tmp_path))
+    member = Leasing(config, "agent-1") if role == "agent" else Worker(config)
     try:
-        mounted = leasing.link  # a mount keeps it for as long as the service runs
+        kept = member.link if role == "agent" else member._connect()  # for as long as the service or job runs
         await cluster.stop()
         cluster.tls = self_signed(CLUSTER, "coordinator", "main", now=int(time.time()))
         cluster.roster = dataclasses.replace(
@@ -28,12 +33,13 @@ async def test_a_mounted_data_set_reaches_a_coordinator_with_a_new_certificate(t
             previous=cluster.roster.digest,
             coordinator_tls=(cluster.tls.certificate.decode(),),
         )
-        await asyncio.to_thread(leasing._rosters.follow, sign_roster(cluster.roster, [cluster.operator]))
+        await asyncio.to_thread(member._rosters.follow, sign_roster(cluster.roster, [cluster.operator]))
         await cluster.start()
-        await leasing._follow_roster()
-        await mounted.unary(mounted.workers.GetChallenge, GetChallengeRequest(roster_version=2))
+        await (member._follow_roster() if role == "agent" else member._newest_roster(""))
+        kept._patience = 10
+        await kept.unary(kept.workers.GetChallenge, GetChallengeRequest(roster_version=2))
     finally:
-        await leasing.close()
+        await member.close()
         await cluster.stop()
 
 

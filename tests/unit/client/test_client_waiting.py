@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import pickle
 import time
+from dataclasses import replace
 
 import pytest
 
 import keyquorum
 from keyquorum.jobs.methods import TRANSFERS
 from keyquorum_core.errors import RETRY_AFTER, Reason, RefusedError, UnavailableError
+from keyquorum_core.operators.roster import sign_roster
 from keyquorum_protos.v1 import coordinator_pb2 as pb
-from tests.support.client_world import PASSPHRASE, job_folder, the_world
+from keyquorum_runtime.tls.certificates import self_signed
+from tests.support.client_world import CLUSTER, COORDINATOR, PASSPHRASE, job_folder, the_world
 from tests.support.fake_coordinator import FakeCoordinator, serving
 from tests.support.faults.deceit import deceived, submit
 
@@ -101,6 +104,26 @@ async def test_a_result_comes_from_a_restored_replacement_at_another_address(tmp
             profile.write_text(profile.read_text().replace(old, new))
             with await pending as result:
                 assert result.log == b"ran\n"
+
+
+@pytest.mark.parametrize("writable", [True, False])
+async def test_a_running_client_trusts_the_certificate_in_the_roster_that_it_has_followed(
+    tmp_path, monkeypatch, writable
+):
+    world, tls = the_world().honest(), self_signed(CLUSTER, "coordinator", COORDINATOR, now=int(time.time()))
+    roots = (*world.roster.coordinator_tls, tls.certificate.decode())
+    following = replace(world.roster, version=2, previous=world.roster.digest, coordinator_tls=roots)
+    before, after = FakeCoordinator(world), FakeCoordinator(replace(world, coordinator_tls=tls))
+    after.jobs = before.jobs
+    if not writable:
+        monkeypatch.setattr("keyquorum.cluster.profile.follow_profile", lambda *_: None)
+    async with serving(before) as address:
+        client = keyquorum.aio.connect(world.write_profile(tmp_path / "profile", address), passphrase=PASSPHRASE)
+        job = await submit(client, tmp_path)
+        client._session.profile.advance([sign_roster(following, [world.operator])])
+    async with serving(after, address=address), client:
+        client._session.connection("owner")._patience = 10
+        assert await client.job(job)
 
 
 async def test_async_with_closes_the_result(tmp_path):
