@@ -334,6 +334,15 @@ def test_no_delegate_opens_the_key_of_the_teams_own_service_or_packed_job(team, 
         team.refuses(team.asks(keys, header), "DELEGATION", "delegation")
 
 
+def test_a_member_whom_only_the_operators_have_removed_gets_no_key_but_still_signs_changes(own):
+    """A stated limit: the ledger judges changes by the team's list."""
+    own.delegate(own.person())
+    (own.committee.directory("ch-1") / "owners/alice.json").unlink()
+    own.refuses(own.asks(own.alice), "UNKNOWN_OWNER", "delegate")
+    said = DataNotice("demo", "key-1", 1, "hospital", NOW * 1000, DEREGISTER, ())
+    assert own.takes(own.alice.identity, Notice(**own.who, notice=said, delegate=own.alice.delegate))
+
+
 def test_a_worker_keeps_the_software_of_each_delegate_apart(team):
     def software_of(keys):
         options = JobOptions(packages="python-3.11", delegate=keys.delegate)

@@ -21,6 +21,7 @@ from tests.support.scenes.transitions import (
     asked,
     continue_log,
     enter_offers,
+    knowing_decided,
     next_roster,
     serving,
     vouch,
@@ -70,6 +71,24 @@ def test_a_roster_in_the_ledger_stops_the_recovery_of_operators(committee):
     vouch(committee)
     refused(Reason.ROSTER, node.operator_recovery.sign, rival)
     refused(Reason.ROSTER, committee.nodes["no-1"].operator_recovery.announce, rival)
+
+
+def test_custodians_that_were_cut_off_from_the_operators_roster_sign_for_new_ones(five):
+    """A stated limit. Recovery must work while no ledger does, so it cannot ask for a current view."""
+    next_roster(five, witnesses=(add_witness(five),))
+    vouch(five, keys=["w1"])
+    informed, corrupt, cut_off = five.ids[:1], five.ids[1:3], five.ids[3:]
+    rival = lost_operators.next_roster(five, save_keys(five.folder, "per", "operator"))
+    for name in cut_off:
+        five.nodes[name].operator_recovery.announce(rival)
+    veto = lost_operators.next_roster(five, *five.operators)
+    five.ledger.enter(veto)
+    vouch(five, informed, [*corrupt, "w1"])
+    assert knowing_decided(five, veto) == set(informed)
+    five.clock.now += 7 * DAY + 1
+    assert not serving(five, cut_off)
+    for name in cut_off:
+        assert five.nodes[name].operator_recovery.sign(rival)
 
 
 def test_a_custodian_with_a_rival_roster_gives_no_seeds_to_replaced_keys(five):
