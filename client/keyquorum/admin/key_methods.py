@@ -25,11 +25,14 @@ class KeyMethods:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
         connection, profile = self._session.connection(), self._session.profile
         connection.begin()
+        claimed = await keyring.fetch_keys(connection, profile)
         if not profile.roster.cluster_id:
-            return await keyring.list_keys(connection, profile)
+            return claimed
+        if await held_epochs.is_complete_and_active(connection, profile, claimed):
+            return claimed
         asking = asyncio.create_task(held_epochs.held_epochs(connection, profile))
         try:
-            listed, held = await keyring.list_keys(connection, profile), await asking
+            listed, held = await keyring.all_as_stated(connection, profile, claimed), await asking
         finally:
             asking.cancel()
             await asyncio.gather(asking, return_exceptions=True)

@@ -102,6 +102,12 @@ class Changes:
         request = pb.StateRequest(question=question_message(question), quorum_only=quorum_only)
         return (await self._reading(question, await self._connection.unary(self._stub.State, request))).statements
 
+    async def about_all_keys(self, topics: Iterable[Topic], changes: Iterable[str], keys: Iterable[str]) -> Reading:
+        """As :meth:`about_keys` with ``quorum_only``, and also for the custodians' lists of epochs."""
+        question = replace(self._question(topics, changes), keys=tuple(sorted(set(keys))), status=True)
+        request = pb.StateRequest(question=question_message(question), quorum_only=True)
+        return await self._reading(question, await self._connection.unary(self._stub.State, request))
+
     async def about_subject(self, subject: str) -> Statements:
         """Ask every custodian which subjects of revocations ``TARGET TEXT`` means. For operators."""
         question = replace(self._question((), ()), subject=subject)

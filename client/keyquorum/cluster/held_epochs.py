@@ -18,7 +18,7 @@ from google.protobuf.message import DecodeError
 
 from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.connection import Connection
-from keyquorum.cluster.keys import KeyRecord, list_epochs
+from keyquorum.cluster.keys import KeyRecord, list_epochs, lists_if_active
 from keyquorum.cluster.profile import Profile
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.agreement import Statements
@@ -28,7 +28,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Unavai
 from keyquorum_core.quorum import Quorum, load_quorum_document
 from keyquorum_protos.v1 import changes_pb2, custodian_pb2
 
-__all__ = ["HeldEpochs", "Listed", "StatedEpoch", "all_epochs", "held_epochs"]
+__all__ = ["HeldEpochs", "Listed", "StatedEpoch", "all_epochs", "held_epochs", "is_complete_and_active"]
 
 _MAX_TERMS: Final = 4096
 _MAX_DOCUMENT: Final = 1 << 17
@@ -191,6 +191,21 @@ async def held_epochs(connection: Connection, profile: Profile) -> HeldEpochs:
     """Ask every custodian for its list. The roster must have a cluster id."""
     reading = await Changes(connection, profile).status((), patient=True, outlook=False)
     return await asyncio.to_thread(HeldEpochs, profile.quorum, reading.statements, reading.attachments, {})
+
+
+async def is_complete_and_active(connection: Connection, profile: Profile, claimed: Sequence[KeyRecord]) -> bool:
+    """Whether one quorum confirms the coordinator's list of keys exactly as it is. If not, ask all custodians."""
+    reading = await lists_if_active(connection, profile, claimed)
+    if reading is None:
+        return False
+
+    def completed() -> tuple[KeyRecord, ...]:
+        return HeldEpochs(profile.quorum, reading.statements, reading.attachments, {}).with_hidden(claimed)
+
+    try:
+        return await asyncio.to_thread(completed) == tuple(claimed)
+    except KeyquorumError:
+        return False
 
 
 async def all_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:

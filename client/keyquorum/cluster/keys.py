@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
-from keyquorum.cluster.changes import Changes
+from keyquorum.cluster.changes import Changes, Reading
 from keyquorum.cluster.connection import Connection
 from keyquorum.cluster.files.marks import Mark
 from keyquorum.cluster.profile import Profile
@@ -19,6 +19,7 @@ from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
 from keyquorum_core.changes.statement import MAX_ASKED, Statement
+from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError, UnavailableError
@@ -38,12 +39,13 @@ __all__ = [
     "all_as_stated",
     "fetch_epochs",
     "fetch_key",
+    "fetch_keys",
     "get_confirmed",
     "get_key",
     "if_still_newest",
     "imported_newest",
     "list_epochs",
-    "list_keys",
+    "lists_if_active",
     "may_be_older",
     "open_certificate",
     "record",
@@ -228,8 +230,12 @@ def open_certificate(envelope: bytes, profile: Profile) -> EpochCertificate:
     return certificate
 
 
-async def get_key(connection: Connection, profile: Profile, key_id: str, epoch: int | None = None) -> KeyRecord:
+async def get_key(
+    connection: Connection, profile: Profile, key_id: str, epoch: int | None = None, *, quorum_first: bool = False
+) -> KeyRecord:
     """One epoch of a key, by default the newest, as a quorum of custodians states it.
+
+    With ``quorum_first``, the other custodians are not asked if a quorum states that the epoch is active.
 
     Raises the errors of :func:`fetch_key`, ``NO_QUORUM``, and ``EPOCH`` if they know a later epoch or not this one.
     """
@@ -238,6 +244,10 @@ async def get_key(connection: Connection, profile: Profile, key_id: str, epoch: 
         found = to_verify(await fetch_key(connection, profile, key_id, epoch))
         if not profile.roster.cluster_id:
             return found
+        if quorum_first and _seem_usual([found], profile):
+            if _are_active([found], await _ask(connection, profile, [found], quorum_only=True), profile):
+                return found
+            quorum_first = False
         statements = await _ask(connection, profile, [found])
         try:
             found, is_newest = _as_stated(found, statements, profile)
@@ -268,13 +278,40 @@ async def get_confirmed(connection: Connection, profile: Profile, key_id: str) -
 async def _ask(
     connection: Connection, profile: Profile, records: Sequence[KeyRecord], *, quorum_only: bool = False
 ) -> Statements:
+    return await Changes(connection, profile).about_keys(*_asked(records, profile), quorum_only=quorum_only)
+
+
+def _asked(records: Sequence[KeyRecord], profile: Profile) -> tuple[list[Topic], list[str], list[str]]:
+    """The topics, changes and keys of a question about these epochs."""
     topics = [topic for each in records for topic in (key_topic(each.key_id), epoch_topic(each.key_id, each.epoch))]
-    digests, keys = (each.certificate_sha256 for each in records), [each.key_id for each in records]
+    digests, keys = [each.certificate_sha256 for each in records], [each.key_id for each in records]
     for each in records:
         if may_be_older(each, profile):
             keys.append(_claimed(each).name)
             topics.append(old_key(each.key_id))
-    return await Changes(connection, profile).about_keys(topics, digests, keys, quorum_only=quorum_only)
+    return topics, digests, keys
+
+
+def _seem_usual(records: Sequence[KeyRecord], profile: Profile) -> bool:
+    """Whether the coordinator calls all these epochs active, and one question to a quorum can confirm that."""
+    if not profile.roster.cluster_id or not 0 < len(records) <= MAX_ASKED // 2:
+        return False
+    return all(each.state == "active" and not may_be_older(each, profile) for each in records)
+
+
+def _are_active(records: Sequence[KeyRecord], statements: Statements, profile: Profile) -> bool:
+    try:
+        return all(_as_stated(each, statements, profile)[0].state == "active" for each in records)
+    except KeyquorumError:
+        return False
+
+
+async def lists_if_active(connection: Connection, profile: Profile, records: Sequence[KeyRecord]) -> Reading | None:
+    """The lists of epochs of a quorum, if it also states that these epochs are active. If None, ask all custodians."""
+    if not _seem_usual(records, profile):
+        return None
+    reading = await Changes(connection, profile).about_all_keys(*_asked(records, profile))
+    return reading if _are_active(records, reading.statements, profile) else None
 
 
 async def all_as_stated(connection: Connection, profile: Profile, found: Sequence[KeyRecord]) -> tuple[KeyRecord, ...]:
@@ -430,14 +467,15 @@ async def fetch_epochs(
     return await _all_pages(page, profile)
 
 
-async def list_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
-    """The newest epoch of every key. Raises an error if any certificate is invalid."""
+async def fetch_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
+    """What the coordinator calls the newest epoch of every key. No custodian is asked. Raises an error if any
+    certificate is invalid."""
 
     async def page(last: KeyRecord | None) -> pb.ListKeysResponse:
         request = pb.ListKeysRequest(after=last.key_id if last else "")
         return to_verify(await connection.unary(connection.keys.List, request))
 
-    return await all_as_stated(connection, profile, await _all_pages(page, profile))
+    return await _all_pages(page, profile)
 
 
 async def _all_pages(

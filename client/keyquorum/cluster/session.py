@@ -138,7 +138,7 @@ class Session:
         """One epoch of a key in its present state, by default the newest."""
         if epoch is None:
             return await self.newest(self.connection(), key_id)
-        record = await keyring.get_key(self.connection(), self.profile, key_id, epoch)
+        record = await keyring.get_key(self.connection(), self.profile, key_id, epoch, quorum_first=True)
         self.certificates[record.certificate_sha256] = record
         return record
 

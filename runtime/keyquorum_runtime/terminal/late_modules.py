@@ -8,12 +8,19 @@ from __future__ import annotations
 
 import sys
 import threading
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
+from typing import Final, Self
 
 __all__ = ["install"]
+
+_KNOWN: Final[Mapping[str, Mapping[str, object]]] = {
+    "subprocess": {"PIPE": -1, "STDOUT": -2, "DEVNULL": -3},
+    "typing_extensions": {"Self": Self},
+}
+"""All that asyncio and gRPC take from these modules while they are imported. A test compares it with the real ones."""
 
 
 class _StandIns:
@@ -46,7 +53,7 @@ class _StandIns:
                     del sys.modules[name]
             return getattr(import_module(name), wanted)
 
-        vars(stand_in)["__getattr__"] = member
+        vars(stand_in).update(_KNOWN.get(name, {}), __getattr__=member)
 
 
 def install(names: Iterable[str]) -> None:

@@ -43,6 +43,7 @@ from keyquorum_core.operators.roster import RELEASE, EnrolmentCard, make_card, s
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_protos.v1 import custodian_pb2 as pb
+from keyquorum_protos.v1.changes_pb2 import StateResponse
 from keyquorum_protos.v1.coordinator_pb2 import Key
 from keyquorum_protos.v1.ledger_copies_pb2 import SignedStatement
 from keyquorum_runtime.tls.connections import MAX_MESSAGE
@@ -366,6 +367,42 @@ async def test_the_list_of_keys_has_what_the_coordinator_left_out(scene, monkeyp
         await scene.down("no-1")
         scene.committee.nodes["is-1"].epochs.remove("key-2", 1)  # it helps to hide the key
         await fails(Reason.NO_QUORUM, client.keys())
+
+
+async def test_one_quorum_confirms_active_epochs_and_all_are_asked_if_it_does_not(scene, monkeypatch):
+    await scene.run(await scene.plan(Kind.ROTATE))
+    changes, asked, silent = scene.running.server.changes, [], []
+    honest = changes.ask
+
+    async def ask(question, *handles, quorum_only=False, **how):
+        answer = await honest(question, *handles, **how)
+        if question.keys or question.status:
+            asked.append(quorum_only)
+            if quorum_only and silent:
+                answer.ClearField("statements")
+        return answer
+
+    monkeypatch.setattr(changes, "ask", ask)
+    async with connect(scene) as client:
+        found = await client.keys(), await client.key("key-1", 2)
+        assert asked == [True, True]
+        silent.append(True)
+        assert (await client.keys(), await client.key("key-1", 2)) == found
+        call_newest(scene, monkeypatch, 2)
+        silent.clear()
+        assert (await client.key("key-1", 1)).state == "retired"
+
+
+async def test_decrypt_signs_nothing_unless_a_quorum_confirms_the_epoch(scene, monkeypatch, tmp_path):
+    await scene.run(await scene.plan(Kind.ROTATE))
+    async with connect(scene) as client:
+        assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
+    monkeypatch.setattr(scene.running.server.changes, "ask", AsyncMock(return_value=StateResponse()))
+    monkeypatch.setattr("keyquorum.data.sealed.opening.sign_key_request", sign := Mock())
+    async with connect(scene) as client:
+        await fails(Reason.NO_QUORUM, client.decrypt(tmp_path / "sealed", tmp_path / "plain"))
+    assert not sign.called
+    assert not (tmp_path / "plain").exists()
 
 
 async def test_a_coordinator_cannot_change_what_a_custodian_attached(scene, monkeypatch):

@@ -197,6 +197,7 @@ class Client:
         for name in ("fetch_key", "_all_pages", "get_key", "all_as_stated", "_ask", "_as_stated", "_not_newest"):
             patch.setattr(keys, name, getattr(self, f"_{name.lstrip('_')}"))
         patch.setattr(held_epochs, "held_epochs", self._held_epochs)
+        patch.setattr(held_epochs, "lists_if_active", self._ask)  # a quorum alone is among the answers that are tried
 
     # -- what the search asks ------------------------------------------------------------------------------------------
 

@@ -60,12 +60,23 @@ async def decrypt(
     """Ask the custodians to open the header, then decrypt the file."""
     header = _header_of(found)
     session.connection().begin()
-    # A command loads the code for releases only now, while it connects and asks for the epoch.
-    loading = asyncio.to_thread(getattr, opening, "open_header")
-    epoch, _ = await asyncio.gather(kept_epoch(session, found.key_id, found.epoch), loading)
+    # Nothing is signed before a quorum has confirmed the epoch.
+    preparing = asyncio.create_task(_prepare(session))
+    try:
+        epoch = await kept_epoch(session, found.key_id, found.epoch)
+        await preparing
+    finally:
+        preparing.cancel()
+        await asyncio.gather(preparing, return_exceptions=True)
     body_key = await opening.open_header(session, header, progress, granted=True)
     await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report, digest=header.digest), progress)
     return DataFile.of(header, rewrap_before(epoch))
+
+
+async def _prepare(session: Session) -> None:
+    """A command loads the code for releases, and reaches its keys, while it connects and asks for the epoch."""
+    await asyncio.to_thread(getattr, opening, "open_header")
+    await session.unlocked("owner")
 
 
 async def rewrap(
