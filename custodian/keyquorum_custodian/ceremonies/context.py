@@ -132,8 +132,8 @@ class CeremonySeat:
 
     def span(self, key_id: str) -> Span:
         """The key's epochs in the ledger, decided or not."""
-        newest = self.changes.newest(key_topic(key_id))
-        return Span() if newest is None else Span.parse(newest.means)
+        spans = (Span.parse(each.means) for each in self.changes.restricting(key_topic(key_id)))
+        return max(spans, key=lambda each: each.last, default=Span())
 
     def require_decided(self, certificate: EpochCertificate) -> None:
         """Raise ``LEDGER_UNWITNESSED`` unless the certificate is a valid change in the decided part of the ledger."""

@@ -15,6 +15,7 @@ from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
 from keyquorum_core.changes import owners
 from keyquorum_core.changes.approvals import REFUSED
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure
+from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import peek_type
@@ -117,10 +118,12 @@ class Kept:
         if tag not in self._kept:
             return []
         in_log = log.at(tag, size)
-        return [kept for kept, since in self._kept[tag] if not (in_log and self._supersedes(log, in_log, kept, since))]
+        if in_log is None:
+            return [kept for kept, _ in self._kept[tag]]
+        return [kept for kept, since in self._kept[tag] if not self._supersedes(log, tag, in_log, kept, since)]
 
-    def _supersedes(self, log: Changes, change: InForce, kept: InForce, since: int) -> bool:
-        """Whether this change of the log ends the one that is kept in its topic."""
+    def _supersedes(self, log: Changes, tag: str, change: InForce, kept: InForce, since: int) -> bool:
+        """Whether this change of the log ends the one that is kept under its tag."""
         # A mark with a later time ends more, whenever its change was signed.
         if _is_time(kept):
             return int(change.means) >= int(kept.means)
@@ -131,6 +134,9 @@ class Kept:
         if self._has_erased(kept):
             return change.means == ERASED
         if (index := log.index_of(kept.digest)) is not None and index <= change.index:
+            return True
+        # Another change can set the same mark. A transfer that is complete could never be repeated.
+        if change.means == kept.means and name_of(kept.content).topic.tag != tag:
             return True
         # The coordinator could enter an older change that it has held back.
         return self._is_new(log, change, kept, since)

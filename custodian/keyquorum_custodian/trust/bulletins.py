@@ -119,7 +119,7 @@ class _Slot:
     is_change: bool = False
     """Whether the last accepted document has a cluster id."""
     expected: Sequence[Accepted[object]] = ()
-    """The newest valid change in the ledger, and those that are kept from lost logs."""
+    """The newest valid change in the ledger, those that are kept from lost logs, and the decided one."""
     is_older: _IsOlder = lambda *_: False
     upcoming: Sequence[Accepted[object]] = ()
     """Those of them that are not accepted, nor overtaken by a later one that this custodian's admin has installed."""
@@ -214,7 +214,7 @@ class Bulletins:
         return found
 
     def upcoming(self, kind: BulletinKind[T]) -> Sequence[Accepted[T]]:
-        """The ledger's newest change of ``kind``, and those that are kept from lost logs, unless they are accepted.
+        """The ledger's newest and decided changes of ``kind``, and those kept from lost logs, unless they are accepted.
         They may only restrict, so their dates do not matter."""
         return cast("Sequence[Accepted[T]]", self._slots[kind.name].upcoming)
 
@@ -398,7 +398,7 @@ class Bulletins:
         if source is not Source.OPERATOR or slot.kind is REVOCATIONS or not (bulletin.replaces and slot.is_change):
             return
         # Its signers may have seen only the difference to an old version, and so undo a change that they never saw.
-        newest = [each.digest for each in slot.expected]
+        newest = [each.digest for each in slot.expected[:1]]
         if bulletin.replaces not in (slot.digest, *newest) and bulletin.digest not in newest:
             raise RefusedError(
                 Reason.ROLLBACK,

@@ -75,7 +75,9 @@ class LedgerDocuments:
             return
         # All restrictions first, so that a failure below cannot delay one.
         for each in self._followed:
-            found = (self._own(each, change) for change in changes.restricting(Topic(each.kind.name)))
+            topic = Topic(each.kind.name)
+            # An undecided lift must not end a decided restriction that this custodian cannot accept.
+            found = (self._own(each, change) for change in (*changes.restricting(topic), changes.decided(topic)))
             self._expect(each, {change.digest: change for change in found if change is not None})
         for each in self._followed:
             self._accept(each, self._own(each, changes.decided(Topic(each.kind.name))))

@@ -257,6 +257,17 @@ def test_a_second_continuation_does_not_exchange_a_kept_value_for_the_one_before
         assert ask(committee, [value.topic]).latest(value.topic).means == "3"
 
 
+def test_a_second_continuation_does_not_bring_back_a_kept_value_that_its_signer_has_replaced(committee):
+    value = replace(raise_the_oldest_epoch_twice(committee), oldest=1)
+    leave_out_last_change(committee)
+    committee.clock.now += 10
+    in_log = ask(committee, [value.topic]).newest(value.topic).digest
+    committee.ledger.enter(owners_change(committee, committee.owner.identity, value, replaces=in_log))
+    vouch(committee)
+    leave_out_last_change(committee)
+    assert ask(committee, [value.topic]).latest(value.topic).means == "1"
+
+
 def revocations(committee, job):
     """A first list, in which the operators revoke one job."""
     now, entry = committee.clock.now, {"target": "job", "subject": job, "reason": "stolen", "at": 1}

@@ -1,0 +1,119 @@
+"""Tests what a custodian keeps after continuations that leave out or reorder changes of every kind.
+
+When a defence is removed, the search must find a fault. ``make explore`` tries more and longer stories.
+"""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from keyquorum_custodian.ceremonies.context import CeremonySeat
+from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.release.approvals import Approvers
+from keyquorum_custodian.release.rights import Rights
+from keyquorum_custodian.release.slots import check_slots
+from keyquorum_custodian.transitions.kept import Kept
+from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
+from tests.explore.epochs.defences import Defence
+from tests.explore.kept.custodian import stand_in
+from tests.explore.kept.families import FAMILIES
+from tests.explore.kept.search import FALSE, HIDDEN, STUCK, UNDONE, Broken, Search
+
+ONCE, TWICE = "sign, continue, sign", "sign, sign, continue, sign|offer, continue, sign|offer|restart, sign"
+DEEP = ["sign, sign, continue, sign|offer", "sign, continue, sign|offer, continue"]
+
+DEFENCES = {
+    # Each has the family, the promise that breaks, and the edit with its story.
+    "the log's own change restricts too": (
+        "revocations", HIDDEN, Changes.restricting, "[found, *kept]", "kept or [found]", "revoke alice, continue, sign"
+    ),
+    "a kept change restricts too": ("ciphers", UNDONE, Changes.restricting, "[found, *kept]", "[found]", ONCE),
+    "only a decided change ends it": ("ciphers", UNDONE, Changes.restricting, "self.decided_size", "MAX_INTEGER", ONCE),
+    "only a later change ends it": ("ciphers", UNDONE, Kept._is_new, "issued_at > since", "issued_at > 0", ONCE),
+    "a later change does end it": (
+        "ciphers", STUCK, Kept._is_new, "issued_at > since", "issued_at < 0", "3, continue"
+    ),
+    "the log can have it again": (
+        "ciphers", STUCK, Kept._supersedes, "index <= change.index", "False", "3, continue, offer, 1"
+    ),
+    "only a higher epoch ends a certificate": (
+        "certificates", UNDONE, Kept._is_new, "epoch > peek", "epoch != peek", "make epoch 4, continue, sign"
+    ),
+    "only a later time ends a time": (
+        "services", UNDONE, Kept._supersedes, "if _is_time(kept)", "if False",
+        "withdraw for a later date, continue, sign",
+    ),
+    "only a refusal ends a refusal": (
+        "approvals", UNDONE, Kept._supersedes, "if kept.means.startswith(REFUSED)", "if False", "refuse, continue, sign"
+    ),
+    "only an erasure ends an erasure": ("erasures", UNDONE, Kept._supersedes, "self._has_erased(kept)", "False", ONCE),
+    "another change can set the same mark": (
+        "transfers", STUCK, Kept._supersedes, "change.means == kept.means", "False", "accept, wait, continue, wait"
+    ),
+    "each lost log counts": (
+        "revocations", UNDONE, Kept._load, ".append((change, number(since)))", "[:] = [(change, number(since))]",
+        "revoke alice, continue, revoke bob, continue",
+    ),
+    "documents restrict from the approval on": (
+        "revocations", UNDONE, Kept.keep, "listener()", "pass", "revoke alice, continue"
+    ),
+    "a decided document restricts beside the newest": (
+        "revocations", HIDDEN, LedgerDocuments.update, ", changes.decided(topic))", ",)",
+        "revoke bob, continue, revoke alice, lift alice",
+    ),
+    "statements name what is held back": ("ciphers", FALSE, Kept._in_force, "if each is not None", "if False", ONCE),
+    "each refusal counts": (
+        "approvals", HIDDEN, Approvers._in_force, "(approval.topic))", "(approval.topic)[-1:])",
+        "approve another, continue, refuse",
+    ),
+    "each digest of a data set counts": (
+        "unlisted_grants", HIDDEN, Rights.require_grant, "restricting(topic)", "restricting(topic)[-1:]",
+        "push, continue, sign",
+    ),
+    "each oldest epoch counts": ("ciphers", HIDDEN, check_slots, "*newest,", "*newest[-1:],", ONCE),
+    "each erasure counts": ("erasures", HIDDEN, CeremonySeat.require_not_erased, "epoch)))", "epoch))[-1:])", ONCE),
+    "each certificate counts": (
+        "certificates", UNDONE, CeremonySeat.span, "(key_id)))", "(key_id))[:2])",
+        "make epoch 3, continue, make epoch 4, continue",
+    ),
+}  # fmt: skip
+
+longer = pytest.mark.skipif("KEYQUORUM_EXPLORE" not in os.environ, reason="minutes: run `make explore`")
+
+
+@pytest.fixture(scope="module")
+def families():
+    with pytest.MonkeyPatch.context() as patch:
+        stand_in(patch)
+        yield {name: make() for name, make in FAMILIES.items()}
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+def test_no_story_breaks_a_promise(families, family):
+    search = Search(families[family])
+    search.sample(ONCE, 20)
+    search.sample(TWICE, 25)
+    assert search.valid == set(families[family].acts)
+
+
+@longer
+@pytest.mark.parametrize("family", FAMILIES)
+def test_no_longer_story_breaks_a_promise(families, family):
+    search = Search(families[family])
+    print(search.run(ONCE), "ways")
+    for story in (*DEEP, TWICE):
+        search.sample(story, 400)
+
+
+@pytest.mark.parametrize("name", DEFENCES)
+def test_without_a_defence_the_search_finds_a_fault(families, monkeypatch, name):
+    family, promise, *edit = DEFENCES[name]
+    defence = Defence(*edit)
+    with monkeypatch.context() as patch:
+        defence.remove(patch)
+        with pytest.raises(Broken, match=promise) as found:
+            Search(families[family]).run(defence.story)
+    print(found.value)
+    Search(families[family]).replay(defence.story, found.value.choices)
