@@ -83,7 +83,6 @@ class Rules:
         code, words = _load(decisions, without), _load(confirmations, without)
         code["Voters"], code["is_confirmed"] = _load(voters, without)["Voters"], words["is_confirmed"]
         code["peek_roster"] = words["peek_roster"] = lambda content: content
-        words["Decided"] = _Word
         code["LedgerStore"] = lambda disk: disk
         code["Requests"] = lambda disk, admin, kind: admin
         code["roster_before"] = lambda disk, roster: disk.older and disk.older.roster
@@ -170,6 +169,9 @@ class _Log:
 
     def before(self, size: int) -> tuple[int, int]:
         return size // 2 - 1, LONG_AGO
+
+    def word(self, roster: InForce, custodian) -> _Word:
+        return _Word(self.before(roster.index + 1)[0], custodian.fingerprint)
 
     def newest(self, topic) -> bool:
         if isinstance(topic, _Word):
