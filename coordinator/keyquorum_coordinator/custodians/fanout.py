@@ -13,10 +13,9 @@ import secrets
 import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
-from typing import Protocol, Self
+from typing import NamedTuple, Protocol, Self
 
 import grpc.aio
 
@@ -49,8 +48,7 @@ _MARGIN = 0.005
 """Seconds by which a custodian must be faster to replace one of the fastest quorum: it first gets its held requests."""
 
 
-@dataclass(frozen=True, slots=True)
-class Arrival:
+class Arrival(NamedTuple):
     """One custodian's answer. If a custodian could not be asked or did not answer, this is a refusal with the reason.
 
     ``window_statement`` is the DSSE envelope of the share's window. It is empty for a refusal.
@@ -73,8 +71,7 @@ class Holder(Protocol):
     def soon(self, custodian: str) -> None: ...
 
 
-@dataclass(frozen=True, slots=True)
-class Rest:
+class Rest(NamedTuple):
     """The ``custodians`` that a release does not ask itself, because its caller needs no more than a quorum.
 
     ``holder`` is told to hurry as soon as one custodian fails or refuses, or after :data:`HOLD` seconds. ``late`` gets
@@ -114,8 +111,8 @@ class Release:
         self.span: tracing.Span | None = None
         self._started = time.monotonic()
         self._quorum_after: float | None = None
-        self._timer = asyncio.get_running_loop().call_later(deadline, self._expire, deadline)
-        self._holding = None if rest is None else asyncio.get_running_loop().call_later(HOLD, _hurry, rest)
+        wait = deadline if rest is None else min(HOLD, deadline)
+        self._timer = asyncio.get_running_loop().call_later(wait, self._waited, deadline, deadline - wait)
 
     def __aiter__(self) -> Release:
         return self
@@ -128,7 +125,7 @@ class Release:
             self._wake = asyncio.get_running_loop().create_future()
             await self._wake
         arrival = self._arrived.popleft()
-        return replace(arrival, followed=True) if self._rest is not None and self._arrived else arrival
+        return arrival._replace(followed=True) if self._rest is not None and self._arrived else arrival
 
     async def __aenter__(self) -> Release:
         return self
@@ -141,8 +138,6 @@ class Release:
     def close(self) -> None:
         """Stop waiting for answers. Idempotent."""
         self._timer.cancel()
-        if self._holding is not None:
-            self._holding.cancel()
         if self._outstanding:
             for custodian in self._outstanding:
                 if self._rest is None:
@@ -230,7 +225,13 @@ class Release:
         if wake is not None and not wake.done():
             wake.set_result(None)
 
-    def _expire(self, deadline: float) -> None:
+    def _waited(self, deadline: float, left: float) -> None:
+        """One timer first ends the holding, and then the release."""
+        if self._rest is not None:
+            _hurry(self._rest)
+        if left > 0:
+            self._timer = asyncio.get_running_loop().call_later(left, self._waited, deadline, 0.0)
+            return
         for custodian in tuple(self._outstanding):
             self._fanout.links[custodian].release(self._request_id)
             self.failed(
@@ -373,7 +374,7 @@ class Fanout:
                 release.span = tracing.Span(
                     "coordinator", f"release to {leaf.recipient}", leaf.job_id, label=request_id
                 )
-        for link in self.ranked():
+        for link in self.ranked() if rest is None else self.links.values():  # a bare quorum needs all its members
             if rest is None or link.id not in rest.custodians:
                 link.ask(request_id, data + (updates or {}).get(link.id, b""), release)
         return release

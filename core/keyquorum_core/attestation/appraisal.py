@@ -23,6 +23,7 @@ import hashlib
 import hmac
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from keyquorum_core.attestation.evidence import SERVICE_TOKENS, EvidenceDocument
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
 __all__ = ["Appraisal", "appraise", "check_continues"]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Appraisal:
     """The facts from an accepted evidence document. Valid while ``not_before <= now <= not_after``."""
 
@@ -66,11 +67,11 @@ class Appraisal:
     tpm_states: tuple[QuoteState, ...] = ()
     """The counters of each TPM at its quote, which the custodian stores."""
 
-    @property
+    @cached_property
     def types(self) -> tuple[str, ...]:
         return tuple(item.type for item in self.items)
 
-    @property
+    @cached_property
     def hardware(self) -> tuple[HardwareId, ...]:
         """All hardware identities that the evidence proves."""
         return tuple(each for item in self.items for each in item.hardware)
@@ -83,17 +84,17 @@ class Appraisal:
     def provider(self) -> str:
         return self.machine.provider
 
-    @property
+    @cached_property
     def development(self) -> bool:
         """Whether some of this evidence comes from a development root instead of a vendor's hardware."""
         return any(item.development for item in self.items)
 
-    @property
+    @cached_property
     def images(self) -> tuple[str, ...]:
         """The names, in the reference values, of the images that the evidence measures. Sorted."""
         return tuple(sorted({item.software for item in self.items} - {""}))
 
-    @property
+    @cached_property
     def roles(self) -> frozenset[str]:
         """The roles that every part of the evidence allows. A second kind of evidence can never add a role."""
         stated = common_roles(item.roles for item in self.items)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Annotated, Final
 
 from keyquorum_core.changes import waiting
@@ -61,11 +62,13 @@ def acceptance_topic(digest: str) -> Topic:
     return Topic(ACCEPTANCE, digest)
 
 
+@lru_cache(maxsize=256)  # each release asks about its owner
 def retired(fingerprint: str) -> Topic:
     """The mark of an identity whose transfer has taken effect. It means a :class:`Step`."""
     return Topic("retired", fingerprint)
 
 
+@lru_cache(maxsize=256)
 def transferred(name: str) -> Topic:
     """The mark that means the identity from which the steps lead to the owner that controls this name."""
     return Topic("transferred", name)
@@ -97,7 +100,7 @@ class Step:
 
 def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> list[tuple[Step, InForce]]:
     """The transfers that lead from this identity to the one that acts for it now, each with its mark."""
-    steps = list[tuple[Step, InForce]]()
+    steps: list[tuple[Step, InForce]] = []
     seen = {fingerprint}
     while (mark := look_up(retired(fingerprint))) is not None:
         step = Step.parse(mark.means)

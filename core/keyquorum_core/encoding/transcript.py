@@ -20,12 +20,10 @@ def u64be(value: int) -> bytes:
 def transcript(label: str, *parts: bytes) -> bytes:
     """Join a label (UTF-8, less than 64 KiB) and any number of parts, each after its length."""
     name = label.encode()
-    out = bytearray(len(name).to_bytes(2, "big"))
-    out += name
+    out = [len(name).to_bytes(2, "big"), name]
     for part in parts:
-        out += len(part).to_bytes(8, "big")
-        out += part
-    return bytes(out)
+        out += len(part).to_bytes(8, "big"), part
+    return b"".join(out)
 
 
 def H(label: str, *parts: bytes) -> bytes:

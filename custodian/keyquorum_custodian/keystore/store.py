@@ -12,9 +12,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
@@ -52,8 +51,7 @@ _OWN_KEYS = ("ed25519", "ml-dsa-65", "hpke", "witness-ed25519", "witness-ml-dsa-
 """Names of the custodian's own private keys, in the order in which :meth:`Keystore.put_keys` writes them."""
 
 
-@dataclass(frozen=True, slots=True)
-class ReleaseRecord:
+class ReleaseRecord(NamedTuple):
     """The record of an answered release. ``released_at`` is in unix seconds, ``…_sha256`` in hex."""
 
     leaf_hash: bytes
@@ -289,18 +287,7 @@ class Keystore(SeedRecords):
             cursor = self._db.execute(
                 "INSERT OR IGNORE INTO releases (leaf_hash, leaf, owner, released_at, window, development,"
                 " policy_sha256, policy_version, decision_sha256, counted) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
-                (
-                    record.leaf_hash,
-                    record.leaf,
-                    record.owner,
-                    record.released_at,
-                    record.window,
-                    record.development,
-                    record.policy_sha256,
-                    record.policy_version,
-                    record.decision_sha256,
-                    counted,
-                ),
+                (*record, counted),
             )
             return cursor.rowcount == 1
 

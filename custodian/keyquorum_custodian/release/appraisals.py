@@ -150,9 +150,9 @@ class Appraisals:
 
     def _follow(self) -> None:
         """Clear the cache in memory if one of the documents has changed."""
-        digests = tuple(self._bulletins.digest(kind) for kind in CONTEXT_KINDS)
-        upcoming = *self._bulletins.upcoming(REFERENCE_VALUES), *self._bulletins.upcoming(INVENTORY)
-        digests += tuple(each.digest for each in upcoming)
+        digests = tuple(map(self._bulletins.digest, CONTEXT_KINDS))
+        for each in (*self._bulletins.upcoming(REFERENCE_VALUES), *self._bulletins.upcoming(INVENTORY)):
+            digests += (each.digest,)
         if digests != self._digests:
             self._digests = digests
             services = (json.dumps(asdict(each)) for each in self._services)

@@ -537,8 +537,10 @@ class Gate:
     def _check_policy(self, case: _Case) -> None:
         """This custodian's own policies permit this release now. ``logged=True``: an earlier check found it in the
         ledger."""
-        facts, approvers = case.verified.facts, self._approvers(case)
-        case.decision = self._policy.check_recipient(facts, case.appraisal, logged=True, approvers=approvers)
+        facts = case.verified.facts
+        case.decision = self._policy.check_recipient(
+            facts, case.appraisal, logged=True, approvals=lambda people: self._approvers(case).find(facts, people)
+        )
         # A coordinator could withhold the successor of a policy that permits too much.
         case.revocations.require_standing("policy", case.decision.bundle_digest)
 

@@ -142,12 +142,11 @@ class CustodianPolicy(PolicySeat):
         return [self._next_seat(place) for place in range(max(len(upcoming()) for upcoming in self._waiting))]
 
     def check_recipient(
-        self, job: JobFacts, appraisal: Appraisal | None, *, logged: bool, approvers: Approvers | None = None
+        self, job: JobFacts, appraisal: Appraisal | None, *, logged: bool, approvals: FindApprovals | None = None
     ) -> Decision:
         """Decide whether the job's key may go to the worker of this appraisal, or to its owner if there is none. Raises
         the errors of :meth:`PolicySeat.decide`."""
         worker = None if appraisal is None else self._facts(appraisal)
-        approvals = None if approvers is None else partial(approvers.find, job)
         return self.check_release(job, worker, logged=logged, approvals=approvals)
 
     def check_data(
@@ -157,7 +156,9 @@ class CustodianPolicy(PolicySeat):
         the data's classification apply, too."""
         self.decide(lambda situation: situation.open(data, job, self._facts(appraisal)))  # check
         # A job could call itself public, and so escape the rules for jobs with this classification.
-        self.check_recipient(data.applied_to(job), appraisal, logged=True, approvers=approvers)
+        applied = data.applied_to(job)
+        approvals = None if approvers is None else partial(approvers.find, applied)
+        self.check_recipient(applied, appraisal, logged=True, approvals=approvals)
 
     def _facts(self, appraisal: Appraisal) -> WorkerFacts:
         now = self._kept_time.now()

@@ -19,7 +19,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
 from typing import Any, Generic, TypeVar, cast
@@ -130,6 +130,11 @@ class _Slot:
     tried: Stamp | None = None
     tried_at: int = -1
     settled: bool = False
+    path_text: str = field(init=False)
+    """Each release looks at the file, and a text is faster for that."""
+
+    def __post_init__(self) -> None:
+        self.path_text = str(self.path)
 
 
 class Bulletins:
@@ -356,7 +361,7 @@ class Bulletins:
     def _changed(self, slot: _Slot, now: int) -> Stamp | None:
         """The stamp of the kind's file, if the file has changed since the last look."""
         try:
-            stamp = stamp_of(slot.path)
+            stamp = stamp_of(slot.path_text)
         except FileNotFoundError:
             slot.tried, slot.problem = None, None
             return None

@@ -67,7 +67,7 @@ class Owners:
     def __init__(self, folder: Path, require_listed: Callable[[str, str], None] = lambda name, request: None) -> None:
         self._require_listed = require_listed
         self._requests: dict[str, str] = {}
-        self._folder = folder
+        self._folder, self._folder_text = folder, str(folder)
         self._folder_stamp: Stamp | None = None
         self._identities: dict[str, PublicIdentity] = {}
         self._canary: frozenset[str] = frozenset()
@@ -106,12 +106,12 @@ class Owners:
     def _refresh(self, looked_at: tuple[str, ...]) -> None:
         """Read all files again if the folder has changed, or the file of an owner in ``looked_at``."""
         try:
-            stamp = stamp_of(self._folder)
+            stamp = stamp_of(self._folder_text)
         except OSError as error:
             raise UnavailableError(
                 Reason.STORAGE, "the owners' folder cannot be read", expected=self._folder, actual=error.strerror
             ) from None
-        if stamp == self._folder_stamp and all(self._unchanged(name) for name in looked_at):
+        if stamp == self._folder_stamp and all(map(self._unchanged, looked_at)):
             return
         self._folder_stamp = None
         self._identities = self._read()

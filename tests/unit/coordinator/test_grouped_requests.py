@@ -186,8 +186,7 @@ async def test_gathered_requests_share_one_checkpoint_and_come_before_anything_e
         gathered = committee.custodians[name].requests[1 : 1 + count]
         assert [each.leaf for each in gathered] == [b"leaf %d" % number for number in range(1, 1 + count)]
         assert [each.update.checkpoint for each in gathered] == [checkpoint.encode()] + [b""] * (count - 1)
-        # A group leaves as soon as it is full, so its last caller may still listen.
-        assert all(each.unheard for each in gathered[: MAX_GROUP - 1])
+        assert all(each.unheard for each in gathered)
         assert list(gathered[0].update.leaves) == [each.leaf for each in gathered]
         for each in gathered:
             verify_inclusion(leaf_hash(each.leaf), each.leaf_index, each.tree_size, each.inclusion_proof, tree.root)

@@ -164,7 +164,7 @@ def test_the_first_release_to_an_owner_is_found_by_its_job_without_a_scan(tmp_pa
     for number, (job, to) in enumerate([("a", "owner"), ("a", "owner"), ("b", "worker"), ("c", "owner")]):
         evidence = Leaf.NO_EVIDENCE if to == "owner" else "3" * 64
         leaf = Leaf(job_id=job * 26, evidence_sha256=evidence, recipient=to, **members)
-        store.record_release(replace(record(number), leaf=leaf.to_bytes()))
+        store.record_release(record(number)._replace(leaf=leaf.to_bytes()))
     queries: list[str] = []
     store._db.set_trace_callback(queries.append)
     found = {(job, by): store.released_to_owner(job * 26, NOW + by) for job in "abc" for by in (-1, 0, 3)}

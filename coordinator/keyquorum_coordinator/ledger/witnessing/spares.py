@@ -46,7 +46,7 @@ class Spares:
     def hold(self, custodian: str, held: Held) -> None:
         waiting = self._held.setdefault(custodian, [])
         waiting.append(held)
-        if held.release.troubled or len(waiting) >= MAX_GROUP:
+        if held.release.troubled or len(waiting) > MAX_GROUP:
             self.hurry(custodian)
 
     def hurry(self, custodian: str) -> None:
@@ -56,8 +56,11 @@ class Spares:
             self._some_due.set()
 
     def soon(self, custodian: str) -> None:
-        """A caller has left. Its request is due now if it came alone, and otherwise together with later ones."""
-        if custodian in self._held and custodian not in self._timers:
+        """A caller has left. Its request is due now if it came alone or fills a group, and otherwise together with
+        later ones."""
+        if len(self._held.get(custodian, ())) >= MAX_GROUP:
+            self.hurry(custodian)
+        elif custodian in self._held and custodian not in self._timers:
             wait = max(0.0, self._taken_at[custodian] + GATHER - time.monotonic())
             self._timers[custodian] = asyncio.get_running_loop().call_later(wait, self.hurry, custodian)
 
