@@ -37,7 +37,7 @@ _LATE_MODULES = (
     *("asyncio.sslproto", "calendar", "locale", "shlex", "shutil", "signal", "ssl", "tempfile", "textwrap", "tokenize"),
     *("asyncio.staggered", "copy", "ipaddress", "linecache", "ntpath", "pkgutil", "subprocess", "typing_extensions"),
     *("array", "mmap", "unicodedata"),
-    *("google.protobuf.descriptor_database", "google.protobuf.text_encoding", "grpc._observability"),
+    *("google.protobuf.descriptor_database", "google.protobuf.text_encoding"),
     *("google.protobuf.internal.python_message", "keyquorum.cli.owners.data_store"),
     *("keyquorum_core.job.candidates", "keyquorum_core.job.manifest", "keyquorum_core.job.ranks"),
     *("keyquorum_protos.v1.drills_pb2_grpc", "keyquorum_protos.v1.sealing_pb2", "keyquorum_protos.v1.sealing_pb2_grpc"),
