@@ -45,6 +45,7 @@ __all__ = [
     "if_still_newest",
     "imported_newest",
     "list_epochs",
+    "list_keys",
     "lists_if_active",
     "may_be_older",
     "open_certificate",
@@ -474,6 +475,11 @@ async def fetch_epochs(
         return message
 
     return await _all_pages(page, profile)
+
+
+async def list_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
+    """The newest epoch of every key that the coordinator lists. Raises an error if any certificate is invalid."""
+    return await all_as_stated(connection, profile, await fetch_keys(connection, profile))
 
 
 async def fetch_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
