@@ -29,10 +29,11 @@ async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
 
 async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
     """The transfers that lead to the owner that controls this name, each with the identity that it retired."""
-    from keyquorum_core.changes.transfers import transferred
+    from keyquorum_core.changes.transfers import count_for, transferred
 
     first = (await changes.read([transferred(name)])).statements.newest(transferred(name)).means
     steps = await steps_from(changes, first) if first else []
+    del steps[count_for(name, steps) :]
     return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
 
 
@@ -93,7 +94,7 @@ async def _may_seal(session: Session, about: Description, signer: PublicIdentity
         return True
     from keyquorum_core.changes.delegations import sealer
 
-    changes, mark = session.changes("owner"), sealer(about.owner_identity, signer.fingerprint)
+    changes, mark = session.changes("owner"), sealer(about.owner, about.owner_identity, signer.fingerprint)
     return changes is not None and bool((await changes.read([mark])).statements.newest(mark).digest)
 
 

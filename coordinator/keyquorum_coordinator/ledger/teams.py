@@ -98,7 +98,7 @@ class Teams:
 
     async def is_of_member(self, header: DataSetHeader) -> bool:
         """Whether the header's signer was ever allowed to store its owner's data."""
-        mark = sealer(header.description.owner_identity, header.signer.fingerprint)
+        mark = sealer(header.description.owner, header.description.owner_identity, header.signer.fingerprint)
         return bool(self._fanout.roster.cluster_id and await self._digest(mark))
 
     def changed(self, owner: str) -> None:

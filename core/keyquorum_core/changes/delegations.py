@@ -79,9 +79,11 @@ def delegated(owner: PublicIdentity, digest: str) -> Topic:
     return Topic("delegated", digest, owner)
 
 
-def sealer(owner: PublicIdentity, fingerprint: str) -> Topic:
-    """The mark of a person who was allowed to store data. It outlasts the delegation, so the data does too."""
-    return Topic("sealer", fingerprint, owner)
+def sealer(owner: str, identity: PublicIdentity, fingerprint: str) -> Topic:
+    """The mark of a person who was allowed to store data. It outlasts the delegation, so the data does too.
+
+    An heir has several names, and a member of one team must not seal for another."""
+    return Topic("sealer", f"{owner}/{fingerprint}", identity)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -227,7 +229,9 @@ class Delegations(OwnerValue):
     def effect(self, change: Bulletin, state: State) -> Effect:
         effect = OwnerValue.effect(self, change, state)
         lasting = [delegated(self.identity, each.digest(self.identity)) for each in self.delegations]
-        lasting += [sealer(self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions]
+        lasting += [
+            sealer(self.owner, self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions
+        ]
         return replace(effect, marks={**effect.marks, **{each: "" for each in lasting if state.newest(each) is None}})
 
 

@@ -153,12 +153,16 @@ class DataSetValue(OwnerValue):
         return {each.id for each in self.grants}
 
     def effect(self, change: Bulletin, state: State) -> Effect:
+        named = state.newest(self.topic)
         if self.delegate is not None:
             _storing(self, self.delegate, state).require_name(self.name)
+            # An heir has one topic for all of its names. A member of one team could take the data of another away.
+            if named is not None and self.of(named.content).owner != self.owner:
+                raise RefusedError(Reason.DELEGATION, f"the team's key has used the name {self.name} for another owner")
             # A member could bring back a grant that the owner has signed, and has not listed.
             if self.grants:
                 raise RefusedError(Reason.DELEGATION, "only the owner's own key can list grants")
-        marks, named = dict(OwnerValue.effect(self, change, state).marks), state.newest(self.topic)
+        marks = dict(OwnerValue.effect(self, change, state).marks)
         if not self.digest or (named is not None and named.means != self.digest):
             marks[replaced(self.identity, self.name)] = ""
         for each in sorted(self.grants, key=lambda each: each.issued_at):
@@ -335,6 +339,8 @@ KINDS: Final[dict[str, type[OwnerValue]]] = {
     each.KIND: each
     for each in (DataSetValue, ServiceValue, CipherValue, Withdrawal, Notice, ApprovalRequest, Approval, Delegations)
 }
+_INHERITED: Final = DataSetValue, ServiceValue, Withdrawal, Notice
+"""The kinds that an heir needs under a retired identity. It signs the others under its own."""
 
 
 def _read(change: Bulletin) -> OwnerValue:
@@ -364,6 +370,9 @@ def judge_owners(content: bytes, state: State) -> Effect:
     """The rule for owners' changes."""
     change, value = open_owners(content)
     require_in_control(value.identity, value.signer or value.identity, state)
+    # An heir that has lost the name could still set the oldest epoch, and so block the next owner's ciphers.
+    if value.signer is not None and not isinstance(value, _INHERITED):
+        raise RefusedError(Reason.UNKNOWN_OWNER, f"an heir signs a change of kind {value.KIND} under its own identity")
     if value.acting is not None:
         require_in_control(value.acting.identity, value.acting.identity, state)
     return value.effect(change, state)

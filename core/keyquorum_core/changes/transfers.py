@@ -6,9 +6,10 @@ Keys and digests depend on the name and on the identity that sealed the data, so
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import pairwise
 from typing import Annotated, Final
 
 from keyquorum_core.changes import waiting
@@ -30,6 +31,7 @@ __all__ = [
     "Step",
     "Transfer",
     "acceptance_topic",
+    "count_for",
     "judge_acceptance",
     "judge_transfer",
     "open_acceptance",
@@ -110,6 +112,15 @@ def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> 
             raise RefusedError(Reason.STATE, f"the transfers of {step.owner} form a circle")
         seen.add(fingerprint)
     return steps
+
+
+def count_for(name: str, steps: Sequence[Step]) -> int:
+    """How many of the steps from the mark :func:`transferred` pass this name on."""
+    for count, (before, step) in enumerate(pairwise(steps), 1):
+        # An heir that kept the name could lose it, join under another, and take it from the next owner by a transfer.
+        if before.heir == name != step.owner:
+            return count
+    return len(steps)
 
 
 def retired_error(step: Step) -> RefusedError:

@@ -84,7 +84,7 @@ class Rights:
         """The header's signer is, or once was, a member who may store its owner's data. Raises ``DELEGATION``."""
         about = header.description
         # Anyone can sign a header that names a team.
-        if self._changes.decided(sealer(about.owner_identity, header.signer.fingerprint)) is None:
+        if self._changes.decided(sealer(about.owner, about.owner_identity, header.signer.fingerprint)) is None:
             raise not_a_sealer(about.owner, about.name, header.signer)
 
     def _require_not_retired(self, owner: str, identity: PublicIdentity, what: str) -> None:

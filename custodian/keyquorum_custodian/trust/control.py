@@ -15,6 +15,7 @@ from keyquorum_core.changes.transfers import (
     Step,
     Transfer,
     acceptance_topic,
+    count_for,
     recovered,
     require_accepted,
     retired_error,
@@ -226,7 +227,8 @@ class Control:
 
     def _steps_of(self, name: str) -> _Steps:
         first = self._changes.newest(transferred(name))
-        return () if first is None else steps_from(first.means, self._changes.newest)
+        steps = [] if first is None else steps_from(first.means, self._changes.newest)
+        return steps[: count_for(name, [step for step, _ in steps])]
 
     def _require_decided(self, steps: _Steps) -> None:
         for step, mark in steps:

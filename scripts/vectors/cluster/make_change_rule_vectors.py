@@ -64,15 +64,19 @@ def teams() -> list[Row]:
     bob = Delegation(name="bob", fingerprint=BOB.fingerprint, actions=("store",), not_after=NOW + 60, nonce="55" * 16)
     team = Delegations(**OF_ALICE, delegations=(bob,))
     listed = owned(team)
-    marks = {team.topic: "", delegated(ALICE, bob.digest(ALICE)): "", sealer(ALICE, BOB.fingerprint): ""}
+    marks = {team.topic: "", delegated(ALICE, bob.digest(ALICE)): "", sealer("alice", ALICE, BOB.fingerprint): ""}
     stored = owners.DataSetValue(**OF_ALICE, name="cohort", digest=DATA, delegate=Delegate(name="bob", identity=BOB))
     posing = replace(stored, delegate=Delegate(name="bob", identity=identity("carol").public))
     emptied = owned(replace(team, delegations=()), replaces=name_of(listed).digest)
+    inherited = replace(stored, owner="dora", name="diary", delegate=None)
+    taken = owned(replace(stored, name="diary", digest=""), "bob", replaces=name_of(owned(inherited)).digest)
     return [
         ("a member before the list", owned(stored, "bob"), "DELEGATION", {}),
         ("a list of delegations", listed, "ok", marks),
         ("a stranger poses as the member", owned(posing, "carol"), "DELEGATION", {}),
         ("a member stores data", owned(stored, "bob"), "ok", {stored.topic: DATA}),
+        ("a data set under another owner's name", owned(inherited), "ok", {inherited.topic: DATA}),
+        ("a member removes it", taken, "DELEGATION", {}),
         ("the member leaves", emptied, "ok", {team.topic: "", owners.ended(ALICE, bob.id): ""}),
         ("a member who has left", owned(replace(stored, name="other"), "bob"), "DELEGATION", {}),
     ]

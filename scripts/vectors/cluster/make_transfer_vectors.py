@@ -71,6 +71,7 @@ def ledger() -> list[_Row]:
     revoke = revocations([alice], [])
     ordered = transfer(replace(TO_BOB, by_operators=True), "ann", second)
     data = owners.DataSetValue(owner="alice", identity=ALICE, name="cohort", digest=DATA)
+    cipher = owners.CipherValue(owner="alice", identity=ALICE, signer=BOB, key_id="demo", name="secrets")
     members = change("members", {"owner alice": "aa" * 32}, "ann")
     over = {
         _mark(ordered): "over",
@@ -122,6 +123,7 @@ def ledger() -> list[_Row]:
         ),
         ("another heir", owned(replace(data, signer=CAROL), "carol"), "UNKNOWN_OWNER", {}),
         ("a change of the heir", owned(replace(data, signer=BOB), "bob", last_moment=NOW), "ok", {data.topic: DATA}),
+        ("a kind that no heir signs for a retired identity", owned(cipher, "bob"), "UNKNOWN_OWNER", {}),
         ("back to a retired identity", transfer(Transfer("bob", BOB, "alice", alice), "bob"), "UNKNOWN_OWNER", {}),
         ("members", members, "ok", {Topic("members"): "1", standing.first_named("alice"): "aa" * 32}),
         (

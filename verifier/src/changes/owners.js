@@ -7,6 +7,7 @@ import { need } from "../refusal.js";
 import { mark } from "./state.js";
 
 const id = is.hex(16);
+const INHERITED = ["data-set", "service", "withdrawal", "data-notice"];
 const sentence = is.printable(1, 200);
 
 /** Checks the body, which has `shape` beside the members of every owner, and that its signer may act for the owner. */
@@ -26,6 +27,7 @@ export function ownerOf(change, state, shape, { delegable = false } = {}) {
   const last = state.line(owner.fingerprint).at(-1);
   need(last === controller.fingerprint, "UNKNOWN_OWNER", "the signer does not control this identity's name");
   need(!state.heirOf(signer.fingerprint), "UNKNOWN_OWNER", "the signer is retired");
+  need(!body.signer || INHERITED.includes(change.kind), "UNKNOWN_OWNER", "an heir signs this under its own identity");
   return { body, owner, signer };
 }
 
@@ -46,7 +48,7 @@ export function checkStorer(state, allowed, signer) {
 /** The marks for the ids that the value before had, and this one lacks. */
 function dropped(before, entries, owner) {
   const ids = new Set(entries.map((each) => each.id));
-  return (before?.kept ?? []).filter((each) => !ids.has(each.id)).map((each) => mark("ended", each.id, owner));
+  return (before ?? []).filter((each) => !ids.has(each.id)).map((each) => mark("ended", each.id, owner));
 }
 
 const timeIn = (state, kind, name, owner) => Number(state.get(kind, name, owner)?.means ?? -1);
@@ -58,14 +60,16 @@ function dataSet(change, state) {
   });
   const shape = { name: is.keyId, digest: is.orEmpty(is.digest), grants: is.list(grant, 0, 1024) };
   const { body, owner, signer } = ownerOf(change, state, shape, { delegable: true });
+  const before = state.get("data-set", body.name, owner);
   if (body.delegate) {
     const allowed = delegation(state, body, owner);
     checkStorer(state, allowed, signer);
     need(!allowed.names.length || allowed.names.includes(body.name), "DELEGATION", "the delegate lacks this name");
     need(body.grants.length === 0, "DELEGATION", "a delegate cannot grant");
+    need(!before || before.kept.owner === body.owner, "DELEGATION", "the name was used for another owner");
   }
-  const before = state.get("data-set", body.name, owner);
-  const marks = [mark("data-set", body.name, owner, body.digest, body.grants), ...dropped(before, body.grants, owner)];
+  const ended = dropped(before?.kept.grants, body.grants, owner);
+  const marks = [mark("data-set", body.name, owner, body.digest, { owner: body.owner, grants: body.grants }), ...ended];
   for (const { to, issued_at: time } of body.grants.toSorted((a, b) => a.issued_at - b.issued_at)) {
     const name = `${body.digest}/${to}`;
     if (time > timeIn(state, "granted", name, owner)) marks.push(mark("granted", name, owner, time));
@@ -77,7 +81,7 @@ function dataSet(change, state) {
 function service(change, state) {
   const services = is.list(is.object({ id, issued_at: is.count, not_after: is.count }), 0, 1024);
   const { body, owner } = ownerOf(change, state, { name: is.name, services });
-  const ended = dropped(state.get("service", body.name, owner), body.services, owner);
+  const ended = dropped(state.get("service", body.name, owner)?.kept, body.services, owner);
   return { marks: [mark("service", body.name, owner, "", body.services), ...ended] };
 }
 
@@ -99,11 +103,11 @@ function delegations(change, state) {
   const { body, owner } = ownerOf(change, state, { delegations: is.sorted(entry, 0, 512, (each) => each.name) });
   const list = body.delegations.map((each) => ({ ...each, id: sha256(canonical(each)).slice(0, 32) }));
   const before = state.get("delegations", body.owner, owner);
-  const marks = [mark("delegations", body.owner, owner, "", list), ...dropped(before, list, owner)];
+  const marks = [mark("delegations", body.owner, owner, "", list), ...dropped(before?.kept, list, owner)];
   const once = (kind, name) => state.get(kind, name, owner) ?? marks.push(mark(kind, name, owner));
   for (const { name, issuer, fingerprint, actions } of list) {
     once("delegated", H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint));
-    if (actions.includes("store")) once("sealer", fingerprint);
+    if (actions.includes("store")) once("sealer", `${body.owner}/${fingerprint}`);
   }
   return { marks };
 }

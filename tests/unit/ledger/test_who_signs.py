@@ -1,0 +1,151 @@
+"""Every kind of owner's change against every kind of signer, and what a signer reaches under another name."""
+
+import secrets
+from dataclasses import replace
+
+import pytest
+
+from keyquorum_core.changes.approvals import Approval, ApprovalRequest
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
+from keyquorum_core.changes.owners import KINDS, CipherValue, DataSetValue, Notice, ServiceValue, Withdrawal
+from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.datasets.header import make_header
+from keyquorum_core.errors import Reason
+from keyquorum_core.job.data_notice import DEREGISTER, DataNotice
+from tests.adversarial.owners.test_transfers import scene, template  # noqa: F401
+from tests.support.data_sets import SECRET
+from tests.support.scenes import gate
+from tests.support.scenes.changes import enter, owners_change
+from tests.support.scenes.slots import logged, slot_request
+
+STORED = {"data-set", "data-notice"}
+INHERITED = STORED | {"service", "withdrawal"}
+VALID = {
+    "owner": set(KINDS),
+    "removed owner": set(KINDS),  # the ledger knows no owners; the gate refuses
+    "revoked owner": set(),
+    "retired identity": set(),
+    "stranger as heir": set(),
+    "heir": INHERITED,
+    "removed heir": INHERITED,
+    "heir that has lost the name": INHERITED,  # the next owner uses nothing of these topics
+    "revoked heir": set(),
+    "retired heir": set(),
+    "heir of an heir": INHERITED,
+    "delegate": STORED,
+    "former delegate": set(),
+    "revoked delegate": set(),
+    "retired delegate": set(),
+    "delegate of a revoked owner": set(),
+    "delegate of a retired identity": set(),
+}
+
+
+def takes(world, keys, value):
+    content = owners_change(world.committee, keys.identity, value)
+    enter(world.committee, content)
+    return world.node.changes.index_of(name_of(content).digest) is not None
+
+
+def lists(world, keys, *members):
+    """``keys`` let these members store data under the name ``hospital``."""
+    rights = {"actions": (STORE,), "not_after": 2**40, "nonce": secrets.token_hex(16)}
+    team = tuple(Delegation(name=each.name, fingerprint=each.identity.public.fingerprint, **rights) for each in members)
+    assert takes(world, keys, Delegations(owner="hospital", identity=keys.identity.public, delegations=team))
+
+
+def loses_the_name(world):
+    """Returns an heir with the same name, and the third identity to which admins then give that name."""
+    heir = replace(world.hospital, identity=Identity.generate())
+    world.transfer(heir=heir)
+    return heir, world.admit("hospital")
+
+
+def signer_of(world, who):
+    """Brings this signer about, and returns its keys."""
+    keys = world.bob if "heir" in who else world.hospital
+    if who == "heir that has lost the name":
+        return loses_the_name(world)[0]
+    if "delegate" in who:
+        lists(world, world.hospital, keys := world.admit("dora"))
+    if who == "former delegate":
+        lists(world, world.hospital)
+    if who.endswith(("heir", "retired identity")) and who != "stranger as heir":
+        world.transfer()
+    if who in ("retired heir", "heir of an heir", "retired delegate"):
+        world.transfer(keys, carol := world.admit("carol"), name=keys.name)
+        keys = carol if who == "heir of an heir" else keys
+    if "revoked" in who:
+        enter(world.committee, world.revocation(world.hospital if who.endswith("owner") else keys))
+    if "removed" in who:
+        world.remove(keys.name)
+    return keys
+
+
+def one_of_each_kind(**who):
+    said = DataNotice("demo", "key-1", 1, "hospital", gate.START * 1000, DEREGISTER, ("ab" * 32,))
+    return [
+        DataSetValue(**who, name="cohort", digest=""),
+        ServiceValue(**who, name="db"),
+        CipherValue(**who, key_id="key-1", name="secrets", oldest=2),
+        Withdrawal(**who, service="db"),
+        Notice(**who, notice=said),
+        ApprovalRequest(**who, to=("bob",), reason="audit", not_after=1, key_id="key-1", classification="personal"),
+        Approval(**who, request="11" * 32, refusal="no"),
+        Delegations(**who),
+    ]
+
+
+@pytest.mark.parametrize("who", VALID)
+def test_who_signs_which_change(scene, who):  # noqa: F811
+    keys = signer_of(scene, who)
+    values = one_of_each_kind(owner="hospital", identity=scene.hospital.identity.public)
+    assert {each.KIND for each in values} == set(KINDS)
+
+    def as_signed(value):
+        if "delegate" in who and hasattr(value, "delegate") and value.KIND != ApprovalRequest.KIND:
+            return replace(value, delegate=Delegate(keys.name, keys.identity.public))
+        return value if keys is scene.hospital else replace(value, signer=keys.identity.public)
+
+    assert {each.KIND for each in values if takes(scene, keys, as_signed(each))} == VALID[who]
+
+
+def test_a_former_heir_does_not_block_the_next_owners_ciphers(scene):  # noqa: F811
+    heir, third = loses_the_name(scene)
+    who = {"owner": "hospital", "identity": scene.hospital.identity.public, "signer": heir.identity.public}
+    takes(scene, heir, CipherValue(**who, key_id="key-1", name="secrets", oldest=1000))
+    signed = slot_request(scene.committee, owner=third, new_data=False)
+    assert scene.outcome(logged(scene.committee, signed, third.identity)) == "ok"
+
+
+def test_a_former_heir_that_joins_again_does_not_take_the_name_back_by_a_transfer(scene):  # noqa: F811
+    heir, third = loses_the_name(scene)
+    scene.transfer(scene.admit("eve", identity=heir.identity), name="eve")
+    assert scene.asks(replace(scene.bob, name="eve")) == "ok"
+    assert (scene.asks(scene.heir) == "ok", scene.asks(third)) == (False, "ok")
+
+
+@pytest.fixture
+def member(scene):  # noqa: F811
+    """May store data for the hospital, whose heir bob is. Bob has no team under his own name."""
+    scene.transfer()
+    lists(scene, scene.bob, keys := scene.admit("carol"))
+    return keys
+
+
+@pytest.mark.parametrize("digest", ["", "22" * 32], ids=["removal", "replacement"])
+def test_a_member_of_the_inherited_team_changes_no_data_set_of_the_heir(scene, member, digest):  # noqa: F811
+    own = DataSetValue(owner="bob", identity=scene.bob.identity.public, name="diary", digest="11" * 32)
+    assert takes(scene, scene.bob, own)
+    teams = replace(own, owner="hospital", digest=digest, delegate=Delegate("carol", member.identity.public))
+    assert (takes(scene, member, replace(teams, name="scans")), takes(scene, member, teams)) == (True, False)
+
+
+def test_a_member_of_the_inherited_team_seals_nothing_as_the_heir(scene, member):  # noqa: F811
+    def opens(keys):
+        about = scene.sealed(keys).description
+        return scene.asks(keys, make_header(about, SECRET, scene.to, member.identity))
+
+    assert (opens(scene.heir), opens(scene.bob)) == ("ok", Reason.DELEGATION)
