@@ -6,6 +6,7 @@ import asyncio
 import os
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from types import TracebackType
@@ -21,7 +22,8 @@ from keyquorum.cluster.team import KnownDelegates, team_identity
 from keyquorum_core.changes import real_epochs
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import PublicIdentity
-from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.operators.roster import require_in_date
 from keyquorum_runtime.rpc.claimed import to_verify
 
 if TYPE_CHECKING:
@@ -35,6 +37,7 @@ __all__ = ["CONFIRM_GRACE", "Session"]
 
 CONFIRM_GRACE = 3.0
 """Seconds to wait for more answers that confirm a key, once there are enough answers to use it."""
+_LOOK_SECONDS = 300  # between two questions that only look for a newer roster
 
 
 class Session:
@@ -55,6 +58,7 @@ class Session:
         """With a reason, a call that lacks approvals asks for them, and waits."""
         self.approvals: WaitForApprovals | None = None
         self.clock = clock
+        self._looked = clock()
         self._connections: dict[str, Connection] = {}
         self._unlocked: dict[str, LoadedKeys] = {}
         self._unlocking = asyncio.Lock()  # simultaneous calls ask for the passphrase once
@@ -102,6 +106,20 @@ class Session:
     def changes(self, role: str | None = None) -> Changes | None:
         """None if the roster names no oldest release, and so keeps the ways of release 0.2."""
         return Changes(self.connection(role), self.profile) if self.profile.roster.cluster_id else None
+
+    async def keep_up(self, key_id: str) -> None:
+        """Follow the custodians' roster before a key request. With a known epoch, nothing else would.
+
+        Raises :class:`RefusedError` (``EXPIRED``) if the roster has ended."""
+        now = self.clock()
+        if abs(now - self._looked) >= _LOOK_SECONDS or now >= self.profile.roster.expires_at:
+            self._looked = now
+            with suppress(KeyquorumError):  # the request itself reports what is wrong
+                if (changes := self.changes("owner")) is not None:
+                    # For a question about keys, the coordinator does not wait for a custodian that hangs.
+                    await changes.about_keys((), (), (key_id,))
+        # The coordinator could hide all later rosters, and answer with the stolen keys of this one.
+        require_in_date(self.profile.roster, max(int(now), self.profile.roster.issued_at))
 
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""

@@ -88,6 +88,7 @@ async def derive(
 
     owner = await session.unlocked("owner")
     connection = session.connection("owner")
+    await session.keep_up(key)
     record = await session.certified(connection, key, epoch)
     which = OwnKey(record.certificate_sha256, owner.name, purpose, name, key, epoch)
     remembered = KnownKeys(session.profile.state_dir)

@@ -86,6 +86,7 @@ __all__ = [
     "parse_operators",
     "peek_roster",
     "peek_roster_payload",
+    "require_in_date",
     "sign_roster",
 ]
 
@@ -429,6 +430,12 @@ def open_roster(
             actual=f"version {roster.version}",
             next_step="Fetch the current roster. If this is the current one, it was rolled back: tell the operators.",
         )
+    require_in_date(roster, now)
+    return roster
+
+
+def require_in_date(roster: Roster, now: int) -> None:
+    """Raises :class:`RefusedError` (``NOT_YET_VALID``, ``EXPIRED``)."""
     if not roster.issued_at <= now < roster.expires_at:
         early = now < roster.issued_at
         raise RefusedError(
@@ -442,4 +449,3 @@ def open_roster(
             " none, an operator signs it: `keyquorum roster change ROSTER --operator-key KEY --out NEXT`"
             ' (docs/guides/operator/certificates.md, "After a long pause").',
         )
-    return roster

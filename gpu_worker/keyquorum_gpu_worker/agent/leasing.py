@@ -131,6 +131,8 @@ class Leasing:
             if envelope := to_verify(await self.link.once(self.link.workers.GetChallenge, request)).roster:
                 await asyncio.to_thread(self._rosters.follow, envelope)
         self.link.follow(self._rosters.current)  # streamed data sets keep using this link
+        # The coordinator could hide all later rosters, and renew leases with the stolen keys of this one.
+        self._rosters.require_not_ended()
 
     def _say_why(self, answers: Answers, event: str, values: dict[str, object]) -> None:
         """A lease can end while :func:`gather` still asks again, and its error would then never be seen."""

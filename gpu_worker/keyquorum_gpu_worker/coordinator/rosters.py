@@ -12,7 +12,14 @@ from collections.abc import Callable
 from typing import Final
 
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
-from keyquorum_core.operators.roster import MAX_ROSTER, Roster, open_roster, parse_operators, peek_roster
+from keyquorum_core.operators.roster import (
+    MAX_ROSTER,
+    Roster,
+    open_roster,
+    parse_operators,
+    peek_roster,
+    require_in_date,
+)
 from keyquorum_gpu_worker.config import WorkerConfig, load_roster
 from keyquorum_runtime.disk.atomic import replace_file
 from keyquorum_runtime.disk.files import read_bytes
@@ -60,6 +67,10 @@ class RosterInUse:
                 actual=f"version {found.version}",
                 next_step="Get the current roster from the cluster's operators and save it in the worker's folder.",
             )
+
+    def require_not_ended(self) -> None:
+        """Raises :class:`RefusedError` (``EXPIRED``)."""
+        require_in_date(self.current, max(int(self._clock()), self.current.issued_at))
 
     def follow(self, envelope: bytes) -> None:
         """Use a newer roster from the coordinator, and save it. One that cannot be used is logged and ignored."""

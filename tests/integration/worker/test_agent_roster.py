@@ -7,6 +7,7 @@ import time
 import pytest
 
 from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.errors import RefusedError
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.config import load_config
@@ -57,3 +58,16 @@ async def test_an_invented_version_hides_the_next_roster_only_for_a_while(tmp_pa
     assert rosters.seen == 1
     rosters.follow(sign_roster(real, [cluster.operator]))
     assert (rosters.current.version, rosters.seen) == (2, 2)
+
+
+async def test_an_agent_asks_for_no_lease_after_the_end_of_its_roster(tmp_path):
+    cluster = FakeCluster()
+    await cluster.start()
+    agent = Leasing(load_config(cluster.worker_dir(tmp_path)), "agent-1")
+    try:
+        agent._rosters._clock = lambda: cluster.roster.expires_at
+        with pytest.raises(RefusedError, match="the roster has expired"):
+            await agent._follow_roster()
+    finally:
+        await agent.close()
+        await cluster.stop()

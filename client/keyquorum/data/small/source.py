@@ -243,6 +243,7 @@ class Source:
         grace: float | None = None,
     ) -> tuple[SlotAnswers, Combination]:
         session, scope = self._session, self.scope
+        await session.keep_up(scope.key_id)
         keys = await session.unlocked("owner")  # with a workload's present token
 
         def prepare() -> tuple[RecipientKey, KeyRequest, bytes]:

@@ -1,0 +1,26 @@
+"""A process that only decrypts knows its epoch, so it has no reason to ask what is in force."""
+
+import time
+
+from keyquorum.cluster.changes import Changes
+from keyquorum_core.errors import Reason
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, older, scene  # noqa: F401
+
+
+async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_its_own(scene, monkeypatch):  # noqa: F811
+    readings, reading = [], Changes._reading  # each one follows the roster that a quorum states
+
+    async def counted(*given):
+        readings.append(await reading(*given))
+        return readings[-1]
+
+    async with connect(scene) as client:
+        session, cipher = client._session, client.cipher("key-1", name="secrets", **ABOUT)
+        sealed = await cipher.encrypt(b"secret")
+        monkeypatch.setattr(Changes, "_reading", counted)
+        session._looked = time.time() - 300
+        assert [await cipher.decrypt(sealed) for _ in range(2)] == [b"secret"] * 2
+        assert [len(each.statements.current) >= 2 for each in readings] == [True]
+        session.clock = lambda: session.profile.roster.expires_at
+        error = await fails(Reason.EXPIRED, cipher.decrypt(sealed))
+        assert error.message == "the roster has expired"
