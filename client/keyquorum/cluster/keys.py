@@ -232,26 +232,17 @@ def open_certificate(envelope: bytes, profile: Profile) -> EpochCertificate:
 
 
 async def get_key(
-    connection: Connection,
-    profile: Profile,
-    key_id: str,
-    epoch: int | None = None,
-    *,
-    quorum_first: bool = False,
-    fetched: Callable[[KeyRecord], None] | None = None,
+    connection: Connection, profile: Profile, key_id: str, epoch: int | None = None, *, quorum_first: bool = False
 ) -> KeyRecord:
     """One epoch of a key, by default the newest, as a quorum of custodians states it.
 
     With ``quorum_first``, the other custodians are not asked if a quorum states that the epoch is active.
-    ``fetched`` gets each record before custodians are asked: its certificate is verified, but NOT CONFIRMED.
 
     Raises the errors of :func:`fetch_key`, ``NO_QUORUM``, and ``EPOCH`` if they know a later epoch or not this one.
     """
     pauses = iter(_PAUSES)
     while True:
         found = to_verify(await fetch_key(connection, profile, key_id, epoch))
-        if fetched is not None:
-            fetched(found)
         if not profile.roster.cluster_id:
             return found
         if quorum_first and _seem_usual([found], profile):

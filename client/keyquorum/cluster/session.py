@@ -152,16 +152,11 @@ class Session:
         """The keys of an operator who is not the profile's. They are not kept."""
         return await asyncio.to_thread(unlock, key_file, "operator", None, self._passphrase)
 
-    async def key(
-        self, key_id: str, epoch: int | None = None, *, fetched: Callable[[KeyRecord], None] | None = None
-    ) -> KeyRecord:
-        """One epoch of a key in its present state, by default the newest. With ``epoch``, ``fetched`` is called as by
-        :func:`~keyquorum.cluster.keys.get_key`."""
+    async def key(self, key_id: str, epoch: int | None = None) -> KeyRecord:
+        """One epoch of a key in its present state, by default the newest."""
         if epoch is None:
             return await self.newest(self.connection(), key_id)
-        record = await keyring.get_key(
-            self.connection(), self.profile, key_id, epoch, quorum_first=True, fetched=fetched
-        )
+        record = await keyring.get_key(self.connection(), self.profile, key_id, epoch, quorum_first=True)
         self.certificates[record.certificate_sha256] = record
         return record
 

@@ -23,7 +23,6 @@ from keyquorum.cluster.changes import Changes
 from keyquorum.cluster.keys import fetch_epochs, record
 from keyquorum.cluster.profile import load_profile
 from keyquorum.data.key_requests import derive
-from keyquorum.data.sealed import opening
 from keyquorum_coordinator.api.messages import ceremony_event
 from keyquorum_coordinator.ceremonies.driver import Driver, StepAnswers
 from keyquorum_coordinator.ceremonies.maintenance import Tending
@@ -394,35 +393,12 @@ async def test_one_quorum_confirms_active_epochs_and_all_are_asked_if_it_does_no
         assert (await client.key("key-1", 1)).state == "retired"
 
 
-async def test_decrypt_uses_no_key_unless_a_quorum_confirms_the_epoch(scene, monkeypatch, tmp_path):
+async def test_decrypt_signs_nothing_unless_a_quorum_confirms_the_epoch(scene, monkeypatch, tmp_path):
     await scene.run(await scene.plan(Kind.ROTATE))
     async with connect(scene) as client:
         assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
-    honest, opened = opening.open_header, asyncio.Event()
-
-    async def open_header(*arguments, **options):
-        key = await honest(*arguments, **options)
-        opened.set()
-        return key
-
-    async def no_statements(*_, **__):
-        await opened.wait()
-        return StateResponse()
-
-    monkeypatch.setattr(opening, "open_header", open_header)
-    monkeypatch.setattr(scene.running.server.changes, "ask", no_statements)
-    async with connect(scene) as client:
-        await fails(Reason.NO_QUORUM, client.decrypt(tmp_path / "sealed", tmp_path / "plain"))
-    assert not (tmp_path / "plain").exists()
-
-
-async def test_decrypt_signs_nothing_for_an_unconfirmed_epoch_of_an_earlier_roster(scene, monkeypatch, tmp_path):
-    await scene.run(await scene.plan(Kind.ROTATE))
-    async with connect(scene) as client:
-        assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
-    await next_roster(scene)
     monkeypatch.setattr(scene.running.server.changes, "ask", AsyncMock(return_value=StateResponse()))
-    monkeypatch.setattr(opening, "open_header", sign := AsyncMock())
+    monkeypatch.setattr("keyquorum.data.sealed.opening.sign_key_request", sign := Mock())
     async with connect(scene) as client:
         await fails(Reason.NO_QUORUM, client.decrypt(tmp_path / "sealed", tmp_path / "plain"))
     assert not sign.called

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from keyquorum.cluster.session import Session
@@ -19,14 +18,12 @@ def rewrap_before(epoch: KeyRecord) -> int:
     return epoch.retired_at + epoch.policy.retain_seconds if epoch.retired_at else 0
 
 
-async def kept_epoch(
-    session: Session, key: str, number: int | None, *, fetched: Callable[[KeyRecord], None] | None = None
-) -> KeyRecord:
+async def kept_epoch(session: Session, key: str, number: int | None) -> KeyRecord:
     """The epoch with this number, or the newest. Raises :class:`StateError` (``KEY_STATE``) if it was destroyed.
 
     Other states that the coordinator reports are ignored: the custodians decide whether they release a key.
     """
-    found = await session.key(key, number, fetched=fetched)
+    found = await session.key(key, number)
     if found.state == "destroyed":
         raise StateError(
             Reason.KEY_STATE,

@@ -59,48 +59,24 @@ async def decrypt(
 ) -> DataFile:
     """Ask the custodians to open the header, then decrypt the file."""
     header = _header_of(found)
-    epoch, body_key = await _epoch_and_key(session, header, progress)
+    session.connection().begin()
+    # Nothing is signed before a quorum has confirmed the epoch.
+    preparing = asyncio.create_task(_prepare(session))
+    try:
+        epoch = await kept_epoch(session, found.key_id, found.epoch)
+        await preparing
+    finally:
+        preparing.cancel()
+        await asyncio.gather(preparing, return_exceptions=True)
+    body_key = await opening.open_header(session, header, progress, granted=True)
     await in_thread(lambda report: decrypt_sealed(body_key, source, sink, report, digest=header.digest), progress)
     return DataFile.of(header, rewrap_before(epoch))
 
 
-async def _epoch_and_key(
-    session: Session, header: DataSetHeader, progress: ProgressCallback
-) -> tuple[KeyRecord, bytes]:
-    """The header's epoch as a quorum confirms it, and the key of the body. Usually both are asked for at once."""
-    session.connection().begin()
-    # A command loads the code for releases only now, while it connects and asks for the epoch.
-    loading = asyncio.create_task(asyncio.to_thread(getattr, opening, "open_header"))
-    early: dict[str, asyncio.Task[bytes]] = {}
-
-    async def ask(claimed: KeyRecord | None = None) -> bytes:
-        await asyncio.shield(loading)
-        return await opening.open_header(session, header, progress, granted=True, claimed=claimed)
-
-    def fetched(claimed: KeyRecord) -> None:
-        if not early and _may_ask_early(session, header, claimed):
-            early[claimed.certificate_sha256] = asyncio.create_task(ask(claimed))
-
-    try:
-        epoch = await kept_epoch(session, header.key_id, header.epoch, fetched=fetched)
-        # The coordinator could show one certificate first, and have another one confirmed.
-        return epoch, await (early.get(epoch.certificate_sha256) or ask())
-    finally:
-        for task in early.values():
-            task.cancel()
-        await asyncio.gather(loading, *early.values(), return_exceptions=True)
-
-
-def _may_ask_early(session: Session, header: DataSetHeader, claimed: KeyRecord) -> bool:
-    """Whether the key request may be signed while the epoch is not confirmed yet."""
-    profile = session.profile
-    # A quorum of an earlier roster could invent a certificate, and so choose the suite and whose answers count.
-    if claimed.roster_digest != profile.roster.digest or claimed.quorum != profile.quorum:
-        return False
-    # An opening could use up another owner's grant, or ask people for approvals, in vain.
-    if header.description.owner != profile.principal("owner").name or session.reason:
-        return False
-    return claimed.state == "active"
+async def _prepare(session: Session) -> None:
+    """A command loads the code for releases, and reaches its keys, while it connects and asks for the epoch."""
+    await asyncio.to_thread(getattr, opening, "open_header")
+    await session.unlocked("owner")
 
 
 async def rewrap(

@@ -72,12 +72,9 @@ async def open_header(
     new_data: bool = False,
     granted: bool = False,
     of_job: bool = False,
-    claimed: KeyRecord | None = None,
 ) -> bytes:
     """The key of the body, from a quorum. SECRET. Raises ``UNKNOWN_OWNER`` for another owner's data, unless it may
-    be ``granted``. With ``new_data``, custodians refuse a retired epoch. ``of_job``: see :func:`require_own`.
-
-    With ``claimed``, this does not wait for a quorum to confirm the epoch. The caller must, before it uses the key."""
+    be ``granted``. With ``new_data``, custodians refuse a retired epoch. ``of_job``: see :func:`require_own`."""
     owner, about = await session.unlocked("owner"), header.description
     grant = b""
     if granted and about.owner != owner.name:
@@ -87,7 +84,7 @@ async def open_header(
     else:
         await require_own(session, header, of_job=of_job)
     connection = session.connection("owner")
-    record = claimed or await session.certified(connection, header.key_id, header.epoch)
+    record = await session.certified(connection, header.key_id, header.epoch)
     recipient = await asyncio.to_thread(RecipientKey.generate, record.suite)
     request = make_request(
         owner,
