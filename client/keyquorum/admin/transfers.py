@@ -238,6 +238,11 @@ class TransferMethods:
         if given is not None and os.fspath(given).endswith(".json"):
             return await _read(name, given)
         session, acting = self._session, await self._fingerprint_of(name)
+        # Custodians name the heir once a transfer is done. The coordinator chooses that moment, so ask this second.
+        if (steps := await steps_of(self._changes(), name)) and steps[-1][1].heir != name:
+            if given is None:
+                raise retired_error(steps[-1][1])
+            acting = ""
         present = (acting,) if acting else await stated_owners(session, name)
         meant = present if given is None else await stated_owners(session, typed("owner", os.fspath(given)))
         # The order would retire someone else, and its signers would read this name.

@@ -178,6 +178,23 @@ def test_an_owner_hands_over_data_a_grant_and_a_service_and_is_removed(own, job,
     assert bob.run(capfd, "identity", "show", "erin")["fingerprint"] == bob.fingerprint
 
 
+def test_operators_who_name_an_owner_never_reach_its_heir(own, capfd, caplog):
+    """The coordinator chooses when a transfer ends, so it can let one end just before the operators' command."""
+    jon, kim, lea = (Person(own, name) for name in ("jon", "kim", "lea"))
+    jon.run(capfd, "identity", "transfer", "--to", "kim", "--yes")
+    kim.run(capfd, "identity", "accept", "jon", "--yes")
+    with kim.connect() as heir:
+        eventually(lambda: heir.owner("jon").fingerprint == kim.fingerprint, "the waiting period ends", 60)
+        waits = heir.transfer("alice")
+        for line in (("cancel",), ("transfer", "--to", "lea", "--yes")):
+            for more in ((), ("--old-identity", kim.fingerprint)):
+                said = lea.run(capfd, "identity", *line, "--owner", "jon", *more, status=1, as_json=False)
+                assert ("another owner" if more else "retired") in said
+        assert [each.digest for each in heir.owner().transfers] == [waits.digest]
+        assert heir.subjects("owner", "jon") == (jon.fingerprint,)
+    assert f"is retired. Its grants and services go on, because kim ({kim.fingerprint[:16]})" in caplog.text
+
+
 def test_a_revoked_owner_changes_nothing(own, tmp_path, capfd):
     frank = Person(own, "frank")
     with frank.connect() as client:
