@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from keyquorum.cluster import held_epochs
 from keyquorum.cluster import keys as keyring
 from keyquorum.cluster.session import Session
+from keyquorum_runtime.rpc.claimed import to_verify
 
 if TYPE_CHECKING:
     from keyquorum.cluster.keys import KeyRecord
@@ -25,7 +26,7 @@ class KeyMethods:
         """Return the newest epoch of each key of the cluster. Their certificates are verified."""
         connection, profile = self._session.connection(), self._session.profile
         connection.begin()
-        claimed = await keyring.fetch_keys(connection, profile)
+        claimed = to_verify(await keyring.fetch_keys(connection, profile))
         if not profile.roster.cluster_id:
             return claimed
         if await held_epochs.is_complete_and_active(connection, profile, claimed):

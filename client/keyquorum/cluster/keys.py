@@ -445,7 +445,7 @@ async def fetch_key(
 
 async def list_epochs(connection: Connection, profile: Profile, key_id: str) -> tuple[KeyRecord, ...]:
     """All epochs of a key, the newest first. Raises an error if any is invalid, or if no quorum confirms it."""
-    found = await all_as_stated(connection, profile, await fetch_epochs(connection, profile, key_id))
+    found = await all_as_stated(connection, profile, to_verify(await fetch_epochs(connection, profile, key_id)))
     # The coordinator could answer with the list from before a rotation.
     if profile.roster.cluster_id and not any(each.state in ("active", UNCONFIRMED) for each in found):
         newest = await get_key(connection, profile, key_id)
@@ -455,7 +455,7 @@ async def list_epochs(connection: Connection, profile: Profile, key_id: str) -> 
 
 async def fetch_epochs(
     connection: Connection, profile: Profile, key_id: str, *, patient: bool = True
-) -> tuple[KeyRecord, ...]:
+) -> Claimed[tuple[KeyRecord, ...]]:
     """As :func:`list_epochs`, but no custodian is asked."""
 
     async def page(last: KeyRecord | None) -> pb.ListKeysResponse:
@@ -465,15 +465,15 @@ async def fetch_epochs(
             _check_id(each, key_id)
         return message
 
-    return await _all_pages(page, profile)
+    return as_claimed(await _all_pages(page, profile))
 
 
 async def list_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
     """The newest epoch of every key that the coordinator lists. Raises an error if any certificate is invalid."""
-    return await all_as_stated(connection, profile, await fetch_keys(connection, profile))
+    return await all_as_stated(connection, profile, to_verify(await fetch_keys(connection, profile)))
 
 
-async def fetch_keys(connection: Connection, profile: Profile) -> tuple[KeyRecord, ...]:
+async def fetch_keys(connection: Connection, profile: Profile) -> Claimed[tuple[KeyRecord, ...]]:
     """What the coordinator calls the newest epoch of every key. No custodian is asked. Raises an error if any
     certificate is invalid."""
 
@@ -481,7 +481,7 @@ async def fetch_keys(connection: Connection, profile: Profile) -> tuple[KeyRecor
         request = pb.ListKeysRequest(after=last.key_id if last else "")
         return to_verify(await connection.unary(connection.keys.List, request))
 
-    return await _all_pages(page, profile)
+    return as_claimed(await _all_pages(page, profile))
 
 
 async def _all_pages(

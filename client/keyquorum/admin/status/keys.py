@@ -24,6 +24,7 @@ from keyquorum_core.errors import KeyquorumError, MalformedError, Reason, Refuse
 from keyquorum_core.legacy.epoch_lists import IMPORTED, old_key
 from keyquorum_core.survival import survival
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.claimed import to_verify
 
 __all__ = ["KeysStatus", "import_is_due", "older_keys"]
 
@@ -88,7 +89,7 @@ class KeysStatus:
         problems: dict[str, KeyquorumError] = {}
         for key_id in wanted if stated is None or serves else wanted[:_MAX_FETCHED]:
             try:
-                for record in await fetch_epochs(connection, profile, key_id, patient=patient):
+                for record in to_verify(await fetch_epochs(connection, profile, key_id, patient=patient)):
                     certificates[record.certificate_sha256] = record
             except (MalformedError, RefusedError, StateError) as error:
                 problems[key_id] = error  # the status still shows the other keys
