@@ -7,6 +7,7 @@ from itertools import count
 import pytest
 
 from keyquorum.cluster.changes import Changes
+from keyquorum_core.changes.cancellations import ceremony_topic
 from keyquorum_core.changes.epochs import epoch_topic
 from keyquorum_core.changes.statement import TopicState
 from keyquorum_core.changes.transfers import Transfer, transfer_topic
@@ -18,7 +19,8 @@ from tests.support.agents import describe
 from tests.support.ceremonies import refused
 from tests.support.cluster import KEY
 from tests.support.lies.liar import Lie
-from tests.support.lies.scenes.keys import with_approvals
+from tests.support.lies.scenes.common import RESEARCH, text_file, with_approvals
+from tests.support.lies.scenes.keys import order_erasure
 from tests.support.lies.scenes.services import BY_ID, served_once
 from tests.support.lies.stage import CommandFailedError, Person, open_stage
 
@@ -211,22 +213,69 @@ def test_nothing_is_sealed_to_a_destroyed_epoch(me):
         refused(Reason.KEY_STATE, me.client.service_update, folder)
 
 
-def test_one_custodian_cannot_deny_an_erasure(me, monkeypatch):
-    me.client.key_create(me.name)
-    with me.stage.liar.recording() as before:
-        me.client.key_export(me.name)
-    destroy(me)
-    about_keys, tag = Changes.about_keys, epoch_topic(me.name, 1).tag
+def deny_erasure(me, monkeypatch, epoch):
+    """``is-1`` denies it, and the coordinator drops the statements of ``de-1``."""
+    about_keys, tag = Changes.about_keys, epoch_topic(me.name, epoch).tag
 
     async def with_a_liar(self, *arguments, **options):
         statements = await about_keys(self, *arguments, **options)
         for each in (statements.valid, statements.current):
-            topics = tuple(TopicState(tag) if state.tag == tag else state for state in each["is-1"].topics)
-            each["is-1"] = replace(each["is-1"], topics=topics)
+            if "is-1" in each:
+                topics = tuple(TopicState(tag) if state.tag == tag else state for state in each["is-1"].topics)
+                each["is-1"] = replace(each["is-1"], topics=topics)
             each.pop("de-1", None)
         return statements
 
     monkeypatch.setattr(Changes, "about_keys", with_a_liar)
     monkeypatch.setattr("keyquorum.cluster.keys._IMPORT_PAUSES", ())
+
+
+def test_one_custodian_cannot_deny_an_erasure(me, monkeypatch):
+    me.client.key_create(me.name)
+    with me.stage.liar.recording() as before:
+        me.client.key_export(me.name)
+    destroy(me)
+    deny_erasure(me, monkeypatch, 1)
     with me.stage.liar.lying("/keyquorum.v1.Sealing/GetKey", Lie.REPLAY, before, most=99), me.connected():
         refused(Reason.NO_QUORUM, me.client.key_export, me.name)
+
+
+@pytest.mark.parametrize("erased", [False, True], ids=["retired", "erased"])
+def test_the_only_header_is_not_moved_to_a_retired_epoch(me, monkeypatch, erased):
+    """Its seeds may be stolen. Or they are erased, and one custodian denies that."""
+    file = me.path()
+    me.client.key_create(me.name)
+    me.client.encrypt(me.name, text_file(me, "the only copy"), file, **RESEARCH)
+    me.client.key_rotate(me.name)
+    with me.stage.liar.recording() as before:
+        me.client.key_export(me.name)
+    me.client.key_rotate(me.name)
+    if erased:
+        with_approvals(lambda me: me.client.key_destroy(me.name, 2))(me)
+        deny_erasure(me, monkeypatch, 2)
+    content = file.read_bytes()
+    with me.stage.liar.lying("/keyquorum.v1.Sealing/GetKey", Lie.REPLAY, before, most=99), me.connected():
+        refused(Reason.KEY_STATE, lambda: me.client.rewrap(file, to_epoch=2))
+    assert file.read_bytes() == content
+
+
+def test_an_epoch_takes_data_after_its_erasure_was_cancelled_and_while_a_custodian_is_away(me, monkeypatch):
+    me.client.key_create(me.name)
+    order_erasure(me)
+    me.run("key cancel {ceremony}")
+    deny_erasure(me, monkeypatch, 1)
+    assert me.client.key_export(me.name).epoch == 1
+
+
+def test_a_cancellation_refuses_an_answer_about_another_ceremony(me):
+    answers = []
+    me.client.key_create(me.name)
+    order_erasure(me)
+    with me.stage.liar.editing("Keys/CancelCeremony", answers.append):
+        me.client.ceremony_cancel(me.facts.ceremony)
+    me.name += "-second"
+    me.client.key_create(me.name)
+    order_erasure(me)
+    with me.stage.liar.editing("Keys/CancelCeremony", lambda real: real.CopyFrom(answers[0])):
+        refused(Reason.CEREMONY, me.client.ceremony_cancel, me.facts.ceremony)
+    assert me.stage.newest(ceremony_topic(me.facts.ceremony))

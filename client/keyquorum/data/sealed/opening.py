@@ -19,7 +19,7 @@ from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.datasets.header import DataSetHeader, make_header
 from keyquorum_core.datasets.parts import DataInput, Parts
 from keyquorum_core.datasets.sealing_key import SealingKey
-from keyquorum_core.errors import Reason, RefusedError, UnavailableError
+from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
 from keyquorum_core.job.basics import DATA_PURPOSE
 from keyquorum_core.release.answers import Answers
 from keyquorum_core.release.key_request import SignedRequest, sign_key_request
@@ -39,9 +39,13 @@ async def fetch_sealing_key(session: Session, key_id: str, epoch: int | None = N
 async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:
     """The sealing key of an epoch as a quorum states it, verified against the profile's roster.
 
-    Raises as :meth:`KeyRecord.require_sealable`."""
+    Raises as :meth:`KeyRecord.require_sealable`, and ``KEY_STATE`` for a retired epoch."""
     stated.require_sealable()
     connection, key_id, epoch = session.connection(), stated.key_id, stated.epoch
+    # The coordinator can replay its sealing key. Its seeds may be stolen, or erased although one custodian denies that.
+    if stated.state == "retired":
+        message = f"epoch {epoch} of key {key_id} takes no new data"
+        raise StateError(Reason.KEY_STATE, message, expected="active", actual=stated.state)
     request = pb.GetSealingKeyRequest(key_id=key_id, epoch=epoch)
     answer = to_verify(await connection.unary(connection.sealing.GetKey, request))
     key = await asyncio.to_thread(SealingKey.open, answer.file)

@@ -119,13 +119,17 @@ def _derived(me: Person, **epoch: int) -> bytes:
 
 
 def _waiting_erasure(me: Person) -> None:
-    """An erasure that waits for the custodians' admins."""
+    _rotated_key(me)
+    order_erasure(me)
+
+
+def order_erasure(me: Person) -> None:
+    """An erasure of epoch 1 that waits for the custodians' admins."""
 
     def leave(progress: keyquorum.Progress) -> None:
         if progress.detail.startswith("waits for"):
             raise InterruptedError
 
-    _rotated_key(me)
     with suppress(InterruptedError):
         me.client.key_destroy(me.name, 1, progress=leave)
     (me.facts.ceremony,) = (each.ceremony_id for each in me.client.ceremonies(me.name) if each.kind == "destroy")
