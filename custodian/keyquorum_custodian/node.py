@@ -317,7 +317,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         on_alarm=_say,
         may_cosign=restore_state.require_proved,
     )
-    reader = Reader(store, witness, roster.cluster_id, now)
+    reader = Reader(store, witness, roster.cluster_id, clock)
     approvals, decisions = Approvals(store, (), clock), None
     new_log = NewLog(store, reader.changes, approvals, clock)
     if roster.cluster_id and witness.vouchers is not None:

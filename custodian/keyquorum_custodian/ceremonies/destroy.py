@@ -97,7 +97,7 @@ class Destroying:
         seat = self._seat
         if plan.ordered_by is not OrderedBy.POLICY:
             return
-        newest = seat.changes.newest(epoch_topic(plan.key_id, plan.epoch))
+        newest = seat.changes.without_kept().newest(epoch_topic(plan.key_id, plan.epoch))
         # The consent names this notice as the last one, so this custodian must have stored it.
         if newest is not None and newest.index >= seat.changes.keys_followed:
             raise UnavailableError(Reason.LEDGER_UNWITNESSED, "a data notice about this epoch is not decided yet")
@@ -108,7 +108,8 @@ class Destroying:
         """Accept the plan, and return this custodian's signed consent. ``fresh``: the row is not stored yet."""
         seat = self._seat
         if seat.changes.cluster_id:
-            answer = sign_bulletin(erasure_of(plan, seat.changes), [seat.identity])
+            # If the consent named a kept notice, the coordinator could enter that one after a later notice.
+            answer = sign_bulletin(erasure_of(plan, seat.changes.without_kept()), [seat.identity])
         else:
             answer = seat.sign(CONSENT_TYPE, Consent(plan.digest, seat.me).to_payload())
         with seat.keystore.transaction():

@@ -396,8 +396,8 @@ CREATE TABLE revoked_grants (
 
 _V12 = """
 -- How many leaves of each log this custodian has read, their compact range, and how many it knows to be decided.
--- ``since`` is when this custodian began to read a log that replaces another, or 0. The changes about keys in the
--- first ``keys`` leaves were applied to the epochs.
+-- ``since`` is when this custodian first knew a log that replaces another as decided; until then, when it began to
+-- read it. It is 0 for other logs. The changes about keys in the first ``keys`` leaves were applied to the epochs.
 CREATE TABLE ledger_reading (
     log     TEXT PRIMARY KEY,
     leaves  INTEGER NOT NULL,

@@ -108,6 +108,12 @@ class Changes:
         kept = self.kept(topic.tag, self.decided_size)
         return kept if found is None else [found, *kept]
 
+    def without_kept(self) -> Changes:
+        """The log as its rules see it now. A change that this custodian signs must build on that."""
+        state = copy.copy(self)
+        state.kept = _nothing_kept
+        return state
+
     def decided(self, topic: Topic) -> InForce | None:
         """The topic's newest change that no fork can undo. Use it for wider rights."""
         return self.at(topic.tag, self.decided_size)
@@ -293,10 +299,8 @@ class Changes:
             self.roster = peek_roster(content)
 
     def _judge(self, index: int, leaf: Change, content: bytes) -> Effect | None:
-        state = copy.copy(self)
-        state.kept = _nothing_kept  # all custodians must judge alike
         try:
-            effect = judge(leaf, content, state)
+            effect = judge(leaf, content, self.without_kept())  # all custodians must judge alike
             # A change that needs no predecessor could be replayed.
             if self.index_of(effect.digest) is not None:
                 raise RefusedError(Reason.EXISTS, "the ledger has this change already")

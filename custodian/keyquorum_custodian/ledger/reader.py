@@ -43,9 +43,11 @@ class Transitions(Protocol):
 
 
 class Reader:
-    """Follows the witness's log. Used from one thread. ``now`` is in unix seconds."""
+    """Follows the witness's log. Used from one thread. ``clock`` returns unix seconds."""
 
-    def __init__(self, keystore: Keystore, witness: Witness, cluster_id: str, now: int) -> None:
+    def __init__(self, keystore: Keystore, witness: Witness, cluster_id: str, clock: Callable[[], float]) -> None:
+        now = int(clock())
+        self._clock = clock
         self._keystore = keystore
         self._witness = witness
         self._log = witness.log
@@ -174,9 +176,12 @@ class Reader:
             decided = min(self.read, self._witness.decided_size)
         if decided <= before:
             return
+        # The others can decide runs in the old log after this custodian has left it, until the new one is decided.
+        since = max(self._since, int(self._clock())) if not before and self.since else self._since
         with self._keystore.transaction(durable=False):
-            self._keystore.change("UPDATE ledger_reading SET decided = ? WHERE log = ?", decided, self._log)
-        self.changes.decided_size = decided
+            query = "UPDATE ledger_reading SET decided = ?, since = ? WHERE log = ?"
+            self._keystore.change(query, decided, since, self._log)
+        self.changes.decided_size, self._since = decided, since
         if self.changes.before(decided) != self.changes.before(before):
             self._tell()
 

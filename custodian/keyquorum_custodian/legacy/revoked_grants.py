@@ -60,6 +60,7 @@ class RevokedGrants:
         roster = changes.roster
         if roster is None or self._offered is operators_covered:
             return []
+        changes = changes.without_kept()  # a kept list can be void in the new log
         rows = self._keystore.select("SELECT owner, grant_id FROM revoked_grants WHERE owner <> ''")
         marks = {f"{owner}/{each}": revoked(str(owner), str(each)) for owner, each in rows}
         undecided = {entry: mark for entry, mark in marks.items() if changes.decided(mark) is None}

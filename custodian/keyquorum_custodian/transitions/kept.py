@@ -37,6 +37,12 @@ SELECT tag, digest, means, content_sha256 FROM change_topics AS kept JOIN change
 WHERE log = ?1 AND tag NOT IN (?3, ?4) AND tag IN (SELECT tag FROM change_topics WHERE log = ?1 AND leaf_index = ?2)
 AND leaf_index = (SELECT max(leaf_index) FROM change_topics WHERE log = kept.log AND tag = kept.tag)
 """
+_ABSENT_MARKS: Final = """
+SELECT tag, digest, means, content_sha256, max(leaf_index)
+FROM change_topics AS kept JOIN changes USING (log, leaf_index)
+WHERE log = ?1 AND tag NOT IN (?3, ?4) AND NOT EXISTS (SELECT 1 FROM change_topics WHERE log = ?2 AND tag = kept.tag)
+GROUP BY tag
+"""
 _KEEP: Final = "INSERT OR IGNORE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
 _OFFERED: Final = 16
 
@@ -90,9 +96,13 @@ class Kept:
                 # Otherwise it would come back if the new log lacks the change that has superseded it.
                 for change in (change for change, _ in kept if change not in still):
                     self._keystore.change("DELETE FROM kept_changes WHERE tag = ? AND digest = ?", tag, change.digest)
-            for index, _ in self.lost():
-                for row in self._keystore.select(_LAST_OF_TOPICS, earlier.log, index, ROSTER.tag, CATALOGUE.tag):
-                    self._keystore.change(_KEEP, *row, now)
+            lookups: list[tuple[str, int | str]] = [(_LAST_OF_TOPICS, index) for index, _ in self.lost()]
+            # Without a lost change, another one can be valid but set fewer marks, like the last word for a transfer.
+            if lookups:
+                lookups.append((_ABSENT_MARKS, self._changes.log))
+            for query, where in lookups:
+                for row in self._keystore.select(query, earlier.log, where, ROSTER.tag, CATALOGUE.tag):
+                    self._keystore.change(_KEEP, *row[:4], now)
         self._load()
         # The custodian can serve before the ledger moves again.
         for listener in self._changes.listeners:

@@ -232,9 +232,9 @@ class Control:
 
     def _require_decided(self, steps: _Steps) -> None:
         for step, mark in steps:
-            index = self._changes.index_of(mark.digest)
-            # Data that left in a fork of the ledger would not come back when the fork ends.
-            if index is None or index >= self._changes.decided_size:
+            # Data that left in a fork of the ledger would not come back when the fork ends. A kept mark has the index
+            # 0: the word that set it can be valid in the new log without completing the transfer.
+            if not 0 < mark.index < self._changes.decided_size:
                 raise RefusedError(
                     Reason.LEDGER_UNWITNESSED,
                     f"too few custodians or witnesses have cosigned the transfer of {step.owner}",

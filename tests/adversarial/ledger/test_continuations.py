@@ -13,13 +13,18 @@ from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
-from keyquorum_core.leaves.continuation import Continuation
+from keyquorum_core.leaves.continuation import Continuation, continue_from
+from keyquorum_core.leaves.types import Run
+from keyquorum_core.ledger.log_keys import LogSigner
+from keyquorum_core.legacy.grant_revocation import GrantRevocation
+from keyquorum_core.legacy.revocation_lists import revoked
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.release.approvals import Approvers
 from tests.support import ceremonies
-from tests.support.custodian import build_committee
+from tests.support.custodian import build_committee, new_roster
+from tests.support.ledger import MemoryLog
 from tests.support.scenes.changes import ask, let_ledger_decide, owners_change
 from tests.support.scenes.transitions import (
     DAY,
@@ -328,6 +333,71 @@ def test_a_later_custodian_does_not_trust_the_date_of_the_roster_that_named_the_
     for name in committee.ids:
         ceremonies.refused(Reason.GRANT, require_left, name, followed_at - 1)
         require_left(name, followed_at if confirmed else committee.clock.now)
+
+
+def test_a_custodian_that_follows_first_does_not_count_runs_again(tmp_path):
+    """The other four still decide runs in the old log. With two corrupt ones, it would be a quorum for more."""
+    committee = build_committee(tmp_path, FIVE, {"at_least": 3}, clock=Clock())
+    let_ledger_decide(committee)
+    old, (first, *others) = committee.ledger, committee.ids
+    behind = {name: committee.nodes.pop(name) for name in others}
+    signer = LogSigner.generate(f"{old.signer.origin}-2")
+    committee.close()
+    new_roster(committee, log_key=signer.keys)
+    committee.open(first, shown=False)
+    committee.close()
+
+    committee.clock.now += 3600
+    now, identity = committee.clock.now, committee.owner.identity.public.fingerprint
+    grant = Grant("ab" * 32, "alice", now, now + DAY, GRANT, runs=1, to_identity=identity)
+    committee.nodes.update(behind)
+    old.append(Run(grant_id=grant.id, job_id="a" * 26, recipient_sha256="1" * 64, time=now).to_bytes())
+    vouch(committee)
+    for node in behind.values():
+        node.gate.runs.require_decided(grant, "a" * 26, "1" * 64)
+    committee.close()
+
+    committee.clock.now += 3600
+    new = committee.ledger = MemoryLog(signer, committee.clock, old.witnesses)
+    new.append(continue_from(old.signer.keys, last(old), committee.clock.now).to_bytes())
+    for index, content in old.contents.items():
+        new.contents[new.size] = content
+        new.append(old.tail(old.size).leaves[index])
+    new.enter(committee.roster_envelope)
+    for name in committee.ids:
+        committee.open(name, shown=False)
+    vouch(committee)
+    approve(committee.nodes[first], "continuation")  # it has missed a leaf, so it cannot compare the logs
+    assert not vouch(committee)
+    for _ in ("with its own word", "with a quorum's, after a restart"):
+        for node in committee.nodes.values():
+            ceremonies.refused(Reason.GRANT, node.gate.runs.require_left, grant, "b" * 26, "2" * 64)
+            node.gate.runs.require_left(replace(grant, issued_at=now + 3600), "b" * 26, "2" * 64)
+        enter_offers(committee, *committee.ids)
+        vouch(committee)
+        committee.clock.now += 3600
+        committee.close()
+        committee.open_all()
+    committee.close()
+
+
+def test_a_custodian_offers_its_old_revocations_again_if_a_new_log_has_made_them_void(committee):
+    owner, node = committee.owner, committee.nodes["ch-1"]
+    for grant in ("cd" * 16, GRANT):
+        node.gate.revoked_grants.add(GrantRevocation("demo", owner.name, grant).sign(owner.identity), 1)
+        enter_offers(committee, "ch-1")
+        vouch(committee)
+    contents = committee.ledger.contents
+    *_, one, two = lists = [index for index, each in contents.items() if name_of(each).topic.kind == "old-revocations"]
+    continue_log(committee, last(committee.ledger), [*(each for each in contents if each not in lists), two, one])
+    vouch(committee)
+    for node in committee.nodes.values():
+        approve(node, "continuation")
+    vouch(committee)
+    committee.clock.now += 10
+    enter_offers(committee, "ch-1")
+    vouch(committee)
+    assert all(node.changes.decided(revoked(owner.name, GRANT)) for node in committee.nodes.values())
 
 
 def test_a_later_custodian_notices_a_continuation_from_before_the_upgrade(tmp_path):

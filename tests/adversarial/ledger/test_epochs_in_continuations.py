@@ -13,17 +13,26 @@ from keyquorum_core.changes.epochs import epoch_topic, key_topic
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
+from keyquorum_core.job.data_notice import DEREGISTER
 from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.offload import at_once
 from keyquorum_protos.v1.coordinator_pb2 import Key
-from tests.adversarial.promises.test_epochs_in_the_ledger import cancellation, committee, epochs, is_valid, notice
+from tests.adversarial.promises.test_epochs_in_the_ledger import (
+    by_policy,
+    cancellation,
+    committee,
+    due,
+    epochs,
+    is_valid,
+    notice,
+)
 from tests.support import ceremonies
 from tests.support.ceremonies import Destroy, Make, certificate_of, refused
 from tests.support.scenes.changes import ask, enter, signed_statements
 from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch
 
-__all__ = ["committee"]
+__all__ = ["committee", "due"]
 
 
 def shown(committee, certificate):
@@ -133,3 +142,16 @@ def test_an_epoch_takes_no_new_work_if_its_erasure_was_left_out(committee):
     vouch(committee)
     assert is_valid(committee, late)
     assert shown(committee, peek_certificate(certificate)) == "unconfirmed"
+
+
+@pytest.mark.parametrize("registers", [True, False])
+def test_a_consent_to_an_erasure_does_not_name_a_notice_that_was_left_out(due, registers):
+    """The coordinator could enter that notice after a later one, so that the erasure seems to follow both."""
+    enter(due, lost := notice(due, DEREGISTER))
+    continue_with(due, list(due.ledger.contents)[:-1])
+    erasure = merge(list(by_policy(due).propose().consents.values()))
+    if registers:
+        enter(due, notice(due))
+        enter(due, lost)
+    enter(due, erasure)
+    assert epochs(due)[0] == (1, "retired" if registers else "destroyed")

@@ -139,4 +139,4 @@ def test_a_new_ledger_does_not_begin_the_count_again(scene):
     enter(scene, ask(scene, signed))
     grant = Grant.peek(signed)
     with pytest.raises(KeyquorumError, match="older than this ledger"):
-        Reader(scene.node.keystore, NewLog(), "", gate.START + 1).runs.require_left(grant, "a" * 26, "0" * 64)
+        Reader(scene.node.keystore, NewLog(), "", lambda: gate.START + 1).runs.require_left(grant, "a" * 26, "0" * 64)

@@ -55,7 +55,7 @@ from tests.support.scenes import gate
 from tests.support.scenes.changes import acceptance, ask, enter, let_ledger_decide, owners_change, show
 from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.slots import logged, slot_request
-from tests.support.scenes.transitions import approve, asked, continue_log, vouch
+from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch
 from tests.support.vendor import MEASUREMENT
 
 PERIOD = 100
@@ -701,6 +701,37 @@ def test_a_new_log_cannot_end_a_waiting_period_before_the_revocation_that_cancel
     assert scene.asks(scene.heir, scene.header) != "ok", "the thief's heir gets the data"
     assert set(refusals) == set(committee.ids)
     assert any("another order" in each for each in asked(scene.node, "continuation")[0].difference)
+
+
+def complete_with_two_words(scene):
+    """Returns the leaves of the changes before the words, and those of the words."""
+    scene.announce()
+    scene.passes(PERIOD)
+    enter(scene.committee, *scene.offers()[:2])
+    assert scene.asks(scene.heir, scene.header) == "ok"
+    *before, first, last = scene.committee.ledger.contents
+    return before, first, last
+
+
+def test_a_retired_identity_stays_retired_if_a_new_log_has_only_the_last_word(scene):
+    """That word is valid in both logs, but completes the transfer only in the old one."""
+    before, _, last = complete_with_two_words(scene)
+    scene.continues(*before, last)
+    assert scene.asks(scene.hospital, scene.header) != "ok"
+    assert scene.asks(scene.heir, scene.header) != "ok"
+    enter_offers(scene.committee, "ch-1")
+    scene.passes(0)
+    assert scene.asks(scene.heir, scene.header) == "ok"
+    assert not any("new ledger lacks" in each for each in scene.node.warnings())
+
+
+def test_a_kept_transfer_gives_the_heir_nothing_if_its_last_word_enters_again(scene):
+    committee, old = scene.committee, scene.committee.ledger
+    before, _, last = complete_with_two_words(scene)
+    scene.continues(*before)
+    cancel = Transfer("hospital", scene.hospital.identity.public).change(committee.roster, int(committee.clock()))
+    enter(committee, old.contents[last], sign_bulletin(cancel, [scene.hospital.identity]))
+    assert scene.asks(scene.heir, scene.header) != "ok"
 
 
 @pytest.mark.parametrize("ordered", ["before", "after"])
