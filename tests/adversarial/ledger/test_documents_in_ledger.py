@@ -19,6 +19,7 @@ from keyquorum_custodian.legacy.older_list import OlderList
 from keyquorum_custodian.trust.bulletins import Source
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_protos.v1.coordinator_pb2 import RevocationsState
+from tests.adversarial.ledger.test_continuations import leave_out_last_change
 from tests.support import ceremonies
 from tests.support.custodian import build_committee
 from tests.support.policies import ALLOW_ALL
@@ -154,7 +155,7 @@ def test_a_revocation_in_the_old_format_outlasts_a_change_that_omits_it(cluster)
     assert cluster.held_back() == {peek_bulletin(change).digest}
 
 
-@pytest.mark.parametrize(
+STRICTER_HARDWARE = pytest.mark.parametrize(
     ("kind", "edit", "reason"),
     [
         ("reference-values", lambda body: body["sev-snp"].update(vmpl=[1]), None),
@@ -163,6 +164,9 @@ def test_a_revocation_in_the_old_format_outlasts_a_change_that_omits_it(cluster)
     ],
     ids=["stricter evidence", "machine removed", "machine moved"],
 )
+
+
+@STRICTER_HARDWARE
 def test_changes_of_hardware_restrict_before_their_review(cluster, kind, edit, reason):
     body = inventory_json() if kind == "inventory" else reference_json()
     cluster.review.choose("review")
@@ -174,6 +178,31 @@ def test_changes_of_hardware_restrict_before_their_review(cluster, kind, edit, r
     assert refusal is not None
     assert reason in (None, refusal)
     assert cluster.ask() is None
+
+
+def keep_one_beside_another(cluster, lost, other):
+    """Neither change is reviewed. A continuation leaves out the first, and the new log takes the second."""
+    cluster.review.choose("review")
+    cluster.enter(lost)
+    leave_out_last_change(cluster.committee)
+    cluster.node = cluster.committee.nodes["ch-1"]
+    cluster.enter(other)
+
+
+def test_a_kept_policy_and_the_one_of_the_new_log_both_restrict(cluster):
+    keep_one_beside_another(cluster, cluster.policy("medical"), cluster.policy("internal"))
+    assert (cluster.ask("internal"), cluster.ask("medical"), cluster.ask("other")) == (Reason.POLICY,) * 2 + (None,)
+
+
+@STRICTER_HARDWARE
+@pytest.mark.parametrize("stricter", ["neither", "kept", "entered"])
+def test_kept_changes_of_hardware_and_those_of_the_new_log_both_restrict(cluster, kind, edit, reason, stricter):
+    bodies = {each: inventory_json() if kind == "inventory" else reference_json() for each in ("kept", "entered")}
+    if stricter in bodies:
+        edit(bodies[stricter])
+    keep_one_beside_another(cluster, *(cluster.change(kind, each) for each in bodies.values()))
+    refusal = cluster.ask(worker=True)
+    assert refusal is None if stricter == "neither" else refusal is not None and reason in (None, refusal)
 
 
 def test_a_rollback_that_names_an_old_predecessor_counts_neither_in_the_ledger_nor_as_a_file(cluster):
