@@ -530,6 +530,14 @@ def test_the_drill_identity_cannot_have_an_owners_name(scene):
     refused(Reason.MALFORMED, JoinRequest.parse, replace(true, parts={**true.parts, "public": public}).encode())
 
 
+def test_the_drill_identity_cannot_be_an_owners(scene):
+    true = scene.request("main")
+    public = json.dumps(json.loads(scene.request("alice").parts["public"]) | {"name": "drill"}).encode()
+    false = replace(true, parts={**true.parts, "public": public})
+    scene.board.lie = lambda items: [*items, false.encode()]
+    refused(Reason.CANARY, lambda: agree(scene, coordinator=false.words))
+
+
 # -- other clusters, other times ---------------------------------------------------------------------------------------
 
 

@@ -224,7 +224,21 @@ def _bodies(
         )
     if declared.issuers is not None:
         yield "issuers", {name: _issuer(name, each, folder) for name, each in declared.issuers.items()}
-    yield MEMBERS, _members(declared, requests, view.members())
+    members = _members(declared, requests, view.members())
+    _require_own_drill_identity(view.register.admitted("coordinator", "owner", members=members))
+    yield MEMBERS, members
+
+
+def _require_own_drill_identity(admitted: list[JoinRequest]) -> None:
+    """A request does not prove that its sender has the private key. Operators revoke this identity in a drill."""
+    for_drills = {each.person[1] for each in admitted if each.role == "coordinator"}
+    for owner in admitted:
+        if owner.role == "owner" and owner.person[1] in for_drills:
+            raise RefusedError(
+                Reason.CANARY,
+                f"the coordinator's identity for drills is that of {owner}, so a drill would revoke that owner",
+                next_step="Call both. One of them has copied the other's public key, and must join with its own.",
+            )
 
 
 def _issuer(name: str, given: object, folder: Path) -> dict[str, object]:
