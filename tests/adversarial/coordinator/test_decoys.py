@@ -139,6 +139,13 @@ def test_a_job_that_no_quorum_knows_gets_a_warning(me, caplog):
     assert "no quorum of custodians knows this job" in caplog.text
 
 
+def test_a_listed_identity_does_not_take_the_place_of_one_that_begins_alike(me):
+    short = Person(me.stage, "carol", "", me.folder).identity.fingerprint[:12]
+    me.run(f"revoke owner {short:0<64} --unknown --reason test")
+    with pytest.raises(CommandFailedError, match="fits several subjects"):
+        me.run(f"revoke owner {short} --reason test")
+
+
 def test_one_custodian_cannot_pass_off_the_ledgers_digest_as_a_fingerprint(me, monkeypatch, caplog):
     carol = Person(me.stage, "carol", "", me.folder).identity
     digest = in_ledger(carol)

@@ -31,6 +31,7 @@ __all__ = [
     "resolve",
     "stated_owners",
     "typed",
+    "unambiguous",
     "unverified",
 ]
 
@@ -52,7 +53,7 @@ def known_here(profile: Profile, listed: Revocations, target: str, text: str) ->
     known = [Known(subject) for kind, subject in (*listed.revoked, *listed.lifted) if kind == target]
     if target == "roster":
         known += [Known(each.digest, (str(each.version),)) for each in (profile.roster, *profile.earlier.values())]
-    return _unambiguous(target, text, find(text, known))
+    return unambiguous(target, text, find(text, known))
 
 
 def require_exact(target: str, text: str, why: str) -> tuple[str, ...]:
@@ -77,7 +78,7 @@ async def resolve(session: Session, target: str, text: str) -> tuple[str, ...]:
     statements = None if changes is None else await changes.about_subject(asked)
     stated = _stated(statements, asked)
     if stated:
-        found = _unambiguous(target, text, stated)
+        found = unambiguous(target, text, stated)
         if target == "owner":
             await _warn_if_retired(session, found[0])
         return found
@@ -174,7 +175,8 @@ async def _ask_coordinator(session: Session, target: str, text: str) -> Claimed[
         return as_claimed(pb.FindSubjectResponse())
 
 
-def _unambiguous(target: str, text: str, found: tuple[str, ...]) -> tuple[str, ...]:
+def unambiguous(target: str, text: str, found: tuple[str, ...]) -> tuple[str, ...]:
+    """``found``, unless the text may mean only one of them. Raises ``MALFORMED`` then."""
     if len(found) > 1 and (target not in ("hardware", "measurement") or is_beginning(text.rpartition(":")[2])):
         raise MalformedError(
             Reason.MALFORMED, f"{text} fits several subjects", actual=", ".join(found[:4]), next_step="Give it in full."

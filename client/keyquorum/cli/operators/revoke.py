@@ -17,7 +17,7 @@ import typer
 from keyquorum.cli.operators.inbox import inbox_of, show_changes
 from keyquorum.cli.ui import output
 from keyquorum.cli.ui.durations import duration
-from keyquorum_core.errors import Reason, RefusedError, StateError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
 
 if TYPE_CHECKING:
     from keyquorum.admin.operators.revocations import HeldRevocations
@@ -350,16 +350,24 @@ def _subjects(
     wish: _Wish, found: Profile, listed: Bulletin | None, profile: Path | None, passphrase_file: Path | None
 ) -> tuple[str, ...]:
     """What the command's argument means."""
-    from keyquorum.admin.operators.subjects import known_here, require_exact, typed
+    from keyquorum.admin.operators.subjects import known_here, require_exact, typed, unambiguous
     from keyquorum_core.revocations import NOTHING, Revocations
 
     text = typed(wish.target, wish.subject)
-    if here := known_here(found, Revocations.read(listed) if listed else NOTHING, wish.target, text):
-        return here
+    here = known_here(found, Revocations.read(listed) if listed else NOTHING, wish.target, text)
     if wish.offline or wish.unknown:
-        return require_exact(wish.target, text, f"you gave {'--offline' if wish.offline else '--unknown'}")
+        return here or require_exact(wish.target, text, f"you gave {'--offline' if wish.offline else '--unknown'}")
+    # An owner could make two identities that begin alike. The listed one would be revoked again, and not the other.
+    if here and (wish.lift or wish.target != "owner" or text in here):
+        return here
     with output.client_of(profile, passphrase_file) as client:
-        return client.subjects(wish.target, text)
+        try:
+            stated = client.subjects(wish.target, text)
+        except KeyquorumError as error:
+            if not here or error.reason is not Reason.NOT_FOUND:
+                raise
+            return here
+    return unambiguous(wish.target, text, tuple(sorted({*here, *stated})))
 
 
 def _facts(held: HeldRevocations) -> dict[str, object]:
