@@ -284,6 +284,8 @@ class Worker:
             if response.roster:
                 await asyncio.to_thread(self._rosters.follow, response.roster)
         link.follow(self._rosters.current)  # the running job keeps using this link
+        # The coordinator could hide all later rosters, and renew the lease with the stolen keys of this one.
+        self._rosters.require_not_ended()
         await self._collateral.follow(link, self._rosters.current)  # a job can outlast its collateral
         return self._rosters.current
 

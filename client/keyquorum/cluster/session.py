@@ -121,6 +121,11 @@ class Session:
         # The coordinator could hide all later rosters, and answer with the stolen keys of this one.
         require_in_date(self.profile.roster, max(int(now), self.profile.roster.issued_at))
 
+    async def require_roster(self, key_id: str) -> None:
+        """As :meth:`keep_up`, for a caller that asks about the epoch anyway. It costs nothing until the roster ends."""
+        if self.clock() >= self.profile.roster.expires_at:
+            await self.keep_up(key_id)
+
     async def unlocked(self, role: str) -> LoadedKeys:
         """The keys of the profile's owner or operator. A workload's tokens change, so ask again for each request."""
         async with self._unlocking:
@@ -205,6 +210,7 @@ class Session:
 
     async def check_usable(self, record: KeyRecord) -> None:
         """Raise :class:`RefusedError` unless this owner can start new jobs and encrypt new data under this epoch."""
+        await self.require_roster(record.key_id)
         record.check_usable_by(await self.unlocked("owner"), self.profile)
 
     async def made_for(self, connection: Connection, key_id: str, epoch: int) -> MadeFor:

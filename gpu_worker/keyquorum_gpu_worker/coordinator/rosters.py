@@ -56,7 +56,14 @@ class RosterInUse:
         was replaced by an older one."""
         if self._clock() >= self.current.expires_at:  # the worker then makes no call that could bring the next one
             self._ask_board()
-        found = load_roster(self._config, self._clock)
+        try:
+            found = load_roster(self._config, self._clock)
+        except RefusedError as error:
+            # A file that could not be replaced ends before the roster in use.
+            if self._on_disk or error.reason is not Reason.EXPIRED:
+                raise
+            self.require_not_ended()
+            return
         if found.version >= self.current.version:
             self._use(found, on_disk=True)
         elif self._on_disk:

@@ -2,9 +2,12 @@
 
 import time
 
+import pytest
+
 from keyquorum.cluster.changes import Changes
+from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
-from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, older, scene  # noqa: F401
+from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, older, scene  # noqa: F401
 
 
 async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_its_own(scene, monkeypatch):  # noqa: F811
@@ -23,4 +26,18 @@ async def test_it_looks_for_a_newer_roster_now_and_then_and_stops_at_the_end_of_
         assert [len(each.statements.current) >= 2 for each in readings] == [True]
         session.clock = lambda: session.profile.roster.expires_at
         error = await fails(Reason.EXPIRED, cipher.decrypt(sealed))
+        assert error.message == "the roster has expired"
+
+
+@pytest.mark.parametrize("work", ["job", "sealed file"])
+async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(scene, tmp_path, work):  # noqa: F811
+    await scene.run(await scene.plan(Kind.ROTATE))
+    async with connect(scene) as client:
+        session = client._session
+        # Only the roster ends. Whoever has stolen a quorum's keys can give everything else a new date.
+        object.__setattr__(session.profile.roster, "expires_at", int(session.clock()))
+        if work == "job":
+            error = await fails(Reason.EXPIRED, client.submit(job_folder(tmp_path / "job"), key="key-1"))
+        else:
+            error = await fails(Reason.EXPIRED, client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT))
         assert error.message == "the roster has expired"

@@ -3,11 +3,12 @@
 import asyncio
 import dataclasses
 import time
+from unittest.mock import Mock
 
 import pytest
 
 from keyquorum_core.crypto.signing import Identity
-from keyquorum_core.errors import RefusedError
+from keyquorum_core.errors import Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_gpu_worker.agent.leasing import Leasing
 from keyquorum_gpu_worker.config import load_config
@@ -71,3 +72,36 @@ async def test_an_agent_asks_for_no_lease_after_the_end_of_its_roster(tmp_path):
     finally:
         await agent.close()
         await cluster.stop()
+
+
+async def test_a_job_asks_for_no_renewal_after_the_end_of_its_workers_roster(tmp_path):
+    cluster = FakeCluster()
+    await cluster.start()
+    worker = Worker(load_config(cluster.worker_dir(tmp_path)))
+    try:
+        worker._rosters._clock = lambda: cluster.roster.expires_at
+        with pytest.raises(RefusedError, match="the roster has expired"):
+            await worker._newest_roster("")
+    finally:
+        await worker.close()
+        await cluster.stop()
+
+
+async def test_a_worker_that_cannot_save_a_roster_stops_only_at_the_end_of_the_one_in_use(tmp_path, monkeypatch):
+    cluster, now = FakeCluster(), time.time()
+    await cluster.start()
+    try:
+        rosters = RosterInUse(load_config(cluster.worker_dir(tmp_path)), lambda: now)
+    finally:
+        await cluster.stop()
+    read_only = Mock(side_effect=UnavailableError(Reason.STORAGE, "the folder is read-only"))
+    monkeypatch.setattr("keyquorum_gpu_worker.coordinator.rosters.replace_file", read_only)
+    first = cluster.roster
+    second = dataclasses.replace(first, version=2, previous=first.digest, expires_at=first.expires_at + 100)
+    rosters.follow(sign_roster(second, [cluster.operator]))
+    now = first.expires_at
+    rosters.refresh()
+    assert (rosters.current.version, read_only.called) == (2, True)
+    now = second.expires_at
+    with pytest.raises(RefusedError, match="the roster has expired"):
+        rosters.refresh()

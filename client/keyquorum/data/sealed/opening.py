@@ -41,6 +41,7 @@ async def sealing_key_of(session: Session, stated: KeyRecord) -> SealingKey:
 
     Raises as :meth:`KeyRecord.require_sealable`, and ``KEY_STATE`` for a retired epoch."""
     stated.require_sealable()
+    await session.require_roster(stated.key_id)
     connection, key_id, epoch = session.connection(), stated.key_id, stated.epoch
     # The coordinator can replay its sealing key. Its seeds may be stolen, or erased although one custodian denies that.
     if stated.state == "retired":
