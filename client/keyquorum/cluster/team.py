@@ -53,4 +53,4 @@ def _mark(manifest: Manifest) -> Topic:
     from keyquorum_core.changes.delegations import delegated
     from keyquorum_core.release.key_request import delegate_sha256
 
-    return delegated(manifest.owner_identity, delegate_sha256(manifest))
+    return delegated(manifest.owner, manifest.owner_identity, delegate_sha256(manifest))

@@ -74,9 +74,9 @@ def delegations_topic(owner: str, identity: PublicIdentity) -> Topic:
     return Topic(Delegations.KIND, owner, identity)
 
 
-def delegated(owner: PublicIdentity, digest: str) -> Topic:
-    """The mark of a delegate that the owner has listed at any time."""
-    return Topic("delegated", digest, owner)
+def delegated(owner: str, identity: PublicIdentity, digest: str) -> Topic:
+    """The mark of a delegate that the owner has listed at any time, under this name."""
+    return Topic("delegated", f"{owner}/{digest}", identity)
 
 
 def sealer(owner: str, identity: PublicIdentity, fingerprint: str) -> Topic:
@@ -228,7 +228,7 @@ class Delegations(OwnerValue):
 
     def effect(self, change: Bulletin, state: State) -> Effect:
         effect = OwnerValue.effect(self, change, state)
-        lasting = [delegated(self.identity, each.digest(self.identity)) for each in self.delegations]
+        lasting = [delegated(self.owner, self.identity, each.digest(self.identity)) for each in self.delegations]
         lasting += [
             sealer(self.owner, self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions
         ]

@@ -299,8 +299,9 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
         return None
     marks = {retired(own): str(Step(found.owner, found.heir, found.heir_fingerprint, found.by_operators))}
     first = state.newest(transferred(found.owner))
+    steps = [] if first is None else [step for step, _ in steps_from(first.means, state.newest)]
     # A second transfer must not hide that operators ordered an earlier one.
-    if first is None or all(step.heir_fingerprint != own for step, _ in steps_from(first.means, state.newest)):
+    if all(step.heir_fingerprint != own for step in steps[: count_for(found.owner, steps)]):
         marks[transferred(found.owner)] = own
     if found.by_operators:
         marks[recovered(found.owner)] = ""

@@ -95,9 +95,10 @@ class Control:
         )
 
     def has_held(self, name: str, identity: PublicIdentity) -> bool:
-        """Whether this identity had the name, or had inherited it, before it was retired."""
+        """Whether this identity had the name, or had inherited it, when it was retired."""
         own = self._steps_from(identity)
-        heirs = (step.heir_fingerprint for step, _ in self._steps_of(name))
+        # If the last heir is retired, it had lost the name before. Its notices could release the next owner's files.
+        heirs = (step.heir_fingerprint for step, _ in self._steps_of(name)[:-1])
         return bool(own) and (own[0][0].owner == name or identity.fingerprint in heirs)
 
     def awaits_file(self, name: str, identity: PublicIdentity) -> bool:

@@ -64,7 +64,11 @@ def teams() -> list[Row]:
     bob = Delegation(name="bob", fingerprint=BOB.fingerprint, actions=("store",), not_after=NOW + 60, nonce="55" * 16)
     team = Delegations(**OF_ALICE, delegations=(bob,))
     listed = owned(team)
-    marks = {team.topic: "", delegated(ALICE, bob.digest(ALICE)): "", sealer("alice", ALICE, BOB.fingerprint): ""}
+    marks = {
+        team.topic: "",
+        delegated("alice", ALICE, bob.digest(ALICE)): "",
+        sealer("alice", ALICE, BOB.fingerprint): "",
+    }
     stored = owners.DataSetValue(**OF_ALICE, name="cohort", digest=DATA, delegate=Delegate(name="bob", identity=BOB))
     posing = replace(stored, delegate=Delegate(name="bob", identity=identity("carol").public))
     emptied = owned(replace(team, delegations=()), replaces=name_of(listed).digest)

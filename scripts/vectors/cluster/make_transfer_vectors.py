@@ -62,6 +62,25 @@ def _counts(name: str, content: bytes, custodian: str, marks: dict[Topic, str]) 
     return name, said, "ok", {name_of(said).topic: "", **marks}
 
 
+def _passes_on(what: str, giver: str, name: str, heir: str, heirs_name: str) -> list[_Row]:
+    """A whole transfer that sets the mark ``transferred``. ``giver`` and ``heir`` name identities."""
+    own, theirs = identity(giver).public, identity(heir).public.fingerprint
+    value = Transfer(name, own, heirs_name, theirs)
+    content = transfer(value, giver)
+    accepted = acceptance(content, heir, name=heirs_name)
+    over = {
+        _mark(content): "over",
+        transfers.retired(own.fingerprint): f"{name} {heirs_name} {theirs} owner",
+        transfers.transferred(name): own.fingerprint,
+    }
+    return [
+        (what, content, "ok", {value.topic: "", _mark(content): f"waiting {theirs} {own.fingerprint}"}),
+        (f"{what}: accepted", accepted, "ok", {name_of(accepted).topic: ""}),
+        _counts(f"{what}: counted once", content, FIRST.custodians[0].id, {}),
+        _counts(f"{what}: over", content, FIRST.custodians[1].id, over),
+    ]
+
+
 def ledger() -> list[_Row]:
     a, b, c = (each.id for each in FIRST.custodians[:3])
     alice, bob, topic = ALICE.fingerprint, BOB.fingerprint, TO_BOB.topic
@@ -132,6 +151,9 @@ def ledger() -> list[_Row]:
             "ok",
             {Topic("members"): "1", standing.renamed("alice"): "bb" * 32},
         ),
+        *_passes_on("an heir keeps the name", "carol", "carol", "dave", "carol"),
+        *_passes_on("that heir retires under another name", "dave", "eve", "erin", "carol"),
+        *_passes_on("the next owner begins a new chain", "erin", "carol", "bob", "bob"),
     ]
 
 

@@ -95,8 +95,9 @@ def test_jobs_of_former_members_are_real_and_those_of_invented_delegates_are_not
 
     signers = None, Delegate("bob", bob), Delegate("bob", stranger), Delegate("bob", stranger, "github")
     jobs, known = [committee.manifest(options=JobOptions(delegate=each)) for each in signers], KnownDelegates()
+    jobs.append(replace(jobs[1], owner="hospital"))  # another name of the same identity, which an heir has
     asyncio.run(known.learn(SimpleNamespace(read=read), jobs, team.public))
-    assert [known.is_real(each, team.public) for each in jobs] == [True, True, False, False]
+    assert [known.is_real(each, team.public) for each in jobs] == [True, True, False, False, False]
 
 
 def settings(base, **changes):

@@ -13,7 +13,8 @@ from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
-from keyquorum_core.job.data_notice import DEREGISTER, DataNotice
+from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
+from keyquorum_custodian.trust.data_notices import dependents
 from tests.adversarial.owners.test_transfers import scene, template  # noqa: F401
 from tests.support.data_sets import SECRET
 from tests.support.scenes import gate
@@ -125,6 +126,26 @@ def test_a_former_heir_that_joins_again_does_not_take_the_name_back_by_a_transfe
     scene.transfer(scene.admit("eve", identity=heir.identity), name="eve")
     assert scene.asks(replace(scene.bob, name="eve")) == "ok"
     assert (scene.asks(scene.heir) == "ok", scene.asks(third)) == (False, "ok")
+
+
+def test_a_custodian_that_reads_late_does_not_let_a_former_heir_release_the_next_owners_files(scene):  # noqa: F811
+    heir, third = loses_the_name(scene)
+    committee, notices = scene.committee, []
+    for number, (keys, change) in enumerate(((third, REGISTER), (heir, DEREGISTER))):
+        said = DataNotice("demo", "key-1", 1, "hospital", int(committee.clock()) * 1000 + number, change, ("ab" * 32,))
+        notices.append(Notice(owner="hospital", identity=keys.identity.public, notice=said))
+    scene.transfer(scene.admit("eve", identity=heir.identity), name="eve")
+    for each in notices:  # they are from before that transfer
+        scene.node.data_notices.keep_entered(each)
+    assert [(each.owner, each.files) for each in dependents(scene.node.keystore, "key-1", 1)] == [("hospital", 1)]
+
+
+def test_the_next_owner_passes_the_name_on_although_it_is_the_former_heirs_heir(scene):  # noqa: F811
+    heir, third = loses_the_name(scene)
+    scene.transfer(scene.admit("eve", identity=heir.identity), third, name="eve")
+    assert scene.asks(third) == "ok"
+    scene.transfer(third)
+    assert scene.asks(scene.heir) == "ok"
 
 
 @pytest.fixture

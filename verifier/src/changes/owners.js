@@ -106,7 +106,7 @@ function delegations(change, state) {
   const marks = [mark("delegations", body.owner, owner, "", list), ...dropped(before?.kept, list, owner)];
   const once = (kind, name) => state.get(kind, name, owner) ?? marks.push(mark(kind, name, owner));
   for (const { name, issuer, fingerprint, actions } of list) {
-    once("delegated", H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint));
+    once("delegated", `${body.owner}/${H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint)}`);
     if (actions.includes("store")) once("sealer", `${body.owner}/${fingerprint}`);
   }
   return { marks };

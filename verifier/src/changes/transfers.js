@@ -57,11 +57,19 @@ export function endOfTransfer(state, digest) {
   }
   const means = [step.owner, step.heir, step.heir_fingerprint, step.by_operators ? "operators" : "owner"].join(" ");
   const marks = [mark("waiting", digest, null, "over"), mark("retired", step.fingerprint, null, means)];
-  if (!state.line(state.get("transferred", step.owner)?.means).includes(step.fingerprint)) {
+  if (!holdersOf(step.owner, state).includes(step.fingerprint)) {
     marks.push(mark("transferred", step.owner, null, step.fingerprint));
   }
   if (step.by_operators) marks.push(mark("recovered", step.owner));
   return marks;
+}
+
+/** The identities in the chain from the mark `transferred`. It ends at an heir that has lost the name. */
+function holdersOf(name, state) {
+  const line = state.line(state.get("transferred", name)?.means);
+  const steps = line.slice(0, -1).map((each) => state.get("retired", each).means.split(" "));
+  const lost = steps.findIndex(([owner], at) => at > 0 && steps[at - 1][1] === name && owner !== name);
+  return lost < 0 ? line : line.slice(0, lost + 1);
 }
 
 export const TRANSFER_RULES = { transfer, acceptance };
