@@ -58,11 +58,11 @@ class WaitingPeriods:
             # In a fork, the coordinator could hide the change from the public while its period passes.
             if change.index >= changes.decided_size:  # check
                 break
-            if waiting.waiting(change.digest, changes) is not None:
+            if self._waits(change.digest):
                 self._open[change.digest] = peek_bulletin(change.content)
         self._seen = max(self._seen, changes.decided_size)
         for digest, document in tuple(self._open.items()):
-            if waiting.waiting(digest, changes) is None:
+            if not self._waits(digest):
                 self._forget(digest)
             elif self._since(digest) is None and self._passes(self.to_begin, document):
                 with self._keystore.transaction():
@@ -71,7 +71,7 @@ class WaitingPeriods:
     def ends(self, digests: Iterable[str]) -> dict[str, int]:
         """Those of these changes that wait, each with the unix time at which this custodian's count ends. It is 0 if
         the count has not begun."""
-        found = {each: self._since(each) for each in digests if waiting.waiting(each, self._changes) is not None}
+        found = {each: self._since(each) for each in digests if self._waits(each)}
         return {digest: 0 if since is None else since + self._seconds for digest, since in found.items()}
 
     def offers(self) -> list[bytes]:
@@ -92,7 +92,8 @@ class WaitingPeriods:
             return []
         for digest in due:
             said = Waited(digest, me.public.fingerprint)
-            if self._changes.newest(said.topic) is None and self._passes(self.to_end, self._open[digest]):
+            entered = self._changes.without_kept().newest(said.topic)  # a kept word can be void in the new log
+            if entered is None and self._passes(self.to_end, self._open[digest]):
                 if digest not in self._signed:
                     self._signed[digest] = said.sign(me, roster, now)
                 offered.append(self._signed[digest])
@@ -112,6 +113,12 @@ class WaitingPeriods:
         """Periods that it counts, each with its end, and the kind and the words of its change."""
         counted = [(end, digest) for digest, end in self._by_importance() if end][:most]
         return [(end, self._open[digest].kind, self._in_words(self._open[digest])) for end, digest in counted]
+
+    def _waits(self, digest: str) -> bool:
+        """A period that has ended only in a lost log is counted again. One that was cancelled there is not."""
+        if any(each.means == waiting.CANCELLED for each in self._changes.restricting(waiting.topic(digest))):
+            return False
+        return waiting.waiting(digest, self._changes.without_kept()) is not None
 
     def _by_importance(self) -> list[tuple[str, int]]:
         # Anyone can make changes that wait. They must not hide those for whose names this custodian has vouched.

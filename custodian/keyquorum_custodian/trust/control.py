@@ -18,6 +18,7 @@ from keyquorum_core.changes.transfers import (
     count_for,
     recovered,
     require_accepted,
+    retired,
     retired_error,
     steps_from,
     transfer_topic,
@@ -81,8 +82,8 @@ class Control:
     def earlier(self, name: str) -> list[PublicIdentity]:
         """The retired identities that had this name, the latest first."""
         first = self._changes.newest(transferred(name))
-        retired = [] if first is None else [first.means, *(step.heir_fingerprint for step, _ in self._steps_of(name))]
-        found = (self._changes.newest(transfer_topic(each)) for each in reversed(retired[:-1]))
+        former = [] if first is None else [first.means, *(step.heir_fingerprint for step, _ in self._steps_of(name))]
+        found = (self._changes.newest(transfer_topic(each)) for each in reversed(former[:-1]))
         return [Transfer.read(peek_bulletin(each.content)).identity for each in found if each is not None]
 
     def is_retired(self, identity: PublicIdentity) -> bool:
@@ -175,6 +176,10 @@ class Control:
         # Under a false name, the real owner would not notice the transfer.
         if others := sorted(each for each, identity in known.items() if identity == transfer.identity and each != name):
             raise RefusedError(Reason.UNKNOWN_OWNER, f"this identity is that of {others[0]}, not of {name}")
+        step = Step(name, transfer.heir, transfer.heir_fingerprint, transfer.by_operators)
+        # A quorum has vouched for this step in a lost log. No one controls the name until it is repeated.
+        if any(each.means == str(step) for each in self._changes.restricting(retired(transfer.identity.fingerprint))):
+            return
         # The heir could be a key that no one has admitted.
         if transfer.heir != name and self.identity(transfer.heir).fingerprint != transfer.heir_fingerprint:
             raise RefusedError(Reason.UNKNOWN_OWNER, f"{transfer.heir} has another identity")

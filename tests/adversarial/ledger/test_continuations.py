@@ -1,15 +1,19 @@
 """A coordinator that claims a lost ledger removes no release and no change without the custodians' admins."""
 
+import asyncio
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from prometheus_client import CollectorRegistry
 
 from keyquorum_coordinator.ledger.restoring.lost_log import in_order
 from keyquorum_core.changes.approvals import Approval, Asker
+from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
 from keyquorum_core.changes.owners import CipherValue, Withdrawal, ended, withdrawn
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import Reason
@@ -18,10 +22,13 @@ from keyquorum_core.leaves.types import Run
 from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.legacy.grant_revocation import GrantRevocation
 from keyquorum_core.legacy.revocation_lists import revoked
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.revocations import NOTHING
 from keyquorum_custodian.ledger.store import LedgerStore
 from keyquorum_custodian.release.approvals import Approvers
+from keyquorum_custodian.release.delegates import Delegates
+from keyquorum_custodian.server.calls.collateral import CollateralService
+from keyquorum_protos.v1.collateral_pb2 import CollateralBundle
 from tests.support import ceremonies
 from tests.support.custodian import build_committee, new_roster
 from tests.support.ledger import MemoryLog
@@ -39,6 +46,7 @@ from tests.support.scenes.transitions import (
     serving,
     vouch,
 )
+from tests.support.vendors.vendor_services import appoint
 
 GRANT = "ab" * 16
 
@@ -295,6 +303,55 @@ def test_a_kept_list_of_revocations_and_the_one_of_the_new_log_both_apply(commit
     vouch(committee)
     for node in committee.nodes.values():
         assert node.withdrawn.current().revoked.keys() == {("job", lost), ("job", other)}
+
+
+@pytest.mark.parametrize("versions", [(2, 3), (3, 2)])
+def test_the_highest_collateral_signer_counts_whether_it_is_kept_or_in_the_new_log(committee, versions):
+    operators, place = [committee.operator.identity], {"cluster": "demo", "cluster_id": committee.roster.cluster_id}
+    made = (appoint(Identity.generate(), operators, committee.clock.now, version=each) for each in versions)
+    lost, other = (sign_bulletin(replace(peek_bulletin(each), **place), operators) for each in made)
+    committee.ledger.enter(lost)
+    vouch(committee)
+    leave_out_last_change(committee)
+    committee.ledger.enter(other)
+    vouch(committee)
+    node, required = committee.nodes["ch-1"], []
+
+    async def work(_take, _envelope, appointment):
+        required.append(appointment.means)
+
+    service = CollateralService(node.collateral, node.changes, work, CollectorRegistry())
+    asyncio.run(service.Keep(CollateralBundle(envelope=b"a bundle"), None))
+    assert required == ["3"]
+
+
+@pytest.mark.parametrize("removal", ["undecided", "lost too"])
+def test_a_kept_list_of_delegations_does_not_hide_the_removal_of_a_member(committee, removal):
+    owner, team, now = committee.owner, Identity.generate(), committee.clock.now
+    about = {"name": owner.name, "fingerprint": owner.identity.public.fingerprint, "nonce": GRANT}
+    member = Delegation(**about, actions=tuple(sorted(ACTIONS)), not_after=now + DAY)
+    value = Delegations(owner="team", identity=team.public, delegations=(member,))
+
+    def require():
+        node, signed = committee.nodes["ch-1"], SimpleNamespace(owner="team", owner_identity=team.public)
+        delegates = Delegates("ch-1", node.changes, node.control, node.bulletins, None)
+        delegates.require(signed, Delegate(owner.name, owner.identity.public), NOTHING, now)
+
+    committee.ledger.enter(first := owners_change(committee, team, value))
+    vouch(committee)
+    removes = owners_change(committee, team, replace(value, delegations=()))
+    committee.ledger.enter(owners_change(committee, team, value))
+    vouch(committee)
+    leave_out_last_change(committee)
+    require()
+    assert peek_bulletin(removes).replaces == name_of(first).digest
+    committee.ledger.enter(removes)
+    if removal == "undecided":
+        vouch(committee, ["ch-1"], [])
+    else:
+        vouch(committee)
+        leave_out_last_change(committee)
+    ceremonies.refused(Reason.DELEGATION, require)
 
 
 def test_a_kept_mark_of_a_replaced_approval_does_not_hide_its_refusal(committee):

@@ -22,6 +22,7 @@ from keyquorum_core.changes.owners import (
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer
+from keyquorum_core.changes.waiting import Waited
 from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
@@ -732,6 +733,60 @@ def test_a_kept_transfer_gives_the_heir_nothing_if_its_last_word_enters_again(sc
     cancel = Transfer("hospital", scene.hospital.identity.public).change(committee.roster, int(committee.clock()))
     enter(committee, old.contents[last], sign_bulletin(cancel, [scene.hospital.identity]))
     assert scene.asks(scene.heir, scene.header) != "ok"
+
+
+@pytest.mark.parametrize("complete", [True, False])
+def test_custodians_say_again_that_a_period_is_over_if_a_new_log_has_made_their_words_void(scene, complete):
+    before = list(scene.committee.ledger.contents)
+    scene.announce()
+    scene.passes(PERIOD)
+    words = scene.offers() if complete else scene.offers()[:1]
+    enter(scene.committee, *words)
+    transfer, accepted, *said = list(scene.committee.ledger.contents)[len(before) :]
+    scene.continues(*before, *said, transfer, accepted)
+    scene.passes(PERIOD)
+    assert len(scene.offers()) == 3
+    enter(scene.committee, *scene.offers())
+    assert scene.asks(scene.heir, scene.header) == "ok"
+
+
+@pytest.mark.parametrize("heir", ["bob", "carol"])
+def test_an_owner_can_repeat_a_complete_transfer_that_a_new_log_lacks_but_only_to_the_same_heir(scene, heir):
+    before, to = list(scene.committee.ledger.contents), scene.bob if heir == "bob" else scene.admit(heir)
+    scene.transfer()
+    scene.continues(*before)
+    value = Transfer("hospital", scene.hospital.identity.public, heir, to.identity.public.fingerprint)
+    change = value.change(scene.committee.roster, int(scene.committee.clock()))
+    content = sign_bulletin(change, [scene.hospital.identity])
+    enter(scene.committee, content, acceptance(scene.committee, to, content))
+    scene.passes(PERIOD)
+    assert len(scene.offers()) == (3 if heir == "bob" else 0)
+    enter(scene.committee, *scene.offers())
+    assert (scene.asks(replace(to, name="hospital"), scene.header) == "ok") is (heir == "bob")
+
+
+def test_a_kept_mark_still_says_that_operators_have_given_a_name_away(scene):
+    committee, before = scene.committee, list(scene.committee.ledger.contents)
+    own = scene.announce(entered=False)
+    scene.transfer(by_operators=True)
+    scene.continues(*before)
+    scene.passes(10)
+    enter(committee, own, acceptance(committee, scene.bob, own))
+    for node in committee.nodes.values():  # as if they had counted it before their admins approved the new log
+        word = Waited(name_of(own).digest, node.identity.public.fingerprint)
+        enter(committee, word.sign(node.identity, committee.roster, int(committee.clock())))
+    assert (scene.asks(scene.heir), scene.asks(scene.heir, key_id="key-2")) == (Reason.POLICY, "ok")
+
+
+def test_custodians_count_no_period_whose_cancellation_a_new_log_lacks(scene):
+    committee = scene.committee
+    scene.announce()
+    before = list(committee.ledger.contents)
+    cancel = Transfer("hospital", scene.hospital.identity.public).change(committee.roster, int(committee.clock()))
+    enter(committee, sign_bulletin(cancel, [scene.hospital.identity]))
+    scene.continues(*before)
+    scene.passes(PERIOD)
+    assert not scene.offers()
 
 
 @pytest.mark.parametrize("ordered", ["before", "after"])
