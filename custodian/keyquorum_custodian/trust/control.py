@@ -97,7 +97,8 @@ class Control:
 
     def has_held(self, name: str, identity: PublicIdentity) -> bool:
         """Whether this identity had the name, or had inherited it, when it was retired."""
-        own = self._steps_from(identity)
+        # A log that lacks the transfer still takes the notices of this identity, so a kept mark must not count.
+        own = steps_from(identity.fingerprint, self._changes.without_kept().newest)
         # If the last heir is retired, it had lost the name before. Its notices could release the next owner's files.
         heirs = (step.heir_fingerprint for step, _ in self._steps_of(name)[:-1])
         return bool(own) and (own[0][0].owner == name or identity.fingerprint in heirs)

@@ -563,19 +563,19 @@ def test_the_oldest_epoch_of_small_secrets_outlasts_a_transfer(scene):
     assert heir_decrypts() == "ok"
 
 
+def tell(scene, change, signer, named):
+    now, files = int(scene.committee.clock()), (slots_file("hospital", "secrets"),)
+    said = DataNotice("demo", "key-1", 1, "hospital", now * 1000, change, files)
+    value = Notice(owner="hospital", identity=named.public, notice=said)
+    enter(scene.committee, value.signed(signer, scene.committee.roster, now))
+
+
 def test_revoking_an_heir_stops_its_release_of_small_secrets(scene):
     committee, heir = scene.committee, scene.bob.identity
-
-    def tell(change, named):
-        now, files = int(committee.clock()), (slots_file("hospital", "secrets"),)
-        said = DataNotice("demo", "key-1", 1, "hospital", now * 1000, change, files)
-        value = Notice(owner="hospital", identity=named.public, notice=said)
-        enter(committee, value.signed(heir, committee.roster, now))
-
     scene.transfer()
-    tell(REGISTER, heir)
+    tell(scene, REGISTER, heir, heir)
     scene.passes(1)
-    tell(DEREGISTER, scene.hospital.identity)  # the thief of the heir's key names the retired identity
+    tell(scene, DEREGISTER, heir, scene.hospital.identity)  # the thief of the heir's key names the retired identity
     enter(committee, scene.revocation(scene.bob))
     scene.passes(PERIOD)
     enter(committee, *scene.offers())
@@ -776,6 +776,19 @@ def test_a_kept_mark_still_says_that_operators_have_given_a_name_away(scene):
         word = Waited(name_of(own).digest, node.identity.public.fingerprint)
         enter(committee, word.sign(node.identity, committee.roster, int(committee.clock())))
     assert (scene.asks(scene.heir), scene.asks(scene.heir, key_id="key-2")) == (Reason.POLICY, "ok")
+
+
+def test_a_kept_transfer_does_not_let_the_retired_identity_release_its_heirs_files(scene):
+    before, stolen = list(scene.committee.ledger.contents), scene.hospital.identity
+    scene.transfer()
+    tell(scene, REGISTER, scene.bob.identity, scene.bob.identity)
+    enter(scene.committee, scene.revocation(scene.hospital))
+    scene.continues(*before)
+    scene.passes(1)
+    tell(scene, DEREGISTER, stolen, stolen)
+    scene.passes(PERIOD)
+    enter(scene.committee, *scene.offers())
+    assert [each.owner for each in dependents(scene.node.keystore, "key-1", 1)] == ["hospital"]
 
 
 def test_custodians_count_no_period_whose_cancellation_a_new_log_lacks(scene):
