@@ -34,7 +34,7 @@ async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(s
     await scene.run(await scene.plan(Kind.ROTATE))
     async with connect(scene) as client:
         session = client._session
-        # Only the roster ends. Whoever has stolen a quorum's keys can give everything else a new date.
+        # Only the roster ends. A thief of a quorum's keys can give everything else a new date.
         object.__setattr__(session.profile.roster, "expires_at", int(session.clock()))
         if work == "job":
             error = await fails(Reason.EXPIRED, client.submit(job_folder(tmp_path / "job"), key="key-1"))

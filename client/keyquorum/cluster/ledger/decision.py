@@ -87,7 +87,7 @@ async def look_for_decision(
         _add(times, trust.look(signed, now=now).current)
         if signed.checkpoint.size <= latest.checkpoint.size:
             notes[name] = data
-    # A stale quorum could cosign ``latest`` for ever, while the others decide a longer log with more releases.
+    # A stale quorum could keep cosigning ``latest``, while the others decide a longer log with more releases.
     if leaves is not None and longest.size > latest.checkpoint.size:
         await verify_since(source, longest, latest.checkpoint, leaves=leaves)
     return Decision(trust.decided_at(times), times, notes)
