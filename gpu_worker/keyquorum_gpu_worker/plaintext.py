@@ -113,7 +113,6 @@ class Unpacking:
     def finish(self, *, fixed_modes: bool) -> None:
         """Check that the files are exactly the manifest's."""
         options, executable = self._manifest.options, self._executable
-        self._folder.mark_filled()
         if self._expected:
             raise RefusedError(
                 Reason.DIGEST,
@@ -133,6 +132,7 @@ class Unpacking:
         # A grantee chooses which files are stored apart, and so the order in which reviewed code would find them.
         if fixed_modes or self.parts:
             self._work.put_in_order()
+        self._folder.mark_filled()  # last, because a file that changes later counts as an output of the job
 
 
 def _check_subject(expected: dict[str, str], name: str, digest: str) -> None:

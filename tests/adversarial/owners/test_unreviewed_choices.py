@@ -4,6 +4,7 @@ import hashlib
 import io
 import os
 import tempfile
+import time
 from dataclasses import fields, replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,9 +30,10 @@ from keyquorum_core.job.bundle import write_bundle
 from keyquorum_core.job.manifest import Manifest, Resources, Subject
 from keyquorum_core.job.options import JobOptions
 from keyquorum_gpu_worker.attempt.data import JobData
-from keyquorum_gpu_worker.attempt.outputs import Outputs
+from keyquorum_gpu_worker.attempt.outputs import Outputs, collect_outputs
 from keyquorum_gpu_worker.jail.runner import JobRun
-from keyquorum_gpu_worker.plaintext import Unpacking, unpack
+from keyquorum_gpu_worker.jail.scratch import ScratchFolder
+from keyquorum_gpu_worker.plaintext import FileWriter, Unpacking, unpack
 from tests.support.ceremonies import refused
 
 DATA = "d" * 64
@@ -136,6 +138,17 @@ def test_the_worker_refuses_a_bundle_with_other_modes_than_the_manifest(folder, 
         assert (tmp_path / "work" / "suppress.py").stat().st_mode & 0o100
     else:
         assert "executable" in refused(Reason.DIGEST, run).message
+
+
+def test_the_reviewed_files_do_not_enter_the_result_as_if_the_job_had_written_them(folder, tmp_path, monkeypatch):
+    put_in_order = FileWriter.put_in_order
+    monkeypatch.setattr(FileWriter, "put_in_order", lambda self: (time.sleep(0.05), put_in_order(self)))
+    sink, files = io.BytesIO(), [(each.name, each.size, each.open) for each in read_folder(folder).files]
+    with EncryptingWriter(bytes(32), sink, b"") as writer:
+        write_bundle(files, writer, executable={"suppress.py"})
+    with ScratchFolder(tmp_path, None) as scratch:
+        unpack(bytes(32), io.BytesIO(sink.getvalue()), b"", scratch, submitted(folder), None, fixed_modes=True)
+        assert collect_outputs(scratch, 1 << 20).files == {}
 
 
 @pytest.mark.parametrize(("outcome", "code"), [("completed", 0), ("failed", 126), ("cancelled", -9), ("timeout", -9)])
