@@ -9,6 +9,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -374,7 +375,7 @@ def cosigners(trust: LogTrust, note: bytes) -> set[str]:
 # -- two streams -------------------------------------------------------------------------------------------------------
 
 
-async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path: Path) -> None:
+async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path, monkeypatch):
     """The second stream may be the first over which the custodian hears of that checkpoint."""
 
     def stall(custodian: FakeCustodian) -> None:
@@ -386,6 +387,9 @@ async def test_a_request_that_is_hedged_takes_its_checkpoint_along(tmp_path: Pat
         alice = running.caller("owner", "alice")
         job, manifest = Owner().manifest()
         await alice.jobs.Submit(pb.SubmitRequest(manifest=manifest))
+        await running.server.witnesses._ready.wait()
+        # A later round of cosigning could bring the checkpoint before the request does.
+        monkeypatch.setattr(running.server.witnesses, "_round", AsyncMock(return_value=True))
         events = await alice.open(job)
         assert outcomes(events) == dict.fromkeys(committee.custodians, "share")
         first, hedged = committee.custodians["jp-1"].requests
