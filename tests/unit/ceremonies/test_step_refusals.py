@@ -84,7 +84,7 @@ def lose_here(committee):
 def pretend_in_ledger(monkeypatch, node, topic, means="", content=b""):
     """Give a custodian one change, without the decisions that a real one needs."""
     change = InForce(DIGEST, means, 0, lambda: content)
-    monkeypatch.setattr(node.changes, "newest", lambda asked: change if asked == topic else None)
+    monkeypatch.setattr(node.changes, "at", lambda tag, _size: change if tag == topic.tag else None)
 
 
 def other_rule(committee):
