@@ -56,13 +56,13 @@ class Act(NamedTuple):
 
 class Family(NamedTuple):
     """Every log begins with ``base``. A request raises an error or returns False if it is refused. Nothing can lift
-    the restriction of those in ``for_good``. ``anew`` follows the repeated changes, if any is still kept."""
+    the restriction of those in ``for_good``. ``afterwards`` follows the repeated changes, if any is still kept."""
 
     base: tuple[Sign, ...]
     acts: Mapping[str, Act]
     requests: Mapping[str, Callable]
     for_good: str = ""
-    anew: tuple[Sign, ...] = ()
+    afterwards: tuple[Sign, ...] = ()
 
 
 def signed(kind, body, topic, *signers, later=0) -> Sign:
@@ -228,7 +228,7 @@ def _ciphers() -> Family:
         return lambda at: check_slots(asked, 1, at.changes, _control(at), with_data=False)
 
     acts = {"1": Act(oldest(1), "", "1 2"), "2": Act(oldest(2), "1", "2"), "3": Act(oldest(3), "1 2")}
-    return Family((), acts, {"1": request(1), "2": request(2)}, anew=(oldest(1),))
+    return Family((), acts, {"1": request(1), "2": request(2)}, afterwards=(oldest(1),))
 
 
 def _approvals() -> Family:
@@ -307,8 +307,8 @@ def _transfers() -> Family:
         "alice": lambda at: _control(at).identity("alice") == ALICE,
         "heir": lambda at: _control(at).identity("alice") == BOB,
     }
-    anew = _listing("lifted", BOB.fingerprint), offer, acts["accept"].sign, waited("ch-1"), waited("is-1")
-    return Family((offer, waited("ch-1")), acts, requests, anew=anew)
+    afterwards = _listing("lifted", BOB.fingerprint), offer, acts["accept"].sign, waited("ch-1"), waited("is-1")
+    return Family((offer, waited("ch-1")), acts, requests, afterwards=afterwards)
 
 
 def _words() -> Family:

@@ -250,7 +250,7 @@ class _Walk:
                 self.decide()
         self.check()
         contents = self.contents
-        for sign in self.family.anew if missing and self.custodian.kept.warnings() else ():
+        for sign in self.family.afterwards if missing and self.custodian.kept.warnings() else ():
             contents.append(sign(self.newest, self.now + 10))
             self.custodian.read(contents[-1])
         self.custodian.decide(len(contents))
