@@ -26,6 +26,7 @@ from keyquorum_runtime.blocks.layout import PIECE_BYTES, Layout, split_digests
 from keyquorum_runtime.blocks.read_urls import ReadUrls
 from keyquorum_runtime.blocks.write_urls import WriteUrls
 from keyquorum_runtime.rpc.retry import Backoff, insist
+from keyquorum_runtime.rpc.sending import answer_to
 
 __all__ = ["CONNECTIONS", "Transfer"]
 
@@ -118,7 +119,7 @@ class Transfer(Direct):
         async def attempt() -> None:
             async with self._connections:
                 if await self._direct(block, partial(self.exchange, data=[data]), write=True) is None:
-                    await self._stub.Write(pieces(), timeout=BLOCK_SECONDS)
+                    await answer_to(self._stub.Write(pieces(), timeout=BLOCK_SECONDS))
 
         await self._insist(attempt)
 

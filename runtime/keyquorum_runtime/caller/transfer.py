@@ -14,7 +14,7 @@ import hashlib
 import hmac
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from typing import Final, Protocol, TypeVar, cast
 
 import grpc
@@ -31,6 +31,7 @@ from keyquorum_runtime.caller.connection import CoordinatorConnection
 from keyquorum_runtime.rpc.ahead import ahead
 from keyquorum_runtime.rpc.claimed import Claimed, as_claimed, hint, to_verify
 from keyquorum_runtime.rpc.retry import Backoff, insist
+from keyquorum_runtime.rpc.sending import answer_to
 
 __all__ = ["Pieces", "Transfer", "Waits"]
 
@@ -125,22 +126,20 @@ class Transfer:
 
     async def _send(self, source: Pieces, offset: int, sending: Callable[[int], None]) -> pb.ArtifactState:
         call = self._connection.artifacts.Upload()
-        try:
-            # A failed write only reports an internal error. The coordinator's own error follows as the answer.
-            with suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
-                start = pb.UploadStart(job_id=self._job_id, kind=self._kind, offset=offset, seat=self._seat)
-                await call.write(pb.UploadChunk(start=start))
-                async with ahead(_pieces(source, self._kind, offset), _AHEAD) as pieces:
-                    async for data in pieces:
-                        sending(offset)
-                        await call.write(pb.UploadChunk(data=data))
-                        offset += len(data)
-                        self._moved()
-                await call.write(pb.UploadChunk(finish=pb.UploadFinish(size=source.size, sha256=source.sha256)))
-                await call.done_writing()
-            return hint(as_claimed(await call))
-        finally:
-            call.cancel()
+
+        async def write(offset: int) -> None:
+            start = pb.UploadStart(job_id=self._job_id, kind=self._kind, offset=offset, seat=self._seat)
+            await call.write(pb.UploadChunk(start=start))
+            async with ahead(_pieces(source, self._kind, offset), _AHEAD) as pieces:
+                async for data in pieces:
+                    sending(offset)
+                    await call.write(pb.UploadChunk(data=data))
+                    offset += len(data)
+                    self._moved()
+            await call.write(pb.UploadChunk(finish=pb.UploadFinish(size=source.size, sha256=source.sha256)))
+            await call.done_writing()
+
+        return hint(as_claimed(await answer_to(call, lambda: write(offset))))
 
     async def download(self, size: int, sha256: bytes, signer: str, write: Callable[[bytes], Awaitable[None]]) -> None:
         """Pass exactly ``size`` bytes to ``write``. They are verified only when this returns.

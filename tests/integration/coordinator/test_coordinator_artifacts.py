@@ -17,6 +17,7 @@ from keyquorum_coordinator.storage.objects import Objects, open_objects
 from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.job.manifest import Resources
 from keyquorum_protos.v1 import coordinator_pb2 as pb
+from keyquorum_runtime.rpc.sending import answer_to
 from tests.support.fakes.fake_custodian import FakeCommittee
 from tests.support.scenes.coordinator import Caller, Owner, Running, claim, refusal, run_job, submit
 
@@ -56,7 +57,7 @@ async def test_a_full_disk_stops_an_upload_with_a_storage_error_and_loses_nothin
         yield pb.UploadChunk(data=bundle[8 << 20 :])
         yield pb.UploadChunk(finish=pb.UploadFinish(size=len(bundle), sha256=hashlib.sha256(bundle).digest()))
 
-    error = await refusal(alice.artifacts.Upload(chunks()))
+    error = await refusal(answer_to(alice.artifacts.Upload(chunks())))
     assert isinstance(error, UnavailableError)
     assert error.reason is Reason.STORAGE
     assert (await alice.stat(job, "bundle")).committed == 8 << 20
@@ -74,7 +75,7 @@ async def test_an_upload_must_begin_with_a_start_and_end_with_a_finish(owner: Ow
         [start, start],
         [start, pb.UploadChunk()],
     ):
-        assert isinstance(await refusal(alice.artifacts.Upload(iter(messages))), MalformedError)
+        assert isinstance(await refusal(answer_to(alice.artifacts.Upload(iter(messages)))), MalformedError)
 
 
 async def test_a_result_over_the_jobs_bound_is_refused(owner: Owner, alice: Caller, worker: Caller) -> None:
@@ -99,7 +100,7 @@ async def test_an_upload_that_outlives_its_claim_changes_nothing(owner: Owner, a
         cancelled.set()
         yield pb.UploadChunk(finish=pb.UploadFinish(size=4, sha256=hashlib.sha256(b"late").digest()))
 
-    assert (await refusal(worker.artifacts.Upload(chunks()))).reason is Reason.ROLE
+    assert (await refusal(answer_to(worker.artifacts.Upload(chunks())))).reason is Reason.ROLE
     assert cancelled.is_set()
     state = await alice.stat(job, "result")
     assert (state.committed, state.complete) == (0, False)

@@ -49,6 +49,7 @@ from keyquorum_protos.v1 import coordinator_pb2 as pb
 from keyquorum_protos.v1 import coordinator_pb2_grpc as rpc
 from keyquorum_protos.v1 import drills_pb2_grpc
 from keyquorum_runtime.rpc.errors import from_rpc_error
+from keyquorum_runtime.rpc.sending import answer_to
 from keyquorum_runtime.tls.connections import TlsIdentity, dns_name, open_channel
 from tests.support import forked, policies
 from tests.support.custodian import Committee
@@ -201,7 +202,7 @@ class Caller:
                 yield pb.UploadChunk(data=data[start : start + piece])
             yield pb.UploadChunk(finish=pb.UploadFinish(size=len(data), sha256=hashlib.sha256(data).digest()))
 
-        return await self.artifacts.Upload(chunks())
+        return await answer_to(self.artifacts.Upload(chunks()))
 
     async def download(self, job: str, kind: str, offset: int = 0) -> bytes:
         call = self.artifacts.Download(pb.DownloadRequest(job_id=job, kind=kind, offset=offset))
