@@ -19,6 +19,7 @@ from pathlib import Path
 import pytest
 
 from tests.mutants.checks import Switch, digest
+from tests.support.processes.alone import ALONE
 
 _START_SECONDS = 120
 _END_SECONDS = 20
@@ -91,6 +92,7 @@ class FileProcess:
     def _serve(self, pipe: Connection, folder: str) -> None:
         self._pipe.close()
         os.setpgid(0, 0)
+        os.environ[ALONE] = "1"  # a new process would have every check again
         os.environ["TMPDIR"] = tempfile.tempdir = folder
         nowhere = os.open(os.devnull, os.O_WRONLY)
         os.dup2(nowhere, 1)

@@ -19,6 +19,7 @@ from keyquorum_custodian.node import Node, open_node
 from keyquorum_custodian.renewal import newest_roster, prepare
 from keyquorum_custodian.server.sealed_node import open_sealed
 from tests.support.custodian import PASSPHRASE, Committee, build_committee
+from tests.support.processes.alone import alone, fork
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes.restoring import enrol
 
@@ -41,7 +42,7 @@ def dies(work: Callable[[Callable[[Keystore], None]], object], number: int) -> b
 
     Return False if it finished first.
     """
-    child = os.fork()
+    child = fork()
     if not child:
         left = number
 
@@ -87,6 +88,7 @@ def every_death(folder: Path, work: Callable[[Callable[[Keystore], None]], objec
 
 
 @pytest.mark.timeout(900)
+@alone
 def test_while_new_keys_are_made(committee: Committee) -> None:
     present, folder = committee.roster.custodian(ME), committee.directory(ME)
     committee.close()
@@ -109,6 +111,7 @@ def test_while_new_keys_are_made(committee: Committee) -> None:
 
 
 @pytest.mark.timeout(900)
+@alone
 def test_while_they_are_taken_into_use(committee: Committee) -> None:
     present, folder, roster = committee.roster.custodian(ME), committee.directory(ME), committee.roster_envelope
     card = prepared(committee, ME).card.custodian

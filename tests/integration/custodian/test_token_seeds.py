@@ -29,6 +29,7 @@ from tests.support.ceremonies import Destroy, Make, Rebuild, derived, leave_behi
 from tests.support.custodian import PASSPHRASE, THREE, Committee, build_committee, custodian_command
 from tests.support.data_sets import key_request, sealing_key_of
 from tests.support.outside.softhsm import MODULE, PIN, SoftToken, a_token, needs_softhsm
+from tests.support.processes.alone import alone, fork
 from tests.support.scenes.changes import let_ledger_decide
 from tests.support.scenes.slots import logged, slot_request
 
@@ -151,6 +152,7 @@ def test_generate_release_rotate_repair_and_destroy_with_seeds_in_the_token(comm
     assert in_token(committee) == rows(committee) == held - 2
 
 
+@alone
 def test_a_ceremony_that_dies_or_ends_leaves_nothing_in_the_token(committee: Committee, token: SoftToken) -> None:
     committee.open_all()
     made = Make.rotate(committee, "key-1").deliver()
@@ -160,7 +162,7 @@ def test_a_ceremony_that_dies_or_ends_leaves_nothing_in_the_token(committee: Com
 
     again = Make.rotate(committee, "key-1").share()
     committee.close()
-    child = os.fork()
+    child = fork()
     if not child:  # killed with the seeds in the token and their rows not committed
         try:
             committee.keystore = Dying

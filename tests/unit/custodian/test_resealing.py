@@ -34,6 +34,7 @@ from keyquorum_custodian.keystore.sealing.token_seeds import TokenSeed
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.keystore.token_cleanup import name_leftovers, named_leftovers
 from tests.support.outside.softhsm import MODULE, PIN, a_token, needs_softhsm
+from tests.support.processes.alone import alone, fork
 
 NOW = 1_700_000_000
 OLD = "the old passphrase"
@@ -174,7 +175,7 @@ def test_a_value_that_does_not_open_leaves_the_old_scheme_whole(tmp_path: Path) 
 
 def die_in_reseal(path: Path, secret: Secret, make: Callable[[Keystore], Wrapping], number: int) -> bool:
     """Change the scheme in a process that is killed before its ``number``-th statement; False: it got to the end."""
-    child = os.fork()
+    child = fork()
     if not child:
         try:
             store = Keystore.open(path, secret, module=MODULE)
@@ -230,6 +231,7 @@ def check_killed_everywhere(
     assert outcomes.count(False) > 12
 
 
+@alone
 def test_a_death_at_any_statement_leaves_one_scheme_or_the_other(tmp_path: Path) -> None:
     path = tmp_path / "k.db"
     store = full_keystore(path, cheap(OLD))
@@ -249,6 +251,7 @@ WRAPPING, SEED = "keyquorum keystore ch-1", "keyquorum seed ch-1"
 
 
 @needs_softhsm
+@alone
 def test_seeds_to_a_token_with_deaths_at_any_statement_leave_nothing_there_after_the_next_start(tmp_path: Path) -> None:
     token = a_token()
     path = tmp_path / "k.db"
@@ -281,6 +284,7 @@ def test_seeds_to_a_token_with_deaths_at_any_statement_leave_nothing_there_after
 
 
 @needs_softhsm
+@alone
 def test_from_one_key_of_a_token_to_another_and_to_a_passphrase_leaves_no_key_of_before(tmp_path: Path) -> None:
     token = a_token()
     path = tmp_path / "k.db"
