@@ -450,7 +450,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         consents=consents,
         restore_state=restore_state,
         restoration=restoration,
-        operator_recovery=OperatorRecovery(store, steady),
+        operator_recovery=OperatorRecovery(store, steady, reader.require_current),
         canary=canary,
         certificates=certificates,
         identity=identity,

@@ -32,6 +32,11 @@ _Roster = Annotated[
 _Yes = Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation. The changes are still shown.")]
 _TIMEOUT = 30.0
 _MAX_FILE = 16 << 20
+_WITHOUT_LEDGER = (
+    "! This custodian is stopped, so it cannot see whether the operators have stopped the recovery with a new roster.",
+    "If the cluster works, start the custodian and sign without --offline. Otherwise ask the present operators and"
+    " the other custodians' admins by telephone. Sign only if none of them knows a later roster.",
+)
 
 
 class _Recovery(Protocol):
@@ -113,7 +118,12 @@ class _Stopped:
 
 @contextmanager
 def _recovery(
-    directory: Path, offline: bool, passphrase_file: Path | None, share_file: list[Path] | None
+    directory: Path,
+    offline: bool,
+    passphrase_file: Path | None,
+    share_file: list[Path] | None,
+    yes: bool = False,
+    as_json: bool = False,
 ) -> Iterator[_Recovery]:
     if not offline:
         yield _Running(directory)
@@ -124,11 +134,15 @@ def _recovery(
     from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
     from keyquorum_runtime.system.process import harden
 
+    def ask_admin(_now: int) -> None:
+        # Only operators can renew a roster or continue a lost ledger, so a recovery must be possible without both.
+        _confirm(_WITHOUT_LEDGER, "Sign without the ledger?", yes, as_json)
+
     harden()
     config = load_config(directory)
     store = open_keystore(config, present_secret(config, passphrase_file, share_file))
     try:
-        yield _Stopped(OperatorRecovery(store, KeptTime(time.time, store)))
+        yield _Stopped(OperatorRecovery(store, KeptTime(time.time, store), ask_admin))
     finally:
         store.close()
 
@@ -160,6 +174,7 @@ def announce(
 def sign(
     roster: _Roster,
     directory: Directory,
+    yes: _Yes = False,
     offline: Offline = False,
     passphrase_file: PassphraseFile = None,
     share_file: ShareFiles = None,
@@ -169,11 +184,15 @@ def sign(
 
     The signature is added to the file. Send the file to the next custodian's
     operator until a deciding set of custodians has signed.
+
+    A running custodian signs only while its view of the ledger is current. If the
+    ledger cannot work without new operators, stop the custodian and use
+    --offline. The command then asks for confirmation.
     """
     from keyquorum_custodian.trust.bulletins import replace_file
     from keyquorum_runtime.disk.files import read_bytes
 
-    with refusals(as_json), _recovery(directory, offline, passphrase_file, share_file) as recovery:
+    with refusals(as_json), _recovery(directory, offline, passphrase_file, share_file, yes, as_json) as recovery:
         signed = recovery.sign(read_bytes(roster, "the roster", _MAX_FILE))
         try:
             replace_file(roster, signed)

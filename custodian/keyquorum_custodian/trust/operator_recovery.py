@@ -4,7 +4,7 @@ There are three steps:
 
 1. The custodian's own operator announces a roster with new operators.
 2. During the waiting period, the custodian shows the announcement in its status and to every coordinator.
-3. After the waiting period, the custodian can sign the roster.
+3. After the waiting period, the custodian can sign the roster, if it would know of one that the operators have signed.
 
 A custodian has only one announcement at a time. It ends if the present operators sign a new roster, because the
 announced roster then no longer follows the current one. The rules for the roster itself are in
@@ -13,6 +13,7 @@ announced roster then no longer follows the current one. The rules for the roste
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -50,9 +51,13 @@ class Announcement:
 
 
 class OperatorRecovery:
-    """One custodian's announcement of new operators. Used from the keystore's thread. ``time`` never goes back."""
+    """One custodian's announcement of new operators. Used from the keystore's thread. ``time`` never goes back.
 
-    def __init__(self, keystore: Keystore, time: SteadyTime) -> None:
+    ``require_current`` gets the time, and raises unless this custodian would know of a decided roster.
+    """
+
+    def __init__(self, keystore: Keystore, time: SteadyTime, require_current: Callable[[int], None]) -> None:
+        self._require_current = require_current
         self._keystore = keystore
         self._time = time
         self._open = self._read()
@@ -124,7 +129,7 @@ class OperatorRecovery:
         """Add this custodian's signature to the envelope, and keep the other signatures. This can be repeated.
 
         Raises ``APPROVAL`` unless exactly this roster is announced, ``STATE`` before the end of the waiting period or
-        if the clock was set back, ``EXPIRED``, ``STORAGE``.
+        if the clock was set back, ``EXPIRED``, ``ROSTER``, ``STORAGE``, and the errors of ``require_current``.
         """
         found, digest = self._open, peek_roster(envelope).digest
         if found is None or found.roster.digest != digest:
@@ -153,6 +158,9 @@ class OperatorRecovery:
                 actual=moment(now),
                 next_step="Cancel the announcement, and announce a new roster.",
             )
+        # The coordinator could cut this custodian off from the roster with which the operators stop the recovery.
+        if self._current().cluster_id:
+            self._require_current(now)
         with self._keystore.transaction():  # before the signature leaves
             self._keystore.change(
                 "UPDATE operator_recoveries SET signed_at = ? WHERE number = ? AND signed_at IS NULL", now, found.number

@@ -1,18 +1,23 @@
 """Promise: what the ledger has decided still holds when a continuation, a restore and a new roster meet."""
 
 import dataclasses
+from types import SimpleNamespace
 
 import pytest
+import typer
+from typer.testing import CliRunner
 
 from keyquorum_core.ceremony.plan import OrderedBy
 from keyquorum_core.errors import Reason
 from keyquorum_core.operators.roster import sign_roster
 from keyquorum_core.revocations import REVOCATIONS
+from keyquorum_custodian.cli import operators
+from keyquorum_runtime.system import process
 from tests.adversarial.ledger.test_continuations import last, revoke
 from tests.adversarial.ledger.test_documents_in_ledger import cluster  # noqa: F401
 from tests.adversarial.promises.test_epochs_in_the_ledger import DAY, committee, five  # noqa: F401
 from tests.support.ceremonies import Rebuild, refused
-from tests.support.custodian import save_keys
+from tests.support.custodian import PASSPHRASE, save_keys
 from tests.support.renewing import NEXT, prepared
 from tests.support.scenes import lost_operators, restoring
 from tests.support.scenes.transitions import (
@@ -73,8 +78,7 @@ def test_a_roster_in_the_ledger_stops_the_recovery_of_operators(committee):
     refused(Reason.ROSTER, committee.nodes["no-1"].operator_recovery.announce, rival)
 
 
-def test_custodians_that_were_cut_off_from_the_operators_roster_sign_for_new_ones(five):
-    """A stated limit. Recovery must work while no ledger does, so it cannot ask for a current view."""
+def test_custodians_that_were_cut_off_from_the_operators_roster_do_not_sign_for_new_ones(five):
     next_roster(five, witnesses=(add_witness(five),))
     vouch(five, keys=["w1"])
     informed, corrupt, cut_off = five.ids[:1], five.ids[1:3], five.ids[3:]
@@ -88,7 +92,40 @@ def test_custodians_that_were_cut_off_from_the_operators_roster_sign_for_new_one
     five.clock.now += 7 * DAY + 1
     assert not serving(five, cut_off)
     for name in cut_off:
-        assert five.nodes[name].operator_recovery.sign(rival)
+        refused(Reason.LEDGER_UNWITNESSED, five.nodes[name].operator_recovery.sign, rival)
+        assert not five.nodes[name].operator_recovery.announced.signed_at
+
+
+def test_a_custodian_signs_for_new_operators_once_its_view_is_current(committee):
+    recovery = committee.nodes["ch-1"].operator_recovery
+    rival = lost_operators.next_roster(committee, save_keys(committee.folder, "per", "operator"))
+    recovery.announce(rival)
+    committee.clock.now += 7 * DAY + 1
+    refused(Reason.LEDGER_UNWITNESSED, recovery.sign, rival)
+    vouch(committee)
+    assert recovery.sign(rival) != rival
+
+
+@pytest.mark.parametrize("days", [8, 4000], ids=["the ledger is lost", "the roster has expired"])
+def test_a_stopped_custodian_signs_for_new_operators_only_if_its_admin_confirms(committee, monkeypatch, days):
+    committee.close()
+    committee.clock.now += days * DAY
+    rival = lost_operators.next_roster(committee, save_keys(committee.folder, "per", "operator"))
+    lost_operators.announce_all(committee, rival, ["ch-1"])
+    committee.clock.now += 7 * DAY
+    monkeypatch.setattr(operators, "time", SimpleNamespace(time=committee.clock))
+    monkeypatch.setattr(operators, "present_secret", lambda *_: PASSPHRASE)
+    monkeypatch.setattr(process, "harden", lambda: None)
+    (file := committee.folder / "new.json").write_bytes(rival)
+    app = typer.Typer()
+    app.command()(operators.sign)
+    command = [str(file), "--dir", str(committee.directory("ch-1")), "--offline"]
+    asked_first = CliRunner().invoke(app, command)
+    assert asked_first.exit_code
+    assert "by telephone" in asked_first.output
+    assert file.read_bytes() == rival
+    assert CliRunner().invoke(app, [*command, "--yes"]).exit_code == 0
+    assert file.read_bytes() != rival
 
 
 def test_a_custodian_with_a_rival_roster_gives_no_seeds_to_replaced_keys(five):

@@ -47,10 +47,10 @@ def next_roster(committee: Committee, *people: LoadedKeys, **changes: object) ->
 
 @contextmanager
 def offline(committee: Committee, custodian: str) -> Iterator[OperatorRecovery]:
-    """Open only the keystore, like the command does with ``--offline``. The keystore must not be open already."""
+    """Open only the keystore, like the command does with ``--offline --yes``. The keystore must not be open already."""
     store = Keystore.open(load_config(committee.directory(custodian)).keystore, PASSPHRASE)
     try:
-        yield OperatorRecovery(store, KeptTime(committee.clock, store))
+        yield OperatorRecovery(store, KeptTime(committee.clock, store), lambda _now: None)
     finally:
         store.close()
 
