@@ -83,6 +83,7 @@ from keyquorum_custodian.trust.ledger_documents import LedgerDocuments
 from keyquorum_custodian.trust.members import require_member
 from keyquorum_custodian.trust.operator_recovery import OperatorRecovery
 from keyquorum_custodian.trust.owners import Owners, load_operators
+from keyquorum_custodian.trust.team_members import TeamMembers
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.system.logs import logger
 from keyquorum_runtime.timestamps import duration, moment
@@ -395,6 +396,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         store,
         control,
         withdrawn.current,
+        members=TeamMembers(reader.changes, owners, control, RequestIdentities(config.directory)),
         cluster=config.cluster,
         ledger_decides=bool(roster.cluster_id),
         me=config.id,

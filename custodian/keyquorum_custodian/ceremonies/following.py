@@ -26,9 +26,9 @@ __all__ = ["Following"]
 
 
 class Following:
-    """A listener for the ledger's changes; used from the keystore's thread. ``keep`` stores a notice."""
+    """A listener for the ledger's changes; used from the keystore's thread. ``keep`` stores a leaf's notice."""
 
-    def __init__(self, seat: CeremonySeat, keep: Callable[[Notice], None]) -> None:
+    def __init__(self, seat: CeremonySeat, keep: Callable[[Notice, int], None]) -> None:
         self._seat = seat
         self._keep = keep
         self._restricted = 0
@@ -40,7 +40,10 @@ class Following:
         changes = self._seat.changes
         followed = changes.keys_followed
         for kind, change in changes.valid((KEY, EPOCH), max(followed, self._restricted)):
-            (self._retire if kind == KEY else self._register)(change.content)
+            if kind == KEY:
+                self._retire(change.content)
+            else:
+                self._register(change)
             self._restricted = change.index + 1
         if followed >= changes.decided_size:
             return
@@ -50,8 +53,10 @@ class Following:
                 break
             if kind == waiting.KIND:
                 self._end_waiting(change)
+            elif kind == KEY:
+                self._activate(change.content)
             else:
-                (self._activate if kind == KEY else self._release)(change.content)
+                self._release(change)
         changes.follow_keys(changes.decided_size)
 
     def _retire(self, certificate: bytes) -> None:
@@ -61,10 +66,10 @@ class Following:
                 seat.keystore.retire_epochs(plan.key_id, plan.epoch, seat.now())
             seat.epochs.retire_before(plan.key_id, plan.epoch, seat.now())
 
-    def _register(self, envelope: bytes) -> None:
-        change = peek_bulletin(envelope)
+    def _register(self, entered: InForce) -> None:
+        change = peek_bulletin(entered.content)
         if change.kind != ERASURE and (value := Notice.read(change)).notice.change == REGISTER:
-            self._keep(value)
+            self._keep(value, entered.index)
 
     def _activate(self, certificate: bytes) -> None:
         seat, plan = self._seat, peek_certificate(certificate).plan
@@ -81,17 +86,17 @@ class Following:
                 raise
             logger().warning("an epoch needs a repair", key=plan.key_id, epoch=plan.epoch, why=error.message)
 
-    def _release(self, envelope: bytes) -> None:
-        change = peek_bulletin(envelope)
+    def _release(self, entered: InForce) -> None:
+        change = peek_bulletin(entered.content)
         if change.kind == ERASURE:
             Destroying(self._seat).carry_out(Erasure.read(change))
         elif not (value := Notice.read(change)).notice.waits:
             # Registrations too: if many leaves are read at once, an earlier release has been applied after them.
-            self._keep(value)
+            self._keep(value, entered.index)
 
     def _end_waiting(self, waited: InForce) -> None:
         """Store a notice if its waiting period ends with this change."""
         changes, digest = self._seat.changes, waiting.Waited.read(peek_bulletin(waited.content)).change
         mark = changes.at(waiting.topic(digest).tag, waited.index + 1)
         if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
-            self._keep(Notice.read(change))
+            self._keep(Notice.read(change), waited.index)

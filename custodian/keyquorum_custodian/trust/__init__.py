@@ -7,6 +7,7 @@
 - ``owners``: operators, owners and hardware, read from files
 - ``control``: which identity controls an owner's name, and what it has inherited
 - ``holders``: who has had an owner's name, and when
+- ``team_members``: whether a team's delegate was a member at a leaf
 - ``collateral``: the vendors' newest revocations
 - ``bulletins``: the documents that the cluster's operators signed
 - ``approvals``: requests that wait for the operator, and the decisions

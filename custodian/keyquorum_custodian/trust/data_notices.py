@@ -25,6 +25,7 @@ from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
 from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.trust.team_members import TeamMembers
 from keyquorum_runtime.timestamps import utc
 
 __all__ = [
@@ -89,6 +90,7 @@ class DataNotices:
         control: Control,
         revocations: Callable[[], Revocations],
         *,
+        members: TeamMembers,
         cluster: str,
         ledger_decides: bool,
         me: str,
@@ -98,6 +100,7 @@ class DataNotices:
         self._keystore = keystore
         self._control = control
         self._revocations = revocations
+        self._members = members
         self._cluster = cluster
         self._ledger_decides = ledger_decides
         self._me = me
@@ -126,11 +129,11 @@ class DataNotices:
                 self._check_quota(notice)  # a refusal undoes the transaction
         return sign_receipt(notice, self._me, self._identity)
 
-    def keep_entered(self, entered: Notice) -> None:
-        """Store a notice from the ledger. Raises ``STORAGE``.
+    def keep_entered(self, entered: Notice, leaf: int) -> None:
+        """Store the notice in this leaf of the ledger. Raises ``STORAGE``.
 
-        One whose signer this custodian does not know as that owner counts under a name of its own. So it can keep an
-        epoch, but cannot release what the owner has registered.
+        One whose signer this custodian does not know as that owner or as a member counts under a name of its own. So it
+        can keep an epoch, but cannot release what the owner has registered.
         """
         # A date in the future would make all later notices lose.
         latest = max(1, min(entered.notice.number, 1000 * (int(self._clock()) + PLAN_SKEW)))
@@ -138,7 +141,12 @@ class DataNotices:
         notice = replace(entered.notice, number=latest, until=until)
         # An heir that has lost the name could still sign for the retired identity, and release the next owner's files.
         signer = entered.signer or entered.identity
+        person = None if notice.change == REGISTER else entered.delegate
         with self._keystore.transaction():
+            # A person whom the operators have removed is still in the team's list, and could have its epoch erased.
+            if person is not None and not self._members.was_member(person, leaf):
+                self._store(replace(notice, owner=_apart(notice.owner, person.identity)))
+                return
             if not self._is_owner(notice.owner, signer):
                 self._store(replace(notice, owner=_apart(notice.owner, signer)))
                 return

@@ -1,6 +1,7 @@
 """Real custodians judge members and workloads of the hospital's team, and everyone who poses as one."""
 
 import hashlib
+import json
 import re
 import secrets
 from dataclasses import replace
@@ -8,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from keyquorum.cluster.files.keyfiles import PublicKeys
 from keyquorum.data.key_requests import make_request
 from keyquorum.data.sealed.sealing import describe
 from keyquorum_core.changes.approvals import Approval, Asker
@@ -25,6 +27,7 @@ from keyquorum_core.errors import MalformedError, Reason
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
 from keyquorum_core.job.manifest import sign_manifest
 from keyquorum_core.job.options import JobOptions
+from keyquorum_core.joining.request import JoinRequest
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
@@ -33,6 +36,9 @@ from keyquorum_core.release.key_request import delegate_sha256, peek_request, si
 from keyquorum_core.release.protocol import Leaf
 from keyquorum_core.workloads import audience, custodian_audience, sealing_info
 from keyquorum_custodian.release.gate import ReleaseRequest
+from keyquorum_custodian.trust.bulletins import replace_file
+from keyquorum_custodian.trust.data_notices import dependents
+from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from tests.support import policies
@@ -334,13 +340,58 @@ def test_no_delegate_opens_the_key_of_the_teams_own_service_or_packed_job(team, 
         team.refuses(team.asks(keys, header), "DELEGATION", "delegation")
 
 
-def test_a_member_whom_only_the_operators_have_removed_gets_no_key_but_still_signs_changes(own):
-    """A stated limit: the ledger judges changes by the team's list."""
+def says(team, keys, change, number, files=(), until=0):
+    """A notice in which this person, or the team itself, speaks about the team's files."""
+    said = DataNotice("demo", "key-1", 1, "hospital", NOW * 1000 + number, change, files, until)
+    return Notice(**team.who, notice=said, delegate=keys.delegate).signed(keys.identity, team.committee.roster, NOW)
+
+
+def needs(team):
+    return [(each.files, each.keep_until) for each in dependents(team.node.keystore, "key-1", 1)]
+
+
+def lists_alice(team, request):
+    """Alice has joined with this request. Returns the list of members that has it."""
+    folder = team.committee.directory("ch-1") / "owners"
+    file = json.loads((folder / "alice.json").read_bytes())
+    replace_file(folder / "alice.json", json.dumps(file | {"request": request}).encode())
+    return team.operators_sign("members", {"owner alice": request})
+
+
+@pytest.mark.parametrize("removal", ["by hand", "from the list", "her name is reused", "another has joined"])
+def test_a_member_whom_only_the_operators_have_removed_gets_no_key_and_releases_no_epoch(own, removal):
     own.delegate(own.person())
-    (own.committee.directory("ch-1") / "owners/alice.json").unlink()
+    file, until = ("ab" * 32,), NOW + 600
+    enter(own.committee, says(own, own.hospital, REGISTER, 1, file), says(own, own.hospital, POSTPONE, 1, until=until))
+    if removal == "by hand":
+        (own.committee.directory("ch-1") / "owners/alice.json").unlink()
+    elif removal == "another has joined":
+        (own.committee.directory("ch-1") / "owners/alice.json").unlink()
+        other = PublicKeys("alice", "owner", Identity.generate().public, own.worker.public).to_bytes()
+        request = JoinRequest("demo", "owner", "alice", "cd" * 32, {"csr": b"", "public": other})
+        RequestIdentities(own.committee.directory("ch-1")).note(request)
+        enter(own.committee, own.operators_sign("members", {"owner alice": request.digest}))
+    else:
+        enter(own.committee, lists_alice(own, "aa" * 32))
+        members = {} if removal == "from the list" else {"owner alice": "bb" * 32}
+        enter(own.committee, own.operators_sign("members", members))
     own.refuses(own.asks(own.alice), "UNKNOWN_OWNER", "delegate")
-    said = DataNotice("demo", "key-1", 1, "hospital", NOW * 1000, DEREGISTER, ())
-    assert own.takes(own.alice.identity, Notice(**own.who, notice=said, delegate=own.alice.delegate))
+    for notice in (DEREGISTER, 2, file), (DEREGISTER, 3), (POSTPONE, 4):
+        enter(own.committee, says(own, own.alice, *notice))
+        assert needs(own) == [(1, until)]
+    enter(own.committee, says(own, own.hospital, DEREGISTER, 2, file))
+    assert needs(own) == [(0, until)]
+
+
+@pytest.mark.parametrize("member", ["added by hand", "listed", "removed afterwards"])
+def test_a_member_releases_an_epoch_also_at_a_custodian_that_reads_it_after_her_removal(own, member):
+    own.delegate(own.person())
+    if member != "added by hand":
+        enter(own.committee, lists_alice(own, "aa" * 32))
+    enter(own.committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
+    later = [own.operators_sign("members", {})] if member == "removed afterwards" else []
+    enter(own.committee, says(own, own.alice, DEREGISTER, 2), *later)
+    assert needs(own) == []
 
 
 def test_a_worker_keeps_the_software_of_each_delegate_apart(team):

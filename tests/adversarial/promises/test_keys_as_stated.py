@@ -641,7 +641,7 @@ async def test_a_withheld_release_does_not_end_an_epoch_that_may_decrypt_again(s
         await client._session.changes("owner").enter(release)
     # This is what each custodian does at the end of the waiting period.
     for node in committee.nodes.values():
-        node.data_notices.keep_entered(Notice.read(peek_bulletin(release)))
+        node.data_notices.keep_entered(Notice.read(peek_bulletin(release)), node.reader.read)
         assert dependents(node.keystore, "key-1", oldest)
 
 

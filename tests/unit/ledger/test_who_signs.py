@@ -136,7 +136,7 @@ def test_a_custodian_that_reads_late_does_not_let_a_former_heir_release_the_next
         notices.append(Notice(owner="hospital", identity=keys.identity.public, notice=said))
     scene.transfer(scene.admit("eve", identity=heir.identity), name="eve")
     for each in notices:  # they are from before that transfer
-        scene.node.data_notices.keep_entered(each)
+        scene.node.data_notices.keep_entered(each, 0)
     assert [(each.owner, each.files) for each in dependents(scene.node.keystore, "key-1", 1)] == [("hospital", 1)]
 
 

@@ -1,0 +1,69 @@
+"""Decides whether the person who has signed a change for a team was a member of the cluster then.
+
+The ledger judges such a change only by the team's own list. A new or restored custodian reads it much later, so the
+operators' list at its leaf counts, not today's.
+"""
+
+from __future__ import annotations
+
+from keyquorum_core.changes.standing import renamed
+from keyquorum_core.changes.state import InForce
+from keyquorum_core.changes.topics import Topic
+from keyquorum_core.crypto.delegate import Delegate
+from keyquorum_core.encoding.names import SHA256_HEX
+from keyquorum_core.errors import KeyquorumError, MalformedError
+from keyquorum_core.joining.documents import MEMBERS, listed_owners
+from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_custodian.ledger.changes import Changes
+from keyquorum_custodian.trust.control import Control
+from keyquorum_custodian.trust.holders import RequestIdentities
+from keyquorum_custodian.trust.owners import Owners
+
+__all__ = ["TeamMembers"]
+
+
+class TeamMembers:
+    """Used from one thread."""
+
+    def __init__(self, changes: Changes, owners: Owners, control: Control, requests: RequestIdentities) -> None:
+        self._changes = changes
+        self._owners = owners
+        self._control = control
+        self._requests = requests
+
+    def was_member(self, person: Delegate, leaf: int) -> bool:
+        """Whether this person was a member when this leaf entered the ledger. False if that is not known."""
+        tag = Topic(MEMBERS).tag
+        in_force = self._changes.at(tag, leaf)
+        # A continuation could leave out the list that has removed the person.
+        lists = [] if in_force is None else [in_force, *self._changes.kept(tag, leaf)]
+        requests = {_request_in(each, person.name) for each in lists}
+        if requests and all(self._is_own(request, person, leaf) for request in requests):
+            return True
+        try:
+            known = self._control.person(person.name)
+        except KeyquorumError:
+            return False
+        own_request = self._owners.request_of(person.name)
+        # This custodian may have read the removal, but not applied it yet.
+        if own_request and requests - {own_request}:
+            return False
+        return known == person.identity
+
+    def _is_own(self, request: str, person: Delegate, leaf: int) -> bool:
+        """Whether the request that had the person's name is the person's."""
+        if not request:
+            return False
+        # The operators could have given the name to someone else.
+        if SHA256_HEX.fullmatch(fingerprint := self._requests.of(request)):
+            return fingerprint == person.identity.fingerprint
+        # A board forgets the requests of former members. Then the name must have had no other request.
+        return self._changes.at(renamed(person.name).tag, leaf) is None
+
+
+def _request_in(members: InForce, name: str) -> str:
+    """The digest of this owner's request in a list of members, or an empty text."""
+    try:
+        return dict(listed_owners(peek_bulletin(members.content).body)).get(name, "")
+    except MalformedError:
+        return ""
