@@ -81,9 +81,11 @@ class Signers:
 
 @dataclass(frozen=True, slots=True)
 class CollateralBundle:
-    """A verified bundle. ``rank`` is the appointment's version, then the bundle's. ``spans`` are the files' dates."""
+    """A verified bundle. ``appointment`` is a digest. ``rank`` is the appointment's version, then the bundle's.
+    ``spans`` are the files' dates."""
 
     audience: str
+    appointment: str
     rank: tuple[int, int]
     files: Mapping[str, bytes]
     spans: Mapping[str, Span]
@@ -134,18 +136,19 @@ def sign_bundle(
     return sign_bulletin(Bulletin(appointed.cluster, _KIND, version, now - _SKEW, end, body), [signer])
 
 
-def open_bundle(envelope: bytes, by: Signers, now: int, *, appointed_before: int | None = None) -> CollateralBundle:
+def open_bundle(envelope: bytes, by: Signers, now: int, *, appointed_before: str | None = None) -> CollateralBundle:
     """Verifies the signatures and dates of a bundle and its appointment. Raises the errors of :func:`open_bulletin`.
 
-    Under a roster with a cluster id, an appointment without one counts only if its version is ``appointed_before``.
-    None permits any version. That is for readers that only pass the vendors' files on, and decide nothing with them.
+    Under a roster with a cluster id, an appointment without one counts only if its digest is ``appointed_before``.
+    None permits any. That is for readers that only pass the vendors' files on, and decide nothing with them.
     """
     within(len(envelope), "size of a collateral bundle", 1, MAX_BUNDLE)
     fields = Fields(peek_bulletin(envelope).body, "collateral bundle")
     appointed = open_bulletin(
         fields.base64("appointment"), SIGNER.name, by.operators, by.threshold, now, cluster=by.cluster
     )
-    if appointed.cluster_id or appointed_before not in (None, appointed.version):
+    # A pilot cluster's appointment can have the same version.
+    if appointed.cluster_id or appointed_before not in (None, appointed.digest):
         check_cluster_id(appointed, by.cluster_id)
     signed = open_bulletin(envelope, _KIND, {"collateral signer": _signer(appointed)}, 1, now, cluster=by.cluster)
     audience, listed = fields.text("audience", max_length=80), fields.object("files")
@@ -153,6 +156,5 @@ def open_bundle(envelope: bytes, by: Signers, now: int, *, appointed_before: int
     within(len(listed.names()), "number of collateral files", 0, _MAX_FILES)
     files = {name: listed.base64(name, max_bytes=_MAX_FILE) for name in listed.names()}
     spans = {name: span_of(name, data) for name, data in files.items()}
-    return CollateralBundle(
-        audience, (appointed.version, signed.version), files, spans, min(signed.expires_at, appointed.expires_at)
-    )
+    rank, end = (appointed.version, signed.version), min(signed.expires_at, appointed.expires_at)
+    return CollateralBundle(audience, appointed.digest, rank, files, spans, end)

@@ -30,28 +30,29 @@ class KeptCollateral:
         if path.exists():
             try:
                 envelope = read_bytes(path, "the collateral bundle", MAX_BUNDLE)
-                self.bundle = self._open(envelope, min(int(clock()), peek_bulletin(envelope).expires_at - 1), None)
-                self.digest = hashlib.sha256(envelope).digest()
+                bundle = open_bundle(envelope, by, min(int(clock()), peek_bulletin(envelope).expires_at - 1))
+                bundle.check_replaces(CUSTODIANS, (0, 0))
+                self.bundle, self.digest = bundle, hashlib.sha256(envelope).digest()
             except KeyquorumError as error:
                 self._problem = f"the stored collateral is not used, so hosts can hide recent revocations: {error}"
-
-    def _open(self, envelope: bytes, now: int, appointed_before: int | None) -> CollateralBundle:
-        bundle = open_bundle(envelope, self._by, now, appointed_before=appointed_before)
-        bundle.check_replaces(CUSTODIANS, self.bundle.rank if self.bundle else (0, 0))
-        return bundle
 
     def take(self, envelope: bytes, in_ledger: InForce | None = None) -> None:
         """Verifies and stores a newer bundle, or raises the reason. ``in_ledger`` is the ledger's newest appointment.
         It may run in another thread, one call at a time."""
-        bundle = self._open(envelope, int(self._clock()), self.bundle.rank[0] if self.bundle else 0)
+        kept = self.bundle
+        bundle = open_bundle(envelope, self._by, int(self._clock()), appointed_before=kept.appointment if kept else "")
         # The coordinator could withhold the new signer's bundles, and bring those of the thief of the old key.
-        if in_ledger is not None and bundle.rank[0] < int(in_ledger.means):
+        if in_ledger is not None and _is_replaced(bundle, in_ledger):
             raise RefusedError(
                 Reason.ROLLBACK,
                 "the operators have appointed another collateral signer since",
-                expected=f"an appointment of version {in_ledger.means}",
-                actual=bundle.rank[0],
+                expected=f"the ledger's appointment of version {in_ledger.means}, or a later one",
+                actual=f"another one of version {bundle.rank[0]}",
             )
+        # A replaced signer must not keep the ledger's signer out with a high version.
+        if kept is not None and in_ledger is not None and _is_replaced(kept, in_ledger):
+            kept = None
+        bundle.check_replaces(CUSTODIANS, kept.rank if kept else (0, 0))
         replace_file(self._path, envelope)
         self.bundle, self.digest, self._problem = bundle, hashlib.sha256(envelope).digest(), ""
 
@@ -69,3 +70,7 @@ class KeptCollateral:
         first = {each.kind: each for each in reversed(self.spans()) if each.due(now)}
         effect = "From then on, workers that need it get no keys. Check `keyquorum collateral refresh`."
         return [self._problem] if self._problem else [f"{each.says(now)}. {effect}" for each in first.values()]
+
+
+def _is_replaced(bundle: CollateralBundle, in_ledger: InForce) -> bool:
+    return bundle.rank[0] <= int(in_ledger.means) and bundle.appointment != in_ledger.digest

@@ -35,7 +35,7 @@ from keyquorum_core.collateral.endorsing import complete, endorse
 from keyquorum_core.collateral.objections import check_against
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.errors import KeyquorumError, Reason
-from keyquorum_core.operators.bulletin import Bulletin
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.release.protocol import WINDOW_SECONDS
 from keyquorum_custodian.server.calls import collateral as at_custodian
 from keyquorum_custodian.trust.collateral import KeptCollateral
@@ -317,6 +317,21 @@ def test_a_stolen_signing_key_cannot_revoke_machines(scene):
     check_against(bundle, shown.to_bytes(), scene.reference, now)
 
 
+@pytest.mark.parametrize("words", ["CertRevoked", "No matching TCB level", "QE MRSIGNER mismatch"])
+@pytest.mark.parametrize("name", [f"intel-tcb.{intel_vendor.FMSPC.hex()}", "intel-qe"])
+def test_nor_with_a_file_that_the_verifying_library_quotes_in_its_error(scene, name, words):
+    scene.refresh()
+    shown, now = scene.endorsed(scene.bare), int(scene.now)
+    scene.services.intel(number=19)
+    forged = {name: scene.refresh(force=True).files[name].replace(b"UpToDate", words.encode())}
+    check_against(open_bundle(scene.signed(CUSTODIANS, forged, 1), BY, now), shown, scene.reference, now)
+    # A worker that is given the file presents it. Only this reason puts no one in quarantine.
+    items = EvidenceDocument.parse(shown).items
+    with pytest.raises(KeyquorumError) as caught:
+        scene.appraise(replace(scene.document, items=(*items[:2], endorse(items[2], forged, now))).to_bytes())
+    assert caught.value.reason is Reason.SIGNATURE
+
+
 def test_a_new_date_does_not_make_an_earlier_tcb_recovery_newer(scene):
     def check(**changes):
         scene.services.intel(levels=[intel_vendor.tcb_level("OutOfDate")], **changes)
@@ -367,10 +382,40 @@ def test_a_custodian_takes_no_older_or_foreign_bundle_also_after_a_restart(scene
     assert started().bundle.rank == (2, 1)
     # The ledger's appointment counts before a bundle of its signer has come, and after the file is lost.
     (scene.path / "kept.json").unlink()
-    second = scene.signed(CUSTODIANS, {}, 2, SIGNER, appoint(SIGNER, [OPERATOR], scene.now, version=2))
+    appointment = appoint(SIGNER, [OPERATOR], scene.now, version=2)
+    second = scene.signed(CUSTODIANS, {}, 2, SIGNER, appointment)
     with pytest.raises(KeyquorumError, match="appointed another collateral signer"):
-        started().take(second, SimpleNamespace(means="3"))
-    started().take(second, SimpleNamespace(means="2"))
+        started().take(second, SimpleNamespace(means="3", digest="3" * 64))
+    started().take(second, SimpleNamespace(means="2", digest=peek_bulletin(appointment).digest))
+
+
+def appointed(signer, cluster_id):
+    """An appointment of version 1."""
+    made = peek_bulletin(appoint(signer, [OPERATOR], composite.NOW))
+    return sign_bulletin(replace(made, cluster_id=cluster_id), [OPERATOR])
+
+
+@pytest.mark.parametrize("own_id", ["a" * 64, ""], ids=["new", "upgraded"])
+def test_a_pilots_signer_does_not_pass_for_the_one_with_the_same_version(scene, own_id):
+    def started(cluster_id):
+        return KeptCollateral(scene.path / "kept.json", replace(BY, cluster_id=cluster_id), None, scene.clock)
+
+    own, pilot = appointed(SIGNER, own_id), Identity.generate()
+    started(own_id).take(scene.signed(CUSTODIANS, {}, 1, SIGNER, own))
+    with pytest.raises(KeyquorumError, match="has no cluster id"):
+        started("a" * 64).take(scene.signed(CUSTODIANS, {}, 2**50, pilot, appointed(pilot, "")))
+    started("a" * 64).take(scene.signed(CUSTODIANS, {}, 2, SIGNER, own))
+
+
+def test_of_two_appointments_with_one_version_only_the_ledgers_counts(scene):
+    kept, thief = KeptCollateral(scene.path / "kept.json", BY, None, scene.clock), Identity.generate()
+    stolen = scene.signed(CUSTODIANS, {}, 2**50, thief, appointed(thief, ""))
+    in_ledger = SimpleNamespace(means="1", digest=peek_bulletin(scene.appointment).digest)
+    kept.take(stolen)
+    kept.take(scene.signed(CUSTODIANS, {}, 2), in_ledger)
+    for envelope in (stolen, scene.signed(CUSTODIANS, {}, 1)):
+        with pytest.raises(KeyquorumError, match="ROLLBACK"):
+            kept.take(envelope, in_ledger)
 
 
 def test_metrics_show_the_first_end(scene):

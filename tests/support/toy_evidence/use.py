@@ -34,7 +34,7 @@ appraisal = appraise(
 )
 objection = None
 try:
-    check_against(CollateralBundle("custodians", (1, 1), {"recall": b"toy chip"}, {}, 60), sent, reference, 1)
+    check_against(CollateralBundle("custodians", "", (1, 1), {"recall": b"toy chip"}, {}, 60), sent, reference, 1)
 except RefusedError as error:
     objection = error.reason.name
 seen = {

@@ -513,7 +513,8 @@ def test_a_panic_in_the_library_is_a_refusal_and_an_interrupt_is_not() -> None:
     [("something new", Reason.CHAIN), ("Debug mode is enabled", Reason.UNSUPPORTED), ("CertRevoked", Reason.REVOKED)],
 )
 def test_whatever_the_library_says_is_a_refusal_with_a_reason(text: str, reason: Reason) -> None:
-    error = tdx._refusal(f"Verification failed: {text}", parse_quote(intel_vendor().quote()))
+    signed = parse_collateral(intel_vendor().collateral())
+    error = tdx._refusal(f"Verification failed: {text}", parse_quote(intel_vendor().quote()), signed)
     assert error.reason is reason
 
 

@@ -20,6 +20,9 @@ from functools import lru_cache
 import dcap_qvl  # type: ignore[import-untyped, unused-ignore]
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from keyquorum_core.attestation.formats.x509_guard import x509_guard
@@ -61,6 +64,22 @@ class Collateral:
     is issued only once a year, and its own next update is enforced."""
     pck_chain: bytes
     """The PCK chain, if the collateral repeats it. Otherwise empty."""
+    documents: tuple[tuple[str, bytes, str], ...]
+    """TCB info and QE identity, each with its signature and its issuer chain."""
+
+    def is_signed(self) -> bool:
+        """Whether the first certificate of each issuer chain has signed its document."""
+        try:
+            with x509_guard(lambda error: _malformed("an issuer chain", "X.509 certificates in PEM", error)):
+                for text, signature, chain in self.documents:
+                    key = x509.load_pem_x509_certificate(chain.encode()).public_key()
+                    if not isinstance(key, ec.EllipticCurvePublicKey):
+                        return False
+                    encoded = encode_dss_signature(int.from_bytes(signature[:32]), int.from_bytes(signature[32:]))
+                    key.verify(encoded, text.encode(), ec.ECDSA(hashes.SHA256()))
+        except InvalidSignature:
+            return False
+        return True
 
 
 # A fleet has few distinct PCK chains and collaterals, and parsing one takes as long as verifying a quote.
@@ -105,7 +124,11 @@ def parse_collateral(data: bytes) -> Collateral:
         qe_identity_signature=qe_identity_signature,
         **chains,
     )
-    return Collateral(native, roots, issued_at, pck_chain.encode().removesuffix(b"\0"))
+    documents = (
+        (tcb_info, tcb_info_signature, chains["tcb_info_issuer_chain"]),
+        (qe_identity, qe_identity_signature, chains["qe_identity_issuer_chain"]),
+    )
+    return Collateral(native, roots, issued_at, pck_chain.encode().removesuffix(b"\0"), documents)
 
 
 def _chain(pem: bytes, what: str, size: int) -> Chain:

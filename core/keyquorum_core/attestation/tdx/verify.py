@@ -84,6 +84,7 @@ _REASONS: tuple[tuple[str, Reason, bool], ...] = (
     ("Failed to decode", Reason.MALFORMED, False),
     ("Failed to parse", Reason.MALFORMED, False),
 )
+_ABOUT_THE_MACHINE = (Reason.REVOKED, Reason.TCB, Reason.PROVENANCE)
 _ABOUT_ATTRIBUTES = (
     "Debug mode is enabled",
     "TD profiling is enabled",
@@ -255,7 +256,8 @@ def _verify_natively(quote: Quote, collateral: Collateral, chain: Chain, now: in
         return claims
     except ValueError:
         pass
-    raise _refusal(_objection(quote, collateral, chain, now), quote)  # the error above names only the outermost failure
+    # The error above names only the outermost failure.
+    raise _refusal(_objection(quote, collateral, chain, now), quote, collateral)
 
 
 def _objection(quote: Quote, collateral: Collateral, chain: Chain, now: int) -> str:
@@ -279,7 +281,7 @@ def _verify_with_sept_ve(quote: Quote, collateral: Collateral, chain: Chain, now
     """
     objection = _objection(quote, collateral, chain, now)
     if objection.partition("\n\nStack backtrace")[0] != "Verification failed: SEPT_VE_DISABLE is not enabled":
-        raise _refusal(objection, quote)
+        raise _refusal(objection, quote, collateral)
     check_attributes(quote, allow_sept_ve=True)
     levels = find_levels(collateral.native, quote.pck_chain, quote.tee_tcb_svn, quote.current_tcb_svn, quote.qe_svn)
     return VerifiedQuote(
@@ -311,7 +313,7 @@ def _native(call: Callable[[], Any]) -> Any:
         ) from None
 
 
-def _refusal(text: str, quote: Quote) -> KeyquorumError:
+def _refusal(text: str, quote: Quote, collateral: Collateral) -> KeyquorumError:
     if text.removeprefix("Verification failed: ").startswith(_ABOUT_ATTRIBUTES):
         try:
             check_attributes(quote, allow_sept_ve="SEPT_VE_DISABLE" not in text)
@@ -321,6 +323,9 @@ def _refusal(text: str, quote: Quote) -> KeyquorumError:
             Reason.UNSUPPORTED, "the library refuses the TD's attributes", actual=f"{quote.attributes:#x}"
         )
     _, reason, verified = next((each for each in _REASONS if each[0] in text), ("", Reason.CHAIN, False))
+    # The library quotes a document before it checks the signature. A forged one could choose the reason.
+    if reason in _ABOUT_THE_MACHINE and not collateral.is_signed():
+        reason, verified = Reason.SIGNATURE, False
     said = " ".join(text.removeprefix("Verification failed: ").split("Stack backtrace")[0].split())[:300]
     kind = MalformedError if reason is Reason.MALFORMED else RefusedError
     return kind(
