@@ -52,9 +52,9 @@ def differences(before: Document | None, after: Document, register: Register | N
     return tuple(lines)
 
 
-def changes(before: Roster, after: Roster) -> list[str]:
-    """The changes between two rosters."""
-    return _compared(dict(_members(before)), dict(_members(after)))
+def changes(before: Roster | None, after: Roster) -> list[str]:
+    """The changes between two rosters. Without the first, all of the second."""
+    return _compared(dict(_members(before)) if before else {}, dict(_members(after)))
 
 
 def names_keys_of(roster: Roster, request: JoinRequest) -> bool:

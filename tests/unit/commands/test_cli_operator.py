@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +13,10 @@ import pytest
 from keyquorum.admin.operators.bulletins import KINDS, kind_named
 from keyquorum.admin.operators.rosters import operators_file
 from keyquorum.cli import run
+from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.operators.roster import Operator, sign_roster
+from tests.support.client_world import the_world
 from tests.support.custodian import PASSPHRASE, save_keys
 from tests.support.vendor import inventory_json, reference_json
 
@@ -123,6 +127,33 @@ def test_sign_shows_a_file_and_adds_the_signature_only_after_a_yes(folder, capsy
         assert run(line) == status
         assert '"region"' in capsys.readouterr().out
     assert run(["bulletin", "show", str(file), *trust]) == 0
+
+
+@pytest.mark.parametrize("beside", ["nothing", "invented", "invented, for one signer", "older", "in force"])
+def test_sign_shows_every_key_that_a_roster_changes(folder, capsys, monkeypatch, beside):
+    """Olga gives a custodian her own encryption key. She sends the roster to Per, and chooses the file beside it."""
+    mail, world = folder / "mail", the_world()
+    olga, per = world.operator, save_keys(folder, "per-2", "operator").identity
+    operators = Operator("olga", olga.public), Operator("per", per.public)
+    in_force = replace(world.roster, version=4, previous="0" * 64, operators=operators, operator_threshold=2)
+    first, *others = in_force.custodians
+    hers = replace(in_force, custodians=(replace(first, hpke=RecipientKey.generate().public), *others))
+    before, signers = {
+        "invented": (hers, [olga]),
+        "invented, for one signer": (replace(hers, operator_threshold=1), [olga]),
+        "older": (replace(hers, version=3), [olga, per]),
+    }.get(beside, (in_force, [olga, per]))
+    mail.mkdir()
+    if beside != "nothing":
+        (mail / "roster.json").write_bytes(sign_roster(before, signers))
+    (mail / "next.json").write_bytes(sign_roster(replace(hers, version=5, previous=before.digest), [olga]))
+    monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    assert run(["sign", str(mail / "next.json"), "--operator-key", str(folder / "per-2.key.json")]) == 1
+    shown = capsys.readouterr()
+    assert f"+ encryption key of {first.id}" in shown.out
+    assert ("All that you would sign" in shown.out) == (beside != "in force")
+    assert ("the changes are not shown" in shown.err) == (beside in ("nothing", "invented", "older"))
 
 
 @pytest.mark.parametrize(

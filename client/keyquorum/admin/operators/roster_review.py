@@ -25,11 +25,16 @@ def read_previous(roster: Roster, file: Path) -> Roster:
 
 
 def find_previous(roster: Roster, *near: Path | None) -> Roster | None:
-    """Look for the version before ``roster`` in the folders of these files. Its digest identifies it."""
+    """Look for the version before ``roster`` in the folders of these files. Its operators must have signed it."""
     for folder in (each.parent for each in near if each is not None and roster.previous):
         for file in (*folder.glob("roster*.json"), *folder.glob("rosters/*.json")):
             with suppress(KeyquorumError):
-                return read_previous(roster, file)
+                envelope = read_bytes(file, "previous roster", 2 * MAX_ROSTER)
+                found = peek_roster(envelope)
+                # The author chooses the digest. Against an invented or an older roster, a change would look like none.
+                follows = (found.digest, found.version + 1) == (roster.previous, roster.version)
+                if follows and len(signers_among(found, envelope)) >= found.operator_threshold:
+                    return found
     return None
 
 
