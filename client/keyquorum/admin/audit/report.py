@@ -73,6 +73,8 @@ class Counted:
 
     verified: Verified
     summary: Summary
+    gap: str
+    """As :attr:`Report.gap`."""
 
 
 async def count(
@@ -89,7 +91,8 @@ async def count(
     with _scratch() as scratch, contextlib.closing(Facts(scratch, begin, end)) as facts:
         verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress)
         facts.separate(auditor.roster.quorum_of(), canaries)
-        return Counted(verified, summarise(facts, (begin, end - 1) if begin else None))
+        scope = Scope(auditor.roster, verified.latest, source.where, (begin, end), int(time.time()), (0, 0))
+        return Counted(verified, summarise(facts, (begin, end - 1) if begin else None), scope.gap)
 
 
 async def make_report(

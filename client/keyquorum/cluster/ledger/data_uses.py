@@ -2,17 +2,27 @@
 
 from __future__ import annotations
 
+import logging
+import time
 from collections.abc import Callable, Collection
 from dataclasses import asdict, dataclass
 from pathlib import Path
+from typing import Final
 
+from keyquorum.cluster.ledger.decision import look_for_decision
 from keyquorum.cluster.ledger.trust import _auditor, open_source
 from keyquorum.cluster.ledger.verification import verify_log
-from keyquorum_core.errors import MalformedError
+from keyquorum_core.errors import MalformedError, Reason, RefusedError
+from keyquorum_core.ledger.log_trust import DECISION_AGE
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.times import moment
+from keyquorum_runtime.disk.files import local_folder
 
 __all__ = ["DataUse", "EpochUse", "find_slot_uses", "find_uses"]
+
+_RECENT: Final = 3600
+_LOG = logging.getLogger("keyquorum")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +59,10 @@ class EpochUse:
 async def _scan(
     roster: Roster, member: bytes, see: Callable[[int, Leaf], None], log: str | None, ca: Path | None
 ) -> None:
-    """Verify the whole ledger, and show ``see`` each release with this member."""
+    """Verify the whole ledger, and show ``see`` each release with this member.
+
+    Raises :class:`RefusedError` (``STALE``) if the log may lack later releases. A copy in a folder gets a warning.
+    """
 
     def look(first: int, leaves: tuple[bytes, ...]) -> None:
         for index, data in enumerate(leaves, first):
@@ -64,9 +77,19 @@ async def _scan(
     auditor = _auditor(roster)
     source = open_source(auditor, log, ca=ca)
     try:
-        await verify_log(source, auditor.trust, leaves=look)
+        latest = (await verify_log(source, auditor.trust, leaves=look)).latest
+        now = int(time.time())
+        decision = await look_for_decision(source, auditor.trust, latest.signed, now=now, max_age=_RECENT, leaves=look)
     finally:
         await source.close()
+    # An old checkpoint, or one side of a fork, would hide the other releases.
+    if latest.quorum_time < now - _RECENT or decision.decided_at < now - DECISION_AGE:
+        until = min(latest.quorum_time, decision.decided_at)
+        lack = f"this log may lack the uses after {moment(until)}" if until else "this log may be one side of a fork"
+        if not log or local_folder(log) is None:
+            step = "See `keyquorum cluster status`. To read it anyway, copy it with `keyquorum ledger export`."
+            raise RefusedError(Reason.STALE, lack, next_step=step)
+        _LOG.warning("warning: %s", lack)
 
 
 async def find_slot_uses(roster: Roster, key_id: str, log: str | None, ca: Path | None) -> tuple[EpochUse, ...]:
