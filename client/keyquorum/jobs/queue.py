@@ -74,7 +74,10 @@ async def list_jobs(
                 raise RefusedError(Reason.STATE, "the coordinator lists a job twice", actual=after[:26])
             listed.add(after)
         jobs = await asyncio.to_thread(_verified, messages, owner, words)
-        own = [each for each in jobs if each.manifest.owner_identity == owner.owner_identity]
+        # An heir signs with one identity under several names. The coordinator could mix their jobs.
+        own = [
+            each for each in jobs if (each.owner, each.manifest.owner_identity) == (owner.name, owner.owner_identity)
+        ]
         found += own[:missing]
         foreign += len(jobs) - len(own)
         # The coordinator could invent jobs of earlier identities without end.

@@ -71,6 +71,12 @@ async def test_a_search_reads_all_pages_and_tells_the_coordinator_nothing(owner,
     assert not any(b"zebra" in each.lower() for each in [*stored, *client.asked])
 
 
+async def test_a_list_has_no_job_that_the_identity_has_signed_under_another_name(owner, alice):
+    await named(alice, owner, "payroll")
+    as_heir = SimpleNamespace(name="hospital", identity=owner.identity, recipient=owner.recipient)
+    assert (await Through(alice).names(owner), await Through(alice).names(as_heir)) == (["payroll"], [])
+
+
 async def test_a_coordinator_cannot_exchange_or_invent_names(owner, alice):
     for name in ("test run", "production run"):
         await named(alice, owner, name)
