@@ -538,6 +538,39 @@ def test_the_drill_identity_cannot_be_an_owners(scene):
     refused(Reason.CANARY, lambda: agree(scene, coordinator=false.words))
 
 
+def with_keys_of_alice(scene):
+    """Bob's request, with the public key of another owner."""
+    true = scene.request("bob")
+    public = json.dumps(json.loads(scene.request("alice").parts["public"]) | {"name": "bob"}).encode()
+    false = replace(true, parts={**true.parts, "public": public})
+    scene.board.lie = lambda items: [*items, false.encode()]
+    return false
+
+
+@both_rosters
+@pytest.mark.parametrize("others", [("alice", "mallory"), ("mallory",)], ids=["at once", "in its place"])
+def test_no_operator_signs_a_second_name_for_an_identity(scene, others):
+    false = with_keys_of_alice(scene)
+    owners = scene.words(*others) | {"bob": false.words}
+    refused(Reason.EXISTS, lambda: scene.apply(operators=scene.words(*OPERATORS), owners=owners))
+    refused(Reason.EXISTS, scene.inbox("per").sign, false.digest, false.words)
+    assert not scene.board.register.proposals
+
+
+@both_rosters
+def test_a_list_that_has_an_identity_under_two_names_still_serves_and_changes(scene, monkeypatch):
+    owners = scene.words("alice", "mallory") | {"bob": with_keys_of_alice(scene).words}
+    with monkeypatch.context() as release_2:
+        release_2.setattr("keyquorum.admin.inbox.items.OperatorView.require_one_name_each", Mock())
+        for each in scene.apply(operators=scene.words(*OPERATORS), owners=owners):
+            scene.inbox("per").sign(each.digest)
+    del owners["mallory"]
+    for each in scene.apply(operators=scene.words(*OPERATORS), owners=owners):
+        scene.inbox("per").sign(each.digest)
+    scene.deliver("ch-1")
+    assert owners_at(scene) == ["alice", "bob"]
+
+
 # -- other clusters, other times ---------------------------------------------------------------------------------------
 
 

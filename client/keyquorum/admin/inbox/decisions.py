@@ -22,7 +22,15 @@ from keyquorum_core.changes.agreement import Confirmation
 from keyquorum_core.crypto.keywrap import LoadedKeys
 from keyquorum_core.crypto.signing import Identity, peek_payload, peek_type, sign
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, StateError
-from keyquorum_core.joining.documents import MAX_DOCUMENT, MEMBERS, REFUSAL, ROSTER, Document, read_refusal
+from keyquorum_core.joining.documents import (
+    MAX_DOCUMENT,
+    MEMBERS,
+    REFUSAL,
+    ROSTER,
+    Document,
+    read_members,
+    read_refusal,
+)
 from keyquorum_core.joining.register import MAX_AHEAD, Register
 from keyquorum_core.joining.sponsor import sponsor_words
 from keyquorum_core.joining.words import parse_words
@@ -287,7 +295,9 @@ class Inbox:
                 )
             if document.version > (last.version if last else 0) + _MAX_SKIP:
                 raise RefusedError(Reason.BULLETIN, f"{document.title} skips too many versions", next_step="Refuse it.")
-            if document.kind != MEMBERS:
+            if document.kind == MEMBERS:
+                view.require_one_name_each(read_members(document.body))
+            else:
                 kind = kind_named(document.kind)
                 value = kind.read(document.content)
                 if isinstance(value, Revocations):

@@ -8,6 +8,7 @@ from typing import Final, Literal
 
 from keyquorum.admin.inbox.effects import Consequence, in_lines
 from keyquorum.admin.operators.lineage import on_its_way
+from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.joining.documents import MEMBERS, REFUSAL, ROSTER, Document, read_members
 from keyquorum_core.joining.pools import is_pool
 from keyquorum_core.joining.register import Register
@@ -145,6 +146,25 @@ class OperatorView:
             before = {}  # that list may have replaced the keys that this operator knows
         changed = (name for name, digest in after.items() if before.get(name, "" if unseen else digest) != digest)
         return {name: words_of(after[name]) for name in changed if name.startswith("owner ")}
+
+    def require_one_name_each(self, members: Mapping[str, str]) -> None:
+        """Raises :class:`RefusedError` (``EXISTS``) if this list gives an identity a name, although it has another one
+        there or in the list in force. Names from before stay, because releases 0.1 and 0.2 allowed several."""
+        before, after = (
+            {each.person for each in self.register.admitted("coordinator", "owner", members=listed)}
+            for listed in (self.members(), members)
+        )
+        everyone = before | after
+        for name, identity in after - before:
+            # A request does not prove that its sender has the private key. Revoking the copy would stop the real owner.
+            if others := sorted(other for other, same in everyone if same == identity and other != name):
+                raise RefusedError(
+                    Reason.EXISTS,
+                    f"{name} has the public key of {others[0]}, and an identity has only one name",
+                    actual=identity.fingerprint,
+                    next_step="Call both. The one that has copied the key must join with a new key file. If that one "
+                    "is a member already, remove it first.",
+                )
 
     def _has_seen_predecessor(self, document: Document, base: Document | None) -> bool:
         if base is not None and base.digest in (document.replaces, document.digest):

@@ -226,6 +226,7 @@ def _bodies(
         yield "issuers", {name: _issuer(name, each, folder) for name, each in declared.issuers.items()}
     members = _members(declared, requests, view.members())
     _require_own_drill_identity(view.register.admitted("coordinator", "owner", members=members))
+    view.require_one_name_each(members)
     yield MEMBERS, members
 
 
