@@ -26,6 +26,7 @@ from keyquorum_core.changes.transfers import (
     Step,
     Transfer,
     acceptance_topic,
+    heirs_name,
     open_transfer,
     retired,
     retired_error,
@@ -286,9 +287,10 @@ class TransferMethods:
         )
         if not value.heir:
             return value.change(roster, now)
-        statements = (await self._changes().read([value.topic, mark])).statements
+        statements = (await self._changes().read([value.topic, mark, *map(heirs_name, value.names)])).statements
         if means := statements.newest(mark).means:
             raise retired_error(Step.parse(means))
+        value.require_names(statements.newest)
         return value.change(roster, now, statements.newest(value.topic).digest, _last_moment(statements, now, seconds))
 
     async def _enter(self, role: str, content: bytes) -> TransferRecord:

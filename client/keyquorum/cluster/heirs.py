@@ -29,11 +29,10 @@ async def steps_from(changes: Changes, fingerprint: str) -> list[Step]:
 
 async def steps_of(changes: Changes, name: str) -> list[tuple[str, Step]]:
     """The transfers that lead to the owner that controls this name, each with the identity that it retired."""
-    from keyquorum_core.changes.transfers import count_for, transferred
+    from keyquorum_core.changes.transfers import transferred
 
     first = (await changes.read([transferred(name)])).statements.newest(transferred(name)).means
     steps = await steps_from(changes, first) if first else []
-    del steps[count_for(name, steps) :]
     return list(zip((first, *(each.heir_fingerprint for each in steps)), steps, strict=False))
 
 

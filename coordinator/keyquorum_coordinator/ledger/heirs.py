@@ -22,7 +22,7 @@ from keyquorum_coordinator.storage.database import Database
 from keyquorum_core.changes import transfers, waiting
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.changes.topics import Topic
-from keyquorum_core.changes.transfers import Step, Transfer, count_for, retired, transferred
+from keyquorum_core.changes.transfers import Step, Transfer, retired, transferred
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError, UnavailableError
 from keyquorum_core.operators.bulletin import peek_bulletin
 
@@ -51,7 +51,7 @@ class Heirs:
         """The last of the transfers that lead to the owner that controls this name. None if there is none."""
         first = await self._means(transferred(name), sure)
         steps = await self.steps(first, sure=sure) if first else []
-        return steps[count_for(name, steps) - 1] if steps else None
+        return steps[-1] if steps else None
 
     async def steps(self, fingerprint: str, *, sure: bool = False) -> list[Step]:
         """The transfers that lead from this identity to the one that acts for it now."""

@@ -6,11 +6,10 @@ Keys and digests depend on the name and on the identity that sealed the data, so
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import pairwise
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.standing import first_named, renamed, require_not_revoked
@@ -24,6 +23,9 @@ from keyquorum_core.errors import MalformedError, Reason, RefusedError, StateErr
 from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, verify_bulletin
 from keyquorum_core.operators.roster import Roster
 
+if TYPE_CHECKING:
+    from keyquorum_core.changes.agreement import Stated
+
 __all__ = [
     "ACCEPTANCE",
     "KIND",
@@ -31,7 +33,7 @@ __all__ = [
     "Step",
     "Transfer",
     "acceptance_topic",
-    "count_for",
+    "heirs_name",
     "judge_acceptance",
     "judge_transfer",
     "open_acceptance",
@@ -81,6 +83,11 @@ def recovered(name: str) -> Topic:
     return Topic("recovered", name)
 
 
+def heirs_name(fingerprint: str) -> Topic:
+    """The mark that means the own name under which this identity has inherited. No transfer gives it another one."""
+    return Topic("heir", fingerprint)
+
+
 @dataclass(frozen=True, slots=True)
 class Step:
     """A transfer that has taken effect. ``owner`` was the name of the retired identity."""
@@ -106,21 +113,14 @@ def steps_from(fingerprint: str, look_up: Callable[[Topic], InForce | None]) -> 
     seen = {fingerprint}
     while (mark := look_up(retired(fingerprint))) is not None:
         step = Step.parse(mark.means)
+        # One ledger has no heir with two names and no circle, but a custodian can also keep marks from a lost one.
+        if steps and steps[-1][0].heir != step.owner:
+            raise RefusedError(Reason.STATE, f"the heir {steps[-1][0].heir} has retired as {step.owner}")
         steps.append((step, mark))
-        # One ledger has no circle, but a custodian can also keep marks from a lost one.
         if (fingerprint := step.heir_fingerprint) in seen:
             raise RefusedError(Reason.STATE, f"the transfers of {step.owner} form a circle")
         seen.add(fingerprint)
     return steps
-
-
-def count_for(name: str, steps: Sequence[Step]) -> int:
-    """How many of the steps from the mark :func:`transferred` pass this name on."""
-    for count, (before, step) in enumerate(pairwise(steps), 1):
-        # An heir that kept the name could lose it, join under another, and take it from the next owner by a transfer.
-        if before.heir == name != step.owner:
-            return count
-    return len(steps)
 
 
 def retired_error(step: Step) -> RefusedError:
@@ -166,6 +166,24 @@ class Transfer:
     @property
     def topic(self) -> Topic:
         return transfer_topic(self.identity.fingerprint)
+
+    @property
+    def names(self) -> dict[str, str]:
+        """The own names of the identity that retires and of the heir, by fingerprint. A cancellation has none."""
+        return {self.identity.fingerprint: self.owner, self.heir_fingerprint: self.heir} if self.heir else {}
+
+    def require_names(self, look_up: Callable[[Topic], InForce | Stated | None]) -> None:
+        """Raises :class:`RefusedError` (``UNKNOWN_OWNER``) if one of the two has inherited under another name."""
+        for fingerprint, name in self.names.items():
+            mark = look_up(heirs_name(fingerprint))
+            # An heir could lose its name, join under another, and take the first from its next owner by a transfer.
+            if mark is not None and mark.means not in ("", name):
+                raise RefusedError(
+                    Reason.UNKNOWN_OWNER,
+                    f"this identity of {name} has inherited as {mark.means}, and an identity has only one name",
+                    actual=fingerprint,
+                    next_step=f"Name it {mark.means} in the transfer, or let {name} join with a new key file.",
+                )
 
     @staticmethod
     def read(change: Bulletin) -> Transfer:
@@ -218,6 +236,7 @@ def judge_transfer(content: bytes, state: State) -> Effect:
     require_not_revoked(found.heir_fingerprint, state)
     if (mark := state.newest(retired(found.heir_fingerprint))) is not None:
         raise retired_error(Step.parse(mark.means))
+    found.require_names(state.newest)
     signed_for = (found.heir_fingerprint,) if found.by_operators else (found.heir_fingerprint, own)
     return Effect(found.topic, change.digest, marks=marks | waiting.begin(change.digest, *signed_for))
 
@@ -292,16 +311,22 @@ def take_effect(change: Bulletin, state: State) -> dict[Topic, str] | None:
     # Two owners could name each other at the same time.
     if state.newest(retired(found.heir_fingerprint)) is not None:  # check
         return None
+    # Two transfers could give one identity two names at the same time.
+    try:
+        found.require_names(state.newest)
+    except RefusedError:
+        return None
     began, given = state.newest(waiting.topic(change.digest)), (first_named(found.owner), renamed(found.owner))
     is_given = began is not None and any(each.index > began.index for each in filter(None, map(state.newest, given)))
     # The coordinator could keep what custodians have signed until another owner has the name, and has used its keys.
     if is_given and found.heir != found.owner:  # check
         return None
     marks = {retired(own): str(Step(found.owner, found.heir, found.heir_fingerprint, found.by_operators))}
+    marks[heirs_name(found.heir_fingerprint)] = found.heir
     first = state.newest(transferred(found.owner))
-    steps = [] if first is None else [step for step, _ in steps_from(first.means, state.newest)]
+    steps = [] if first is None else steps_from(first.means, state.newest)
     # A second transfer must not hide that operators ordered an earlier one.
-    if all(step.heir_fingerprint != own for step in steps[: count_for(found.owner, steps)]):
+    if all(step.heir_fingerprint != own for step, _ in steps):
         marks[transferred(found.owner)] = own
     if found.by_operators:
         marks[recovered(found.owner)] = ""

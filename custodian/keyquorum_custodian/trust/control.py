@@ -15,7 +15,6 @@ from keyquorum_core.changes.transfers import (
     Step,
     Transfer,
     acceptance_topic,
-    count_for,
     recovered,
     require_accepted,
     retired,
@@ -99,8 +98,7 @@ class Control:
         """Whether this identity had the name, or had inherited it, when it was retired."""
         # A log that lacks the transfer still takes the notices of this identity, so a kept mark must not count.
         own = steps_from(identity.fingerprint, self._changes.without_kept().newest)
-        # If the last heir is retired, it had lost the name before. Its notices could release the next owner's files.
-        heirs = (step.heir_fingerprint for step, _ in self._steps_of(name)[:-1])
+        heirs = {step.heir_fingerprint for step, _ in self._steps_of(name)}
         return bool(own) and (own[0][0].owner == name or identity.fingerprint in heirs)
 
     def awaits_file(self, name: str, identity: PublicIdentity) -> bool:
@@ -170,13 +168,14 @@ class Control:
 
     def require_credible(self, transfer: Transfer) -> None:
         """This custodian can vouch for the names in a transfer. The ledger alone knows no owners."""
-        name, known = transfer.owner, self._owners.all()
+        name, names, known = transfer.owner, transfer.names, self._owners.all()
         # The coordinator holds the key of the drills' owner.
         if self._owners.for_drills(name) or self._owners.for_drills(transfer.heir):
             raise RefusedError(Reason.CANARY, "an owner for drills can neither give nor inherit a name")
-        # Under a false name, the real owner would not notice the transfer.
-        if others := sorted(each for each, identity in known.items() if identity == transfer.identity and each != name):
-            raise RefusedError(Reason.UNKNOWN_OWNER, f"this identity is that of {others[0]}, not of {name}")
+        for other, identity in sorted(known.items()):
+            # Under a false name, the real owner would not notice the transfer. An heir would be bound to that name.
+            if (named := names.get(identity.fingerprint, other)) != other:
+                raise RefusedError(Reason.UNKNOWN_OWNER, f"this identity is that of {other}, not of {named}")
         step = Step(name, transfer.heir, transfer.heir_fingerprint, transfer.by_operators)
         # A quorum has vouched for this step in a lost log. No one controls the name until it is repeated.
         if any(each.means == str(step) for each in self._changes.restricting(retired(transfer.identity.fingerprint))):
@@ -234,8 +233,7 @@ class Control:
 
     def _steps_of(self, name: str) -> _Steps:
         first = self._changes.newest(transferred(name))
-        steps = [] if first is None else steps_from(first.means, self._changes.newest)
-        return steps[: count_for(name, [step for step, _ in steps])]
+        return [] if first is None else steps_from(first.means, self._changes.newest)
 
     def _require_decided(self, steps: _Steps) -> None:
         for step, mark in steps:

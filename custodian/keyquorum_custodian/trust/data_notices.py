@@ -163,10 +163,10 @@ class DataNotices:
             self._keystore.change("DELETE FROM data_notices WHERE key_id = ? AND owner = ?", key_id, apart)
 
     def _is_owner(self, name: str, identity: PublicIdentity) -> bool:
-        # The ledger has no valid notice from after an identity's retirement.
-        if self._control.has_held(name, identity):
-            return True
         try:
+            # The ledger has no valid notice from after an identity's retirement.
+            if self._control.has_held(name, identity):
+                return True
             self._revocations().require_standing("owner", identity.fingerprint)
             return self._control.awaits_file(name, identity) or self._control.identity(name) == identity
         except KeyquorumError:

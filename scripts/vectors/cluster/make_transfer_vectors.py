@@ -62,22 +62,57 @@ def _counts(name: str, content: bytes, custodian: str, marks: dict[Topic, str]) 
     return name, said, "ok", {name_of(said).topic: "", **marks}
 
 
-def _passes_on(what: str, giver: str, name: str, heir: str, heirs_name: str) -> list[_Row]:
-    """A whole transfer that sets the mark ``transferred``. ``giver`` and ``heir`` name identities."""
-    own, theirs = identity(giver).public, identity(heir).public.fingerprint
-    value = Transfer(name, own, heirs_name, theirs)
+def _offer(giver: str, name: str, heir: str, heirs_name: str) -> Transfer:
+    """``giver`` and ``heir`` name identities."""
+    return Transfer(name, identity(giver).public, heirs_name, identity(heir).public.fingerprint)
+
+
+def _almost(what: str, giver: str, name: str, heir: str, heirs_name: str) -> list[_Row]:
+    """A transfer that needs one more custodian."""
+    value = _offer(giver, name, heir, heirs_name)
     content = transfer(value, giver)
     accepted = acceptance(content, heir, name=heirs_name)
-    over = {
-        _mark(content): "over",
-        transfers.retired(own.fingerprint): f"{name} {heirs_name} {theirs} owner",
-        transfers.transferred(name): own.fingerprint,
-    }
+    waits = f"waiting {value.heir_fingerprint} {value.identity.fingerprint}"
     return [
-        (what, content, "ok", {value.topic: "", _mark(content): f"waiting {theirs} {own.fingerprint}"}),
+        (what, content, "ok", {value.topic: "", _mark(content): waits}),
         (f"{what}: accepted", accepted, "ok", {name_of(accepted).topic: ""}),
         _counts(f"{what}: counted once", content, FIRST.custodians[0].id, {}),
-        _counts(f"{what}: over", content, FIRST.custodians[1].id, over),
+    ]
+
+
+def _one_name() -> list[_Row]:
+    """The identity dave inherits under the name carol, while two transfers wait that call it eve."""
+    dave, last = identity("dave").public.fingerprint, FIRST.custodians[1].id
+    first = _almost("an heir keeps the name", "carol", "carol", "dave", "carol")
+    inherits = _almost("it also inherits under another name", "erin", "erin", "dave", "eve")
+    retires = _almost("it also retires under another name", "dave", "eve", "frank", "frank")
+    over = {
+        _mark(first[0][1]): "over",
+        transfers.retired(CAROL.fingerprint): f"carol carol {dave} owner",
+        transfers.heirs_name(dave): "carol",
+        transfers.transferred("carol"): CAROL.fingerprint,
+    }
+    as_heir = transfer(_offer("frank", "frank", "dave", "eve"), "frank")
+    as_giver = transfer(_offer("dave", "eve", "bob", "bob"), "dave", retires[0][1])
+    own = _offer("dave", "carol", "bob", "bob")
+    valid = transfer(own, "dave", retires[0][1])
+    return [
+        *first,
+        *inherits,
+        *retires,
+        _counts("an heir keeps the name: over", first[0][1], last, over),
+        *(
+            _counts(f"{what}: cancelled", content, last, {_mark(content): "cancelled"})
+            for what, content, _, _ in (inherits[0], retires[0])
+        ),
+        ("an heir inherits under another name", as_heir, "UNKNOWN_OWNER", {}),
+        ("an heir retires under another name", as_giver, "UNKNOWN_OWNER", {}),
+        (
+            "an heir retires under its name",
+            valid,
+            "ok",
+            {own.topic: "", _mark(valid): f"waiting {BOB.fingerprint} {dave}"},
+        ),
     ]
 
 
@@ -95,6 +130,7 @@ def ledger() -> list[_Row]:
     over = {
         _mark(ordered): "over",
         transfers.retired(alice): f"alice bob {bob} operators",
+        transfers.heirs_name(bob): "bob",
         transfers.transferred("alice"): alice,
         transfers.recovered("alice"): "",
     }
@@ -151,9 +187,7 @@ def ledger() -> list[_Row]:
             "ok",
             {Topic("members"): "1", standing.renamed("alice"): "bb" * 32},
         ),
-        *_passes_on("an heir keeps the name", "carol", "carol", "dave", "carol"),
-        *_passes_on("that heir retires under another name", "dave", "eve", "erin", "carol"),
-        *_passes_on("the next owner begins a new chain", "erin", "carol", "bob", "bob"),
+        *_one_name(),
     ]
 
 

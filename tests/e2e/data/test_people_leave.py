@@ -14,7 +14,7 @@ import pytest
 import keyquorum
 from keyquorum import KeyPolicy, Reason
 from keyquorum.cli import run
-from keyquorum.cluster.files.keyfiles import PublicKeys
+from keyquorum.cluster.files.keyfiles import PublicKeys, read_public_keys
 from keyquorum_core.crypto.hpke import RecipientKey, suite_of
 from keyquorum_core.crypto.keywrap import MIN_MEMLIMIT, save_keys
 from keyquorum_core.crypto.signing import Identity
@@ -178,7 +178,7 @@ def test_an_owner_hands_over_data_a_grant_and_a_service_and_is_removed(own, job,
     assert bob.run(capfd, "identity", "show", "erin")["fingerprint"] == bob.fingerprint
 
 
-def test_operators_who_name_an_owner_never_reach_its_heir(own, capfd, caplog):
+def test_operators_who_name_an_owner_never_reach_its_heir(own, tmp_path, capfd, caplog):
     """The coordinator chooses when a transfer ends, so it can let one end just before the operators' command."""
     jon, kim, lea = (Person(own, name) for name in ("jon", "kim", "lea"))
     jon.run(capfd, "identity", "transfer", "--to", "kim", "--yes")
@@ -192,6 +192,11 @@ def test_operators_who_name_an_owner_never_reach_its_heir(own, capfd, caplog):
                 assert ("another owner" if more else "retired") in said
         assert [each.digest for each in heir.owner().transfers] == [waits.digest]
         assert heir.subjects("owner", "jon") == (jon.fingerprint,)
+    # An identity has one name. The command says so before it signs.
+    copied = tmp_path / "lea.pub.json"
+    copied.write_bytes(replace(read_public_keys(kim.public), name="lea").to_bytes())
+    said = lea.run(capfd, "identity", "transfer", "--to", "lea", "--identity", copied, "--yes", status=1, as_json=False)
+    assert "has inherited as kim" in said
     assert f"is retired. Its grants and services go on, because kim ({kim.fingerprint[:16]})" in caplog.text
 
 

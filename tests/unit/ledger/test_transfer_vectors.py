@@ -133,6 +133,18 @@ def test_a_second_transfer_of_a_name_keeps_the_first_in_its_chain(ledger):
     assert [(step.heir, step.by_operators) for step, _ in steps] == [("alice", True), ("carol", False)]
 
 
+@pytest.mark.parametrize("second", ["inherits", "retires"])
+def test_of_two_transfers_that_wait_only_the_first_gives_an_identity_its_name(ledger, second):
+    first = transfer(TO_BOB, "alice")
+    other = transfer(Transfer("carol", CAROL, "eve", BOB.fingerprint), "carol")
+    accepted = acceptance(other, name="eve")
+    if second == "retires":
+        other = transfer(Transfer("eve", BOB, "carol", CAROL.fingerprint), "bob")
+        accepted = acceptance(other, "carol")
+    assert ledger.outcomes(other, accepted, first, acceptance(first)) == ["ok"] * 4
+    assert (ledger.wait(first), ledger.wait(other)) == ("over", "cancelled")
+
+
 def test_late_and_padded_changes_are_void(ledger):
     late = sign_bulletin(TO_BOB.change(FIRST, NOW - 9, "", NOW - 1), [identity("alice")])
     first = transfer(TO_BOB, "alice")

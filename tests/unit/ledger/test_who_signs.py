@@ -15,7 +15,7 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.owners.test_transfers import scene, template  # noqa: F401
+from tests.adversarial.owners.test_transfers import PERIOD, scene, template  # noqa: F401
 from tests.support.data_sets import SECRET
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change
@@ -121,31 +121,51 @@ def test_a_former_heir_does_not_block_the_next_owners_ciphers(scene):  # noqa: F
     assert scene.outcome(logged(scene.committee, signed, third.identity)) == "ok"
 
 
-def test_a_former_heir_that_joins_again_does_not_take_the_name_back_by_a_transfer(scene):  # noqa: F811
+@pytest.mark.parametrize("by_operators", [False, True])
+def test_a_former_heir_that_joins_under_another_name_neither_retires_nor_inherits(scene, by_operators):  # noqa: F811
     heir, third = loses_the_name(scene)
-    scene.transfer(scene.admit("eve", identity=heir.identity), name="eve")
-    assert scene.asks(replace(scene.bob, name="eve")) == "ok"
-    assert (scene.asks(scene.heir) == "ok", scene.asks(third)) == (False, "ok")
-
-
-def test_a_custodian_that_reads_late_does_not_let_a_former_heir_release_the_next_owners_files(scene):  # noqa: F811
-    heir, third = loses_the_name(scene)
-    committee, notices = scene.committee, []
-    for number, (keys, change) in enumerate(((third, REGISTER), (heir, DEREGISTER))):
-        said = DataNotice("demo", "key-1", 1, "hospital", int(committee.clock()) * 1000 + number, change, ("ab" * 32,))
-        notices.append(Notice(owner="hospital", identity=keys.identity.public, notice=said))
-    scene.transfer(scene.admit("eve", identity=heir.identity), name="eve")
-    for each in notices:  # they are from before that transfer
-        scene.node.data_notices.keep_entered(each, 0)
-    assert [(each.owner, each.files) for each in dependents(scene.node.keystore, "key-1", 1)] == [("hospital", 1)]
-
-
-def test_the_next_owner_passes_the_name_on_although_it_is_the_former_heirs_heir(scene):  # noqa: F811
-    heir, third = loses_the_name(scene)
-    scene.transfer(scene.admit("eve", identity=heir.identity), third, name="eve")
-    assert scene.asks(third) == "ok"
+    eve = scene.admit("eve", identity=heir.identity)
+    for giver, to in ((eve, scene.bob), (scene.bob, eve)):
+        content = scene.announce(giver, to, by_operators=by_operators, name=giver.name)
+        assert scene.node.changes.index_of(name_of(content).digest) is None
+    assert (scene.asks(eve), scene.asks(third)) == ("ok", "ok")
     scene.transfer(third)
     assert scene.asks(scene.heir) == "ok"
+
+
+def test_an_identity_with_two_names_serves_under_both_but_is_in_no_transfer(scene):  # noqa: F811
+    """Releases 0.1 and 0.2 admitted such owners."""
+    eve = scene.admit("eve", identity=scene.bob.identity)
+    scene.announce()
+    scene.announce(eve, scene.admit("carol"), name="eve")
+    scene.passes(PERIOD)
+    assert (scene.offers(), scene.asks(eve), scene.asks(scene.bob)) == ([], "ok", "ok")
+    scene.remove("eve")
+    assert scene.offers() == []
+    scene.passes(PERIOD)
+    enter(scene.committee, *scene.offers())
+    assert scene.asks(scene.heir) == "ok"
+
+
+def test_an_owner_cannot_inherit_as_a_new_identity_of_the_giver(scene):  # noqa: F811
+    """Operators could then never transfer that owner under its real name."""
+    scene.announce(heir=scene.heir)
+    scene.passes(PERIOD)
+    assert scene.offers() == []
+    assert "that of bob, not of hospital" in scene.node.waiting.warnings()[0]
+
+
+def test_a_lost_log_and_a_new_one_do_not_join_two_names_of_an_heir(scene):  # noqa: F811
+    before = list(scene.committee.ledger.contents)
+    heir, third = loses_the_name(scene)
+    said = DataNotice("demo", "key-1", 1, "hospital", gate.START * 1000, REGISTER, ("ab" * 32,))
+    scene.node.data_notices.keep_entered(Notice(owner="hospital", identity=third.identity.public, notice=said), 0)
+    scene.continues(*before)
+    scene.transfer(scene.admit("eve", identity=heir.identity), name="eve")
+    assert (scene.asks(replace(scene.bob, name="eve")), scene.asks(scene.heir) == "ok") == ("ok", False)
+    release = replace(said, number=said.number + 1, change=DEREGISTER)
+    scene.node.data_notices.keep_entered(Notice(owner="hospital", identity=heir.identity.public, notice=release), 0)
+    assert [(each.owner, each.files) for each in dependents(scene.node.keystore, "key-1", 1)] == [("hospital", 1)]
 
 
 @pytest.fixture

@@ -29,8 +29,10 @@ function transfer(change, state) {
   if (heir === "") return { free: true, timeless: true, marks };
   need(!state.isRevoked(heir), "REVOKED", "the heir is revoked");
   need(!state.heirOf(heir), "UNKNOWN_OWNER", "the heir is retired");
+  const step = { ...body, fingerprint };
+  need(keepsNames(step, state), "UNKNOWN_OWNER", "an identity has inherited under another name");
   const owners = body.by_operators ? [heir] : [heir, fingerprint];
-  marks.push(mark("waiting", change.digest, null, `waiting ${owners.join(" ")}`, { ...body, fingerprint }));
+  marks.push(mark("waiting", change.digest, null, `waiting ${owners.join(" ")}`, step));
   return { marks };
 }
 
@@ -52,24 +54,23 @@ export function endOfTransfer(state, digest) {
   // No one gets a name, and its duties, against its will.
   need(state.get("acceptance", digest), "STATE", "the heir has not accepted");
   const passedOn = ["named", "renamed"].some((kind) => state.get(kind, step.owner)?.position > position);
-  if (state.heirOf(step.heir_fingerprint) || (step.heir !== step.owner && passedOn)) {
+  if (state.heirOf(step.heir_fingerprint) || !keepsNames(step, state) || (step.heir !== step.owner && passedOn)) {
     return [mark("waiting", digest, null, "cancelled")];
   }
   const means = [step.owner, step.heir, step.heir_fingerprint, step.by_operators ? "operators" : "owner"].join(" ");
   const marks = [mark("waiting", digest, null, "over"), mark("retired", step.fingerprint, null, means)];
-  if (!holdersOf(step.owner, state).includes(step.fingerprint)) {
+  marks.push(mark("heir", step.heir_fingerprint, null, step.heir));
+  if (!state.line(state.get("transferred", step.owner)?.means).includes(step.fingerprint)) {
     marks.push(mark("transferred", step.owner, null, step.fingerprint));
   }
   if (step.by_operators) marks.push(mark("recovered", step.owner));
   return marks;
 }
 
-/** The identities in the chain from the mark `transferred`. It ends at an heir that has lost the name. */
-function holdersOf(name, state) {
-  const line = state.line(state.get("transferred", name)?.means);
-  const steps = line.slice(0, -1).map((each) => state.get("retired", each).means.split(" "));
-  const lost = steps.findIndex(([owner], at) => at > 0 && steps[at - 1][1] === name && owner !== name);
-  return lost < 0 ? line : line.slice(0, lost + 1);
+/** Whether neither identity of a transfer has inherited under another name. */
+function keepsNames(step, state) {
+  const names = [[step.fingerprint, step.owner], [step.heir_fingerprint, step.heir]];
+  return names.every(([fingerprint, name]) => (state.get("heir", fingerprint)?.means ?? name) === name);
 }
 
 export const TRANSFER_RULES = { transfer, acceptance };
