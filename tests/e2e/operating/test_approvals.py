@@ -142,7 +142,11 @@ def test_an_approval_that_a_later_one_has_replaced_is_not_shown_as_approved(peop
         )
 
     hospital.approve(older)
+    hospital.approve(older)
+    assert f"request {older}" not in caplog.text
+    assert older in next(each for each in hospital.approvals() if each.digest == newer).changes[-1]
     hospital.approve(newer)
+    assert f"this approval replaces yours of request {older}" in caplog.text
     hospital.approve(newer, refuse="a mistake")
     refused(derive, alice)
     assert shown(alice, older) == ("asked", (), {"hospital": newer})

@@ -86,7 +86,9 @@ class ApprovalMethods:
             some = requests[first : first + _AT_ONCE]
             decisions = await self._decisions(some, fingerprints)
             records += [each.record(me, decisions[each.digest]) for each in some]
-        return tuple(records)
+        listed = list(zip(requests, records, strict=True))
+        counting = {opened.scope: record.digest for opened, record in listed if record.state == "approved"}
+        return tuple(_with_replaced(record, counting.get(opened.scope, "")) for opened, record in listed)
 
     async def approve(self, digest: str, *, refuse: str | None = None) -> ApprovalRecord:
         """Approve the request with this digest, which :meth:`approvals` shows.
@@ -118,6 +120,9 @@ class ApprovalMethods:
         before = statements.newest(value.topic).means
         if refuse is None and before.startswith(REFUSED):
             raise StateError(Reason.STATE, "you have refused this request", next_step="Its asker must ask again.")
+        # The earlier approval can last longer, or count with other people's because it has their reason.
+        if refuse is None and (earlier := await self._approved_for(value.identity, value.scope)) not in ("", digest):
+            _LOG.warning("warning: this approval replaces yours of request %s, which then no longer counts", earlier)
         last = 0 if refuse else max(now, statements.reached(lambda each: each.ledger_time)) + PATIENCE
         # In the same second, a repeated approval would be the one that was replaced, and void.
         after = statements.newest(value.topic).digest if before.startswith(REPLACED) else ""
@@ -265,6 +270,14 @@ class ApprovalMethods:
             if means:
                 found[digest][name] = means
         return found
+
+
+def _with_replaced(record: ApprovalRecord, earlier: str) -> ApprovalRecord:
+    """Say before the decision that an approval would end the caller's ``earlier`` one."""
+    if not earlier or record.state not in ("waiting", "replaced"):
+        return record
+    line = f"- your approval of request {earlier}, which this one would replace"
+    return replace(record, changes=(*record.changes, line))
 
 
 def _not_approved(seen: ApprovalRecord) -> RefusedError:
