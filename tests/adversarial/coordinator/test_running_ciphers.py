@@ -41,3 +41,14 @@ async def test_a_running_client_begins_no_new_work_after_the_end_of_its_roster(s
         else:
             error = await fails(Reason.EXPIRED, client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT))
         assert error.message == "the roster has expired"
+
+
+async def test_a_running_client_opens_no_sealed_file_after_the_end_of_its_roster(scene, tmp_path):  # noqa: F811
+    """Whoever has stolen a quorum's keys can state that a stranger may seal for the owner."""
+    await scene.run(await scene.plan(Kind.ROTATE))
+    async with connect(scene) as client:
+        assert (await client.encrypt("key-1", b"data", tmp_path / "sealed", **ABOUT)).sealed
+        session = client._session
+        object.__setattr__(session.profile.roster, "expires_at", int(session.clock()))
+        error = await fails(Reason.EXPIRED, client.decrypt(tmp_path / "sealed", tmp_path / "plain"))
+        assert error.message == "the roster has expired"

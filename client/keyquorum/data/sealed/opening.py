@@ -81,6 +81,8 @@ async def open_header(
     """The key of the body, from a quorum. SECRET. Raises ``UNKNOWN_OWNER`` for another owner's data, unless it may
     be ``granted``. With ``new_data``, custodians refuse a retired epoch. ``of_job``: see :func:`require_own`."""
     owner, about = await session.unlocked("owner"), header.description
+    # With the stolen keys of an ended roster, a coordinator could state that a stranger may seal for this owner.
+    await session.require_roster(header.key_id)
     grant = b""
     if granted and about.owner != owner.name:
         from keyquorum.data.sealed.granted import grant_to_decrypt
