@@ -12,8 +12,10 @@ from typing import Final
 
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.make import CERTIFICATE_TYPE
-from keyquorum_core.changes import owners
-from keyquorum_core.changes.approvals import REFUSED
+from keyquorum_core.changes import owners, waiting
+from keyquorum_core.changes.approvals import REFUSED, Approval
+from keyquorum_core.changes.cancellations import COMPLETED
+from keyquorum_core.changes.delegations import Delegations
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
@@ -45,6 +47,7 @@ GROUP BY tag
 """
 _KEEP: Final = "INSERT OR IGNORE INTO kept_changes VALUES (?, ?, ?, ?, ?)"
 _OFFERED: Final = 16
+_LISTS: Final = owners.DataSetValue.KIND, owners.ServiceValue.KIND, Delegations.KIND
 
 
 def _is_time(mark: InForce) -> bool:
@@ -61,6 +64,18 @@ def _type(change: InForce) -> str:
 def _kind(change: InForce) -> str:
     """Empty for a roster or a certificate."""
     return peek_bulletin(change.content).kind if _type(change) == CHANGE_TYPE else ""
+
+
+def _restricts_list(tag: str, mark: InForce, in_log: InForce) -> bool:
+    """Whether this mark of an owner's lost list ends anything that the list in the log allows."""
+    lost, present = (owners.KINDS[_kind(mark)].of(each.content) for each in (mark, in_log))
+    if isinstance(lost, owners.DataSetValue):
+        # These two marks end grants of release 0.2, which are in no list. Such a grant needs its data set's digest.
+        if _is_time(mark):
+            return lost.digest == in_log.means
+        if tag == owners.replaced(lost.identity, lost.name).tag:
+            return True
+    return any(tag == owners.ended(present.identity, each).tag for each in present.ids)
 
 
 class Kept:
@@ -110,13 +125,33 @@ class Kept:
 
     def warnings(self) -> list[str]:
         """Backups and testimonies lack the kept changes, so a new or restored custodian would not have them."""
-        kept = {change.digest for tag in self._kept for change in self._changes.kept(tag, MAX_INTEGER)}
+        found = ((tag, change) for tag in self._kept for change in self._changes.kept(tag, MAX_INTEGER))
+        kept = {change.digest for tag, change in found if not self._is_spent(tag, change)}
         if not kept:
             return []
         return [
             f"the new ledger lacks {len(kept)} changes that this custodian keeps from the old one. Their signers must"
             " repeat them before a custodian is added or restored; see docs/guides/coordinator/ledger.md"
         ]
+
+    def _is_spent(self, tag: str, kept: InForce) -> bool:
+        """Whether a custodian without this kept change would allow nothing more. No signer may be able to set such a
+        mark again, so a warning about it would never end."""
+        kind, own = _kind(kept), name_of(kept.content).topic.tag
+        if kind == Approval.KIND:
+            both = (each for each in (kept, self._changes.at(tag, MAX_INTEGER)) if each is not None)
+            approvals = (Approval.of(each.content) for each in both)
+            return all(not each.refusal and each.not_after <= self._changes.time for each in approvals)
+        in_log = self._changes.at(own, MAX_INTEGER)
+        # The change that has set the mark is not repeated yet.
+        if tag == own or in_log is None or self._changes.kept(own, MAX_INTEGER):
+            return False
+        if kind in _LISTS:
+            return not _restricts_list(tag, kept, in_log)
+        # These marks have the id of a ceremony or the digest of a change as their names. The repeated one has another.
+        if tag == waiting.topic(kept.digest).tag:
+            return self._changes.index_of(kept.digest) is None
+        return kept.means == COMPLETED
 
     def _load(self) -> None:
         self._kept = {}

@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry
 from keyquorum_coordinator.ledger.restoring.lost_log import in_order
 from keyquorum_core.changes.approvals import Approval, Asker
 from keyquorum_core.changes.delegations import ACTIONS, Delegation, Delegations
-from keyquorum_core.changes.owners import CipherValue, Withdrawal, ended, withdrawn
+from keyquorum_core.changes.owners import CipherValue, DataSetValue, ListedGrant, Withdrawal, ended, withdrawn
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.topics import ROSTER
 from keyquorum_core.crypto.delegate import Delegate
@@ -241,11 +241,7 @@ def leave_out_last_change(committee):
     contents = committee.ledger.contents
     *others, _ = (index for index, each in contents.items() if name_of(each).topic != ROSTER)
     rosters = [index for index, each in contents.items() if name_of(each).topic == ROSTER]
-    continue_log(committee, last(committee.ledger), sorted([*others, *rosters]))
-    vouch(committee)
-    for node in committee.nodes.values():
-        approve(node, "continuation")
-    assert not vouch(committee)
+    lose_changes_after(committee, sorted([*others, *rosters]))
 
 
 @pytest.mark.parametrize("second", ["older", "later"])
@@ -279,6 +275,66 @@ def test_a_second_continuation_does_not_bring_back_a_kept_value_that_its_signer_
     vouch(committee)
     leave_out_last_change(committee)
     assert ask(committee, [value.topic]).latest(value.topic).means == "1"
+
+
+def signs(committee, value):
+    """The owner's change after the one in the log, a little later."""
+    committee.clock.now += 10
+    in_log = ask(committee, [value.topic]).newest(value.topic).digest
+    committee.ledger.enter(owners_change(committee, committee.owner.identity, value, replaces=in_log))
+    vouch(committee)
+
+
+def lose_changes_after(committee, earlier):
+    continue_log(committee, last(committee.ledger), earlier)
+    vouch(committee)
+    for node in committee.nodes.values():
+        approve(node, "continuation")
+    assert not vouch(committee)
+
+
+def warns(committee):
+    return any("the new ledger lacks" in each for each in committee.nodes["ch-1"].ledger_warnings())
+
+
+def granting(committee, digest, *ids):
+    owner, now = committee.owner, committee.clock.now
+    grants = tuple(ListedGrant(each, "bob", now, now + DAY, "", ()) for each in ids)
+    return DataSetValue(owner=owner.name, identity=owner.identity.public, name="d", digest=digest * 32, grants=grants)
+
+
+def test_the_warning_ends_with_a_repeated_push_although_its_marks_are_other_ones(committee):
+    earlier = dict(committee.ledger.contents)
+    signs(committee, granting(committee, "aa", GRANT))
+    signs(committee, granting(committee, "aa"))
+    lose_changes_after(committee, earlier)
+    assert warns(committee)
+    signs(committee, granting(committee, "bb"))
+    assert not warns(committee)
+    assert committee.nodes["ch-1"].changes.newest(ended(committee.owner.identity.public, GRANT))
+
+
+def test_the_warning_stays_while_the_new_log_lists_a_grant_that_a_lost_change_has_ended(committee):
+    signs(committee, value := granting(committee, "aa", GRANT))
+    earlier = dict(committee.ledger.contents)
+    signs(committee, granting(committee, "aa"))
+    lose_changes_after(committee, earlier)
+    signs(committee, value)
+    assert warns(committee)
+    signs(committee, granting(committee, "aa"))
+    assert not warns(committee)
+
+
+@pytest.mark.parametrize("refusal", ["", "no"])
+def test_the_warning_about_a_lost_approval_ends_with_its_request_but_not_that_about_a_refusal(committee, refusal):
+    owner, earlier = committee.owner, dict(committee.ledger.contents)
+    about = {"request": "ab" * 32, "scope": "cd" * 32, "reason": "why", "not_after": committee.clock.now + 100}
+    signs(committee, Approval(owner=owner.name, identity=owner.identity.public, refusal=refusal, **about))
+    lose_changes_after(committee, earlier)
+    assert warns(committee)
+    committee.clock.now += 100
+    revoke(committee)
+    assert warns(committee) is bool(refusal)
 
 
 def revocations(committee, job):

@@ -9,6 +9,7 @@ from keyquorum.cluster import keys
 from keyquorum_core.ceremony.certified import peek_certificate
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.agreement import Statements
+from keyquorum_core.changes.cancellations import consent_topic
 from keyquorum_core.changes.epochs import epoch_topic, key_topic
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import merge
@@ -17,6 +18,7 @@ from keyquorum_core.job.data_notice import DEREGISTER
 from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.offload import at_once
+from keyquorum_custodian.server.calls import description
 from keyquorum_protos.v1.coordinator_pb2 import Key
 from tests.adversarial.promises.test_epochs_in_the_ledger import (
     by_policy,
@@ -155,3 +157,41 @@ def test_a_consent_to_an_erasure_does_not_name_a_notice_that_was_left_out(due, r
         enter(due, lost)
     enter(due, erasure)
     assert epochs(due)[0] == (1, "retired" if registers else "destroyed")
+
+
+def test_a_custodian_lists_an_imported_epoch_that_it_lacks_if_the_import_was_left_out(committee):
+    changes = dict(committee.ledger.contents)
+    enter_offers(committee, *committee.ids)
+    vouch(committee)
+    continue_with(committee, changes)
+    node = committee.nodes["ch-1"]
+    node.epochs.remove("key-1", 1)
+    assert description._lacking(node) == ["key-1/1"]
+
+
+def test_a_custodian_takes_its_consent_back_again_if_its_kept_cancellation_is_not_offered(committee):
+    """A custodian offers only what the last log has lost."""
+    destroy, changes = Destroy(committee, "key-1", 1).approve().propose(), dict(committee.ledger.contents)
+    committee.nodes["ch-1"].ceremonies.cancel(destroy.id)
+    enter(committee, *committee.nodes["ch-1"].consents.offers())
+    continue_with(committee, changes)
+    continue_with(committee, committee.ledger.contents)
+    enter_offers(committee, "ch-1")
+    vouch(committee)
+    node = committee.nodes["ch-1"]
+    assert node.changes.decided(consent_topic(destroy.id)).means == "cancelled"
+    assert node.consents.offers() == []
+
+
+def test_the_warning_about_a_lost_certificate_ends_with_a_later_epoch(committee):
+    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+    in_log, changes = certificate_of(committee, "key-1", 2)[1].digest, dict(committee.ledger.contents)
+    enter(committee, Make.rotate(committee, "key-1").confirm().certificate)
+    continue_with(committee, changes)
+    assert "the new ledger lacks" in committee.nodes["ch-1"].ledger_warnings()[0]
+    make = Make.rotate(committee, "key-1", kind=Kind.GENERATE, epoch=4, certificate=in_log)
+    for name in committee.ids:
+        ceremonies.approve(committee, name, make.envelope)
+    committee.ledger.enter(make.confirm().certificate)
+    vouch(committee)
+    assert committee.nodes["ch-1"].ledger_warnings() == []

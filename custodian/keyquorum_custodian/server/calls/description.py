@@ -14,6 +14,7 @@ from keyquorum_core.attestation.inventory import INVENTORY
 from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.epochs import CATALOGUE, ERASED
 from keyquorum_core.encoding import jcs
+from keyquorum_core.encoding.names import MAX_INTEGER
 from keyquorum_core.legacy.epoch_lists import HELD, IMPORTED
 from keyquorum_core.policy.bundle import POLICY_KIND
 from keyquorum_core.revocations import REVOCATIONS
@@ -74,8 +75,10 @@ def _lacking(node: Node) -> list[str]:
     """``KEY/EPOCH`` of each epoch that exists by the ledger, and that this custodian does not hold."""
     changes = node.changes
     named = changes.meanings(CATALOGUE, changes.stated_size)
-    if (imported := changes.newest(IMPORTED)) is not None:
-        named += [each.rsplit("/", 2)[0] for each in changes.meanings_at(imported.index) if each.endswith(HELD)]
+    # A continuation could leave out the import, so that the coordinator can hide these epochs again.
+    for log, _ in changes.logs():
+        if (imported := log.at(IMPORTED.tag, MAX_INTEGER)) is not None:
+            named += [each.rsplit("/", 2)[0] for each in log.meanings_at(imported.index) if each.endswith(HELD)]
     erased = {name for each in named if (name := each.removesuffix(f" {ERASED}")) != each}
     held = {f"{each.key_id}/{each.epoch}" for each in node.epochs.all()}
     return sorted({each.partition(" ")[0] for each in named} - erased - held)
