@@ -12,9 +12,9 @@ from keyquorum_core.datasets.header import sign_header
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.owners.test_transfers import Scene
 from tests.support.data_sets import sealing_key_of
 from tests.support.scenes.changes import enter
+from tests.support.scenes.transfers import Scene
 
 
 @pytest.fixture

@@ -1,220 +1,46 @@
 """Real custodians count the waiting period of a transfer, and judge its heir, while others try to take the name."""
 
 import copy
-import secrets
 import shutil
 from dataclasses import replace
 
 import pytest
 
-from keyquorum.cluster.files.keyfiles import PublicKeys
-from keyquorum.data.key_requests import make_request
-from keyquorum_core.ceremony.key_policy import KeyPolicy
 from keyquorum_core.changes.owners import (
     CipherValue,
-    DataSetValue,
-    ListedGrant,
     ListedService,
     Notice,
     ServiceValue,
     Withdrawal,
 )
 from keyquorum_core.changes.rules import name_of
-from keyquorum_core.changes.topics import Topic
 from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.changes.waiting import Waited
-from keyquorum_core.crypto.hpke import RecipientKey
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.datasets.header import make_header
-from keyquorum_core.datasets.parts import DataInput
-from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice, slots_file
 from keyquorum_core.job.options import JobOptions
 from keyquorum_core.job.service import Service, revocation_id
-from keyquorum_core.joining.register import Register
-from keyquorum_core.joining.request import JoinRequest
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_core.operators.roster import Operator, sign_roster
 from keyquorum_core.release.key_request import peek_request
 from keyquorum_custodian.cli.owners import owner_add
 from keyquorum_custodian.outlook.judge import Judge
 from keyquorum_custodian.trust.data_notices import dependents
-from keyquorum_custodian.trust.delivery import Delivery
 from keyquorum_custodian.trust.holders import RequestIdentities
-from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
 from keyquorum_custodian.trust.roster_files import install, read_next
-from keyquorum_local.layout import SERVICES
-from keyquorum_runtime.joining.memory import JoiningStore
-from tests.support import policies
-from tests.support.ceremonies import Make, refused
-from tests.support.custodian import THREE
-from tests.support.data_sets import SECRET, key_request, sealing_key_of
-from tests.support.data_sets import Scene as DataScene
+from tests.support.ceremonies import refused
+from tests.support.data_sets import SECRET, sealing_key_of
 from tests.support.scenes import gate
-from tests.support.scenes.changes import acceptance, ask, enter, let_ledger_decide, owners_change, show
+from tests.support.scenes.changes import acceptance, ask, enter, owners_change
 from tests.support.scenes.restoring import wreck_and_restore
 from tests.support.scenes.slots import logged, slot_request
-from tests.support.scenes.transitions import approve, asked, continue_log, enter_offers, vouch
+from tests.support.scenes.transfers import PERIOD, Scene
+from tests.support.scenes.transitions import asked, continue_log, enter_offers, vouch
 from tests.support.vendor import MEASUREMENT
-
-PERIOD = 100
-
-
-class Scene(DataScene):
-    """The hospital has data under ``key-1``, and under the recoverable ``key-2``. Bob is another owner."""
-
-    def __init__(self, folder):
-        super().__init__(folder, THREE, 2)
-        committee = self.committee
-        self.old_grant = self.grant(not_after=gate.START + 9999)
-        self.bob = self.admit("bob")
-        for name in committee.ids:
-            with (committee.directory(name) / "custodian.toml").open("r+") as file:
-                text = file.read().replace("waiting_period = 604800", f"waiting_period = {PERIOD}")
-                file.truncate(file.seek(0))
-                file.write(text)
-        signers, text = [committee.operator.identity], policies.ALLOW_ALL + SERVICES
-        self.node.bulletins.accept(
-            policies.bundle(signers, custodians=["ch-1"], text=text, version=2, issued_at=gate.START)
-        )
-        let_ledger_decide(committee)
-        self.generate("key-2", recoverable=True)
-        self.recoverable = self.sealed(to=sealing_key_of(committee, "key-2"), name="scans")
-        self.heir = replace(self.bob, name="hospital")
-        self.passes(0)
-
-    def generate(self, key_id, **policy):
-        making = Make(self.committee, self.committee.plan(key_id, policy=KeyPolicy(**policy)))
-        making.confirm()
-        enter(self.committee, making.certificate)
-
-    def admit(self, name, request="", canary=False, identity=None):
-        keys = replace(self.hospital, name=name, identity=identity or Identity.generate())
-        public = PublicKeys(name, "owner", keys.identity.public, keys.recipient.public).to_bytes()
-        self.remove(name)
-        for each in self.committee.ids:
-            add_owner(self.committee.directory(each) / "owners", public, request=request, canary=canary)
-        return keys
-
-    def remove(self, name):
-        for each in self.committee.ids:
-            (self.committee.directory(each) / "owners" / f"{name}.json").unlink(missing_ok=True)
-
-    def passes(self, seconds):
-        self.committee.clock.now += seconds
-        show(self.committee)
-        self.node = self.committee.nodes["ch-1"]
-        self.worker, self.signing = RecipientKey.generate(), Identity.generate()
-        self.evidence = self.committee.evidence(self.worker, self.signing)
-
-    def announce(self, giver=None, heir=None, *, by_operators=False, name="hospital", entered=True):
-        giver, heir = giver or self.hospital, heir or self.bob
-        value = Transfer(name, giver.identity.public, heir.name, heir.identity.public.fingerprint, by_operators)
-        before = self.node.changes.newest(value.topic)
-        change = value.change(self.committee.roster, int(self.committee.clock()), before.digest if before else "")
-        content = sign_bulletin(change, [(self.committee.operator if by_operators else giver).identity])
-        if entered:
-            enter(self.committee, content, acceptance(self.committee, heir, content))
-        return content
-
-    def offers(self):
-        return [each for node in self.committee.nodes.values() for each in node.waiting.offers()]
-
-    def transfer(self, *given, **named):
-        self.announce(*given, **named)
-        self.passes(PERIOD)
-        enter(self.committee, *self.offers())
-
-    def order(self, kind, body):
-        committee, before, now = self.committee, self.node.changes.newest(Topic(kind)), int(self.committee.clock())
-        version, replaces = (int(before.means) + 1, before.digest) if before else (1, "")
-        place = {"cluster_id": committee.roster.cluster_id, "replaces": replaces}
-        return sign_bulletin(
-            Bulletin("demo", kind, version, now, now + 9999, body, **place), [committee.operator.identity]
-        )
-
-    def member(self, request, keys=None):
-        """The list of members gives the name dora to this request, with new keys unless some are given."""
-        for node in self.committee.nodes.values():
-            DocumentReview(node.config).choose("automatic")
-        enter(self.committee, self.order("members", {"owner dora": request * 32}))
-        return self.admit("dora", request * 32, identity=keys and keys.identity)
-
-    def joins(self, keys, *on_board):
-        """Dora makes a new request with these keys, and is admitted. Custodians take her file from the board."""
-        public = PublicKeys("dora", "owner", keys.identity.public, keys.recipient.public).to_bytes()
-        request = JoinRequest("demo", "owner", "dora", secrets.token_hex(32), {"csr": b"", "public": public})
-        for node in self.committee.nodes.values():
-            DocumentReview(node.config).choose("automatic")
-        enter(self.committee, self.order("members", {"owner dora": request.digest}))
-        board = Register("demo", None, [], [each.encode() for each in (request, *on_board)], 0)
-        for node in self.committee.nodes.values():
-            delivery = Delivery.__new__(Delivery)  # without a connection to a board
-            delivery._config, delivery._review = node.config, DocumentReview(node.config)
-            delivery._memory = JoiningStore(node.config.directory)
-            delivery._install_owners(board)
-        return request
-
-    def continues(self, *order):
-        """A new log has the old one's changes in this order, or all. Admins approve it, if they are asked."""
-        committee = self.committee
-        continue_log(committee, committee.ledger.checkpoint().checkpoint, order or committee.ledger.contents)
-        vouch(committee)
-        for node in committee.nodes.values():
-            if asked(node, "continuation"):
-                approve(node, "continuation")
-        assert not vouch(committee)
-        self.passes(0)
-
-    def revocation(self, keys):
-        entry = {"target": "owner", "subject": keys.identity.public.fingerprint, "reason": "has left", "at": gate.START}
-        return self.order("revocations", {"revoked": [entry], "lifted": []})
-
-    def asks(self, keys, header=None, key_id="key-1"):
-        """What ch-1 says to a request for a data set's key, or without a header for a key that depends on the name."""
-        signed = make_request(
-            keys,
-            keys.recipient,
-            key_id=header.key_id if header else key_id,
-            epoch=1,
-            purpose="data",
-            name=header.digest if header else "files",
-            classification="personal",
-            export_control="",
-            now=int(self.committee.clock()),
-        )
-        request = key_request(self.committee, signed, keys)
-        return self.outcome(replace(request, data=(DataInput(header.encoded),) if header else ()))
-
-    def outcome(self, request):
-        try:
-            self.node.gate.release(request)
-        except KeyquorumError as error:
-            return error.reason
-        return "ok"
-
-    def listed(self, signer=None, header=None, **limits):
-        """A grant to alice, which the hospital or its heir signs and lists."""
-        header, keys = header or self.header, signer or self.hospital
-        named = {"signer": keys.identity.public} if signer else {}
-        to = self.committee.owner.identity.public.fingerprint
-        grant = Grant(header.digest, "alice", gate.START, gate.START + 9999, secrets.token_hex(16), to_identity=to)
-        grant = replace(grant, listed=True, **named, **limits)
-        about = {"owner": "hospital", "identity": self.hospital.identity.public, "name": header.description.name}
-        value = DataSetValue(**about, digest=header.digest, grants=(ListedGrant.of(grant),), **named)
-        enter(self.committee, owners_change(self.committee, keys.identity, value))
-        return grant.sign(keys.identity)
-
-    def uses(self, grant, header=None):
-        header = header or self.header
-        return self.outcome(self.request(header, grant, self.job(header, key_id=header.key_id)))
-
-    def restart(self):
-        self.committee.close()
-        self.committee.open_all()
-        self.passes(0)
 
 
 @pytest.fixture(scope="module")

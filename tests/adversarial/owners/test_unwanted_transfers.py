@@ -18,8 +18,8 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_protos.v1.data_store_pb2 import StoredDataSet
 from keyquorum_runtime.rpc.claimed import as_claimed
-from tests.adversarial.owners.test_transfers import Scene
 from tests.support.scenes.changes import ask, enter
+from tests.support.scenes.transfers import Scene
 
 
 @pytest.fixture(scope="module")

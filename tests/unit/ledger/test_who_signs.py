@@ -15,11 +15,12 @@ from keyquorum_core.datasets.header import make_header
 from keyquorum_core.errors import Reason
 from keyquorum_core.job.data_notice import DEREGISTER, REGISTER, DataNotice
 from keyquorum_custodian.trust.data_notices import dependents
-from tests.adversarial.owners.test_transfers import PERIOD, scene, template  # noqa: F401
+from tests.adversarial.owners.test_transfers import scene, template  # noqa: F401
 from tests.support.data_sets import SECRET
 from tests.support.scenes import gate
 from tests.support.scenes.changes import enter, owners_change
 from tests.support.scenes.slots import logged, slot_request
+from tests.support.scenes.transfers import PERIOD
 
 STORED = {"data-set", "data-notice"}
 INHERITED = STORED | {"service", "withdrawal"}
