@@ -6,6 +6,7 @@
 - ``claimed``: the type of what only the coordinator says
 - ``retry``: waits between attempts to reach a peer
 - ``ahead``: reads a stream ahead of its consumer
+- ``sending``: sends a stream, and keeps the refusal of a server that ends it early
 - ``paging``: divides long lists into several answers
 - ``changes``: questions about the ledger's changes as messages
 """
