@@ -23,7 +23,7 @@ from keyquorum_core.changes.topics import Topic
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.ledger.log_keys import log_name
-from keyquorum_core.operators.roster import peek_roster
+from keyquorum_core.operators.roster import peek_roster, require_in_date
 from keyquorum_protos.v1 import changes_pb2 as pb
 from keyquorum_protos.v1.changes_pb2_grpc import ChangesStub
 from keyquorum_runtime.disk import atomic
@@ -209,6 +209,8 @@ class Changes:
         if (present := statements.other_roster()) and present not in self._profile.earlier:
             await self._follow(present)
             statements = await asyncio.to_thread(Statements, self._profile.roster, question, envelopes, problems)
+        # The coordinator could hide all later rosters, and answer with the stolen keys of this one.
+        require_in_date(self._profile.roster, max(int(self._connection.clock()), self._profile.roster.issued_at))
         with contextlib.suppress(KeyquorumError):
             history = statements.agreed("the history", lambda each: each.history)
             # A custodian can know the caller's history without knowing that it is decided. Its own is older then.

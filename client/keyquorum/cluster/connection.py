@@ -127,7 +127,7 @@ class Connection(CoordinatorConnection):
         self._workload: Workload | None = None
         self._renewing: asyncio.Task[None] | None = None
         self._logging_in = asyncio.Lock()
-        self._clock = clock
+        self.clock = clock
         if profile.owner is not None and profile.owner.actor and files is profile.owner.tls:
             from keyquorum_runtime.rpc.guard import ACTS_FOR_KEY
 
@@ -167,10 +167,10 @@ class Connection(CoordinatorConnection):
         """A workload gets a token and logs in, unless it has done so. It then renews both in the background."""
         if (workload := self._workload) is None:
             return
-        if not workload.is_usable(self._profile.roster, self._clock()):
+        if not workload.is_usable(self._profile.roster, self.clock()):
             async with self._logging_in:
                 backoff = self.backoff()
-                while not workload.is_usable(self._profile.roster, self._clock()):
+                while not workload.is_usable(self._profile.roster, self.clock()):
                     try:
                         await self._log_in(workload)
                         break
@@ -181,18 +181,18 @@ class Connection(CoordinatorConnection):
             self._renewing = asyncio.create_task(self._keep_logged_in(workload))
 
     async def _log_in(self, workload: Workload) -> None:
-        await workload.renew(self._profile.roster, *_place(self._profile)[1:], self._clock)
+        await workload.renew(self._profile.roster, *_place(self._profile)[1:], self.clock)
 
     async def _keep_logged_in(self, workload: Workload) -> None:
         """Transfers and waiting calls outlast a token."""
         while True:
-            await asyncio.sleep(max(1.0, workload.seconds_until_due(self._clock())))
+            await asyncio.sleep(max(1.0, workload.seconds_until_due(self.clock())))
             try:
-                if not workload.seconds_until_due(self._clock()):
+                if not workload.seconds_until_due(self.clock()):
                     await self._log_in(workload)
             except KeyquorumError as error:
                 _LOG.warning("the workload's token was not renewed: %s", error)
-                if not workload.is_usable(self._profile.roster, self._clock()):  # the next call tries again
+                if not workload.is_usable(self._profile.roster, self.clock()):  # the next call tries again
                     self._renewing = None
                     return
 

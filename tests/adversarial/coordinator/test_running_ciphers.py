@@ -5,6 +5,7 @@ import time
 import pytest
 
 from keyquorum.cluster.changes import Changes
+from keyquorum.jobs.grants.methods import GrantMethods
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.errors import Reason
 from tests.adversarial.promises.test_keys_as_stated import ABOUT, connect, fails, job_folder, older, scene  # noqa: F401
@@ -51,4 +52,14 @@ async def test_a_running_client_opens_no_sealed_file_after_the_end_of_its_roster
         session = client._session
         object.__setattr__(session.profile.roster, "expires_at", int(session.clock()))
         error = await fails(Reason.EXPIRED, client.decrypt(tmp_path / "sealed", tmp_path / "plain"))
+        assert error.message == "the roster has expired"
+
+
+async def test_it_believes_no_statement_after_the_end_of_its_roster(scene):  # noqa: F811
+    """Thieves of a quorum's old keys could name their own identity for a grant, or for the code of a request."""
+    async with connect(scene) as client:
+        session = client._session
+        assert await GrantMethods(session).fingerprint_of("alice")
+        object.__setattr__(session.profile.roster, "expires_at", int(session.clock()))
+        error = await fails(Reason.EXPIRED, GrantMethods(session).fingerprint_of("alice"))
         assert error.message == "the roster has expired"

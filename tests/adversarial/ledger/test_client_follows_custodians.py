@@ -24,7 +24,7 @@ class Coordinator:
     channel = SimpleNamespace(unary_unary=lambda *_, **__: None)
 
     def __init__(self, committee, rosters, names=None):
-        self.committee, self.names = committee, names
+        self.committee, self.names, self.clock = committee, names, committee.clock
         self.rosters = {peek_roster(each).digest: each for each in rosters}
 
     async def unary(self, method, request):

@@ -218,8 +218,8 @@ def test_approving_a_request_again_adds_no_runs(room, monkeypatch):
 @pytest.mark.parametrize("named", ["by name", "by digest"])
 def test_a_request_is_not_refused_while_its_grant_is_in_force(room, monkeypatch, named):
     """The coordinator keeps the grant, reports a failure, and hides the grant. The owner then decides otherwise."""
-    data, now = "ward/set" if named == "by name" else f"ward/{room.digests['ward']}", time.time()
-    monkeypatch.setattr(room.lab._async._session, "clock", lambda: now)
+    data, now = "ward/set" if named == "by name" else f"ward/{room.digests['ward']}", time.time() + 1
+    monkeypatch.setattr(room.lab._async._session, "clock", lambda: now)  # a second that no earlier request has
     folders = (room.job(f"{START}# {each} {named}", f'"{data}" = "/data/a"') for each in ("granted", "other"))
     asked, of_that_second = (room.lab.grant_request(data, each).id for each in folders)
     with monkeypatch.context() as lying:
