@@ -9,11 +9,13 @@ from typing import Final
 
 from keyquorum.console.caller import ConsoleClient
 from keyquorum.jobs.job import Job, JobEvent
+from keyquorum.jobs.outcomes.logs import UNFINISHED
 from keyquorum.jobs.outcomes.results import Result
-from keyquorum_core.errors import KeyquorumError
+from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 
 __all__ = ["Followed", "Following"]
 
+_AGAIN: Final = "Load the page again."
 _JOBS: Final = 8
 _EVENTS: Final = 200
 _LOG_BYTES: Final = 256 << 10
@@ -49,7 +51,11 @@ class Followed:
             async for part in client.logs(job, follow=not job.final):
                 self.skipped += max(0, len(self._tail) + len(part) - _LOG_BYTES)
                 self._tail = (self._tail + part)[-_LOG_BYTES:]
-            self.result = await client.ending(job.id)
+            result = await client.ending(job.id)
+            # The coordinator could deny the result at first, so that a cut log is marked as verified.
+            if self._tail.endswith(UNFINISHED) and not result.log.endswith(UNFINISHED):
+                raise RefusedError(Reason.STATE, "the coordinator withheld the end of this log", next_step=_AGAIN)
+            self.result = result
         except KeyquorumError as error:
             self.error = error
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -11,7 +13,9 @@ from keyquorum.admin.audit.report import count, make_report
 from keyquorum.cluster.ledger.data_uses import find_slot_uses, find_uses
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum.cluster.ledger.trust import of_profile
+from keyquorum.console.followed_jobs import Followed
 from keyquorum.console.rendering import render
+from keyquorum.jobs.outcomes.logs import UNFINISHED
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.release.protocol import Leaf
 from tests.adversarial.coordinator.test_monitors_kept_behind import AHEAD, BEHIND, EARLIER, JOB
@@ -71,3 +75,18 @@ async def test_the_console_warns_of_a_log_that_ends_before_its_period(tmp_path, 
         )
         page = render(name, work=work, period=period, periods={}, link=str)
         assert (b"lacks everything after" in page.body) == bool(age), name
+
+
+@pytest.mark.parametrize("end", [b"", UNFINISHED], ids=["whole", "cut"])
+async def test_the_console_shows_no_cut_log_beside_a_verified_result(end):
+    """The coordinator denies that there is a result while the log is read, and then sends it."""
+
+    async def parts(*given):
+        for each in given:
+            yield each
+
+    client = Mock(watch=lambda job: parts(), logs=lambda job, follow: parts(b"all is well", end))
+    client.ending = AsyncMock(return_value=Mock(log=b"all is well"))
+    followed = Followed(client, Mock())
+    await asyncio.wait(followed.tasks)
+    assert (followed.result is None, followed.error is not None) == (bool(end), bool(end))
