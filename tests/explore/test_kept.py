@@ -48,7 +48,7 @@ DEFENCES = {
     "only a refusal ends a refusal": (
         "approvals", UNDONE, Kept._supersedes, "if kept.means.startswith(REFUSED)", "if False", "refuse, continue, sign"
     ),
-    "only an erasure ends an erasure": ("erasures", UNDONE, Kept._supersedes, "self._has_erased(kept)", "False", ONCE),
+    "only an erasure ends an erasure": ("erasures", UNDONE, Kept._supersedes, "== DESTROYED:", "== 0:", ONCE),
     "another change can set the same mark": (
         "transfers", STUCK, Kept._supersedes, "change.means == kept.means", "False", "accept, wait, continue, wait"
     ),
@@ -66,7 +66,7 @@ DEFENCES = {
     "statements name what is held back": ("ciphers", FALSE, Kept._in_force, "if each is not None", "if False", ONCE),
     "each refusal counts": (
         "approvals", HIDDEN, Approvers._in_force, "(approval.topic))", "(approval.topic)[-1:])",
-        "approve another, continue, refuse",
+        "approve, continue, refuse",
     ),
     "each digest of a data set counts": (
         "unlisted_grants", HIDDEN, Rights.require_grant, "restricting(topic)", "restricting(topic)[-1:]",

@@ -18,7 +18,7 @@ from keyquorum_core.ceremony.make import EpochCertificate
 from keyquorum_core.changes.agreement import Statements
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
 from keyquorum_core.changes.real_epochs import ClaimedEpoch
-from keyquorum_core.changes.statement import MAX_ASKED, Statement
+from keyquorum_core.changes.statement import MAX_ASKED, Statement, TopicState
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.hpke import Suite
 from keyquorum_core.encoding.names import MAX_INTEGER
@@ -362,7 +362,7 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
             next_step="Try again. `keyquorum cluster status` shows the epochs that custodians hold.",
         )
     tag, key_tag = epoch_topic(found.key_id, found.epoch).tag, key_topic(found.key_id).tag
-    erased = quorum_says(lambda each: each.topic(tag).decided_means == ERASED)
+    erased = quorum_says(lambda each: _has_erased(each.topic(tag)))
     # The ledger does not know of erasures from before its say. The coordinator could invent one, to keep stolen seeds.
     if erased or (found.state == "destroyed" and _is_gone(claimed, statements, profile.quorum)):
         return replace(found, state="destroyed"), is_newest
@@ -374,6 +374,11 @@ def _as_stated(found: KeyRecord, statements: Statements, profile: Profile) -> tu
     if not quorum_says(lambda each: each.topic(tag).newest_means != ERASED):
         newest = UNCONFIRMED
     return replace(found, state=newest if is_newest else "retired"), is_newest
+
+
+def _has_erased(state: TopicState) -> bool:
+    # A custodian that keeps an owner's notice from a lost log also keeps the seeds.
+    return state.decided_means == ERASED and (not state.kept or state.kept_means == ERASED)
 
 
 def _is_gone(claimed: ClaimedEpoch, statements: Statements, quorum: Quorum) -> bool:

@@ -51,6 +51,7 @@ __all__ = [
     "not_a_sealer",
     "only_the_teams_key",
     "sealer",
+    "undated",
 ]
 
 SUBMIT: Final = "submit"
@@ -77,6 +78,11 @@ def delegations_topic(owner: str, identity: PublicIdentity) -> Topic:
 def delegated(owner: str, identity: PublicIdentity, digest: str) -> Topic:
     """The mark of a delegate that the owner has listed at any time, under this name."""
     return Topic("delegated", f"{owner}/{digest}", identity)
+
+
+def undated(identity: PublicIdentity, delegation_id: str) -> Topic:
+    """The mark of a delegation that its owner listed in time, although the ledger's time was after its end."""
+    return Topic("undated", delegation_id, identity)
 
 
 def sealer(owner: str, identity: PublicIdentity, fingerprint: str) -> Topic:
@@ -231,6 +237,12 @@ class Delegations(OwnerValue):
         lasting = [delegated(self.owner, self.identity, each.digest(self.identity)) for each in self.delegations]
         lasting += [
             sealer(self.owner, self.identity, each.fingerprint) for each in self.delegations if STORE in each.actions
+        ]
+        # One false time in a leaf must not end the changes of all members for ever.
+        lasting += [
+            undated(self.identity, each.id)
+            for each in self.delegations
+            if STORE in each.actions and change.issued_at < each.not_after <= state.time
         ]
         return replace(effect, marks={**effect.marks, **{each: "" for each in lasting if state.newest(each) is None}})
 

@@ -10,7 +10,7 @@ from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.changes import waiting
 from keyquorum_core.changes.approvals import Approval, ApprovalRequest
-from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations, in_ledger, undated
 from keyquorum_core.changes.epochs import ERASED, epoch_topic, too_late
 from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.state import Effect, State, require_in_time
@@ -330,7 +330,7 @@ def _storing(value: OwnerValue, delegate: Delegate, state: State) -> Delegation:
     """The delegation that lets this person change what the owner stores. Workloads have none."""
     found = in_ledger(state, value.owner, value.identity, delegate.name)
     # Anyone can sign a change that names a member.
-    found.require_delegate(delegate, state.time)
+    found.require_delegate(delegate, 0 if state.newest(undated(value.identity, found.id)) else state.time)
     found.require_action(STORE)
     return found
 

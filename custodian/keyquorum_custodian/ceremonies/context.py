@@ -19,6 +19,7 @@ from keyquorum_core.changes.epochs import ERASED, Span, epoch_topic, key_topic
 from keyquorum_core.crypto.signing import Identity, Unverified, open_envelope, sign_to_get_back
 from keyquorum_core.encoding.transcript import transcript
 from keyquorum_core.errors import Reason, RefusedError, StateError, UnavailableError
+from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_core.operators.roster import Roster
 from keyquorum_core.quorum import Quorum
 from keyquorum_custodian.canary import Canary
@@ -134,6 +135,16 @@ class CeremonySeat:
         """The key's epochs in the ledger, decided or not."""
         spans = (Span.parse(each.means) for each in self.changes.restricting(key_topic(key_id)))
         return max(spans, key=lambda each: each.last, default=Span())
+
+    def imported(self, key_id: str) -> int:
+        """The number of the epoch that the ledger has imported as the key's newest, or 0."""
+        found = self.changes.newest(old_key(key_id))
+        # Without a digest, the number can be the invention of one custodian.
+        return int(found.means.partition("/")[0]) if found is not None and "/" in found.means else 0
+
+    def newest_number(self, key_id: str) -> int:
+        """The key's earlier epochs are retired, also if this custodian lacks that one."""
+        return max(self.span(key_id).last, self.imported(key_id))
 
     def require_decided(self, certificate: EpochCertificate) -> None:
         """Raise ``LEDGER_UNWITNESSED`` unless the certificate is a valid change in the decided part of the ledger."""

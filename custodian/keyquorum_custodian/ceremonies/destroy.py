@@ -34,7 +34,8 @@ from keyquorum_core.operators.bulletin import sign_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonySeat, wrong_state
 from keyquorum_custodian.keys.epochs import load_epoch
 from keyquorum_custodian.keystore.records import DESTROYED, CeremonyRow, EpochRow
-from keyquorum_custodian.trust.data_notices import require_unneeded
+from keyquorum_custodian.trust.data_notices import needing, require_unneeded
+from keyquorum_runtime.system.logs import logger
 
 __all__ = ["Destroying"]
 
@@ -158,6 +159,10 @@ class Destroying:
         """Erase an epoch because the ledger has decided so, even if the ceremony was cancelled here, or is not in the
         backup that this custodian came from. Raises ``STORAGE``, and ``UNAVAILABLE`` while releases use the epoch."""
         seat = self._seat
+        # After a continuation without an owner's notice, the consents from before that notice are valid again.
+        if self._was_stopped(erasure):  # check
+            logger().error("an erasure is not carried out: owners need the epoch", epoch=erasure.topic.name)
+            return
         rows = seat.keystore.ceremonies_of(erasure.key_id, erasure.epoch)
         own = next((each for each in rows if hashlib.sha256(each.plan).hexdigest() == erasure.plan), None)
         waiting = own if own is not None and own.state is State.PROPOSED else None
@@ -168,6 +173,14 @@ class Destroying:
                 seat.keystore.scrub()
             else:
                 self.finish(seat.row(waiting.ceremony_id))
+
+    def _was_stopped(self, erasure: Erasure) -> bool:
+        """Whether a notice in a lost log has come after the consents, and owners depend on the epoch."""
+        seat = self._seat
+        kept = seat.changes.kept(erasure.topic.tag, seat.changes.decided_size)
+        if erasure.ordered_by is not OrderedBy.POLICY or not kept:
+            return False
+        return bool(needing(seat.keystore, erasure.key_id, erasure.epoch, seat.now()))
 
     def _check_consents(self, plan: CeremonyPlan, envelopes: list[bytes]) -> None:
         stated: dict[str, Consent] = {}

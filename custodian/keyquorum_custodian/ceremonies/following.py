@@ -1,7 +1,7 @@
 """Applies the ledger's changes about keys to this custodian's epochs (docs/spec/ceremony.md, "The ledger").
 
-As soon as it is read, a certificate retires the earlier epochs, and a notice registers files. Everything else waits
-until it is decided: the new epoch, other notices, an erasure. None of this needs a further call from the coordinator.
+As soon as it is read, a certificate or the import retires the earlier epochs, and a notice registers files. Everything
+else waits until it is decided: the new epoch, other notices, an erasure. The coordinator need not call again.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from keyquorum_core.changes.owners import Notice
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job.data_notice import REGISTER
+from keyquorum_core.legacy import epoch_lists
 from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.ceremonies.destroy import Destroying
@@ -39,9 +40,13 @@ class Following:
         release uses an epoch that must be erased."""
         changes = self._seat.changes
         followed = changes.keys_followed
-        for kind, change in changes.valid((KEY, EPOCH), max(followed, self._restricted)):
+        for kind, change in changes.valid((KEY, EPOCH, epoch_lists.KIND), max(followed, self._restricted)):
             if kind == KEY:
-                self._retire(change.content)
+                plan = peek_certificate(change.content).plan
+                self._retire(plan.key_id, plan.epoch)
+            elif kind == epoch_lists.KIND:
+                for key_id in {held.key_id for held in self._seat.epochs.all()}:
+                    self._retire(key_id, self._seat.imported(key_id))
             else:
                 self._register(change)
             self._restricted = change.index + 1
@@ -59,17 +64,17 @@ class Following:
                 self._release(change)
         changes.follow_keys(changes.decided_size)
 
-    def _retire(self, certificate: bytes) -> None:
-        seat, plan = self._seat, peek_certificate(certificate).plan
-        if any(held.epoch < plan.epoch and held.retired_at is None for held in seat.epochs.of(plan.key_id)):
-            with seat.keystore.transaction(durable=False):  # if this is lost, the certificate is applied again
-                seat.keystore.retire_epochs(plan.key_id, plan.epoch, seat.now())
-            seat.epochs.retire_before(plan.key_id, plan.epoch, seat.now())
+    def _retire(self, key_id: str, newest: int) -> None:
+        seat = self._seat
+        if any(held.epoch < newest and held.retired_at is None for held in seat.epochs.of(key_id)):
+            with seat.keystore.transaction(durable=False):  # if this is lost, the change is applied again
+                seat.keystore.retire_epochs(key_id, newest, seat.now())
+            seat.epochs.retire_before(key_id, newest, seat.now())
 
     def _register(self, entered: InForce) -> None:
         change = peek_bulletin(entered.content)
         if change.kind != ERASURE and (value := Notice.read(change)).notice.change == REGISTER:
-            self._keep(value, entered.index)
+            self._store(entered, value)
 
     def _activate(self, certificate: bytes) -> None:
         seat, plan = self._seat, peek_certificate(certificate).plan
@@ -92,11 +97,22 @@ class Following:
             Destroying(self._seat).carry_out(Erasure.read(change))
         elif not (value := Notice.read(change)).notice.waits:
             # Registrations too: if many leaves are read at once, an earlier release has been applied after them.
-            self._keep(value, entered.index)
+            self._store(entered, value)
 
     def _end_waiting(self, waited: InForce) -> None:
         """Store a notice if its waiting period ends with this change."""
         changes, digest = self._seat.changes, waiting.Waited.read(peek_bulletin(waited.content)).change
-        mark = changes.at(waiting.topic(digest).tag, waited.index + 1)
+        tag = waiting.topic(digest).tag
+        # As in `_store`.
+        if any(waiting.is_over(log.at(tag, log.keys_followed)) for log, _ in changes.logs()[:-1]):  # check
+            return
+        mark = changes.at(tag, waited.index + 1)
         if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
             self._keep(Notice.read(change), waited.index)
+
+    def _store(self, entered: InForce, value: Notice) -> None:
+        for log, _ in self._seat.changes.logs()[:-1]:
+            # A release that the new log repeats could undo a later registration that it lacks.
+            if (index := log.index_of(entered.digest)) is not None and index < log.keys_followed:  # check
+                return
+        self._keep(value, entered.index)

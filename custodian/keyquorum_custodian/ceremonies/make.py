@@ -354,7 +354,7 @@ class Making:
         held = await seat.work(hold, found, epoch, seeds, seat.me)
         # A coordinator could hold a certificate back until the epoch is destroyed.
         seat.require_not_erased(row.key_id, row.epoch)
-        newest = max(row.epoch, seat.span(row.key_id).last)
+        newest = max(row.epoch, seat.newest_number(row.key_id))
         # Abandoned seeds are destroyed in a token at once, so their rows must not come back.
         with store.transaction(durable=durable or store.token_seeds is not None):
             store.move_ceremony(row.ceremony_id, State.ACTIVE, now)

@@ -322,7 +322,7 @@ class Rebuilding:
         held = await seat.work(hold, found, epoch, dict(sorted(seeds.items())), seat.me)
         # The epoch could have been destroyed while the gifts were opened.
         seat.require_not_erased(plan.key_id, plan.epoch)
-        newest = max(plan.epoch, seat.span(plan.key_id).last)
+        newest = max(plan.epoch, seat.newest_number(plan.key_id))
         with store.transaction():
             # Remove seeds that an unfinished ceremony for this epoch left. Only the certified ones count.
             for other in store.ceremonies_of(plan.key_id, plan.epoch):

@@ -12,9 +12,10 @@ from keyquorum_core.changes.epochs import Span, key_topic
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import Identity
 from keyquorum_core.encoding.members import write_members
+from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.legacy.epoch_lists import HELD, KIND, MAX_LISTED, OldEpochs, is_due, old_epoch, old_key
 from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
-from keyquorum_custodian.keys.epochs import Epochs
+from keyquorum_custodian.keys.epochs import Epochs, HeldEpoch
 from keyquorum_custodian.keystore.database import number
 from keyquorum_custodian.keystore.records import DESTROYED
 from keyquorum_custodian.keystore.store import Keystore
@@ -69,6 +70,20 @@ class OlderEpochs:
         """Whether only a certificate in the ledger counts for this number."""
         entered = self._changes.newest(key_topic(key_id))
         return entered is not None and epoch >= Span.parse(entered.means).first
+
+    def require_confirmed(self, epoch: HeldEpoch) -> None:
+        """Raises ``NO_QUORUM`` for an epoch from before the ledger's say, unless it was imported as the newest."""
+        changes = self._changes
+        if not changes.cluster_id or self._is_entered(epoch.key_id, epoch.epoch):
+            return
+        imported = changes.newest(old_key(epoch.key_id))
+        # This custodian may have missed a rotation, which a corrupt one then denies.
+        if imported is None or imported.means != f"{epoch.epoch}/{epoch.certificate_digest}":
+            raise UnavailableError(
+                Reason.NO_QUORUM,
+                f"epoch {epoch.epoch} of key {epoch.key_id} is not confirmed as its newest",
+                next_step="See `keyquorum cluster status`. If all custodians run, an operator rotates the key.",
+            )
 
     def stated(self, name: str) -> str | None:
         """What a statement has in ``keys`` for a key or for ``KEY/EPOCH``. None leaves it out."""

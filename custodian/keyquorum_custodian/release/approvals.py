@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from keyquorum_core.changes.approvals import REFUSED, Approval, Asker, approved
+from keyquorum_core.changes.approvals import APPROVED, REFUSED, Approval, Asker, approved
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.errors import KeyquorumError
 from keyquorum_core.policy.facts import Approvals, JobFacts
@@ -67,5 +67,9 @@ class Approvers:
             return None
         # The approver may have taken it back.
         if any(each.means.startswith(REFUSED) for each in self.changes.restricting(approval.topic)):  # check
+            return None
+        # A continuation could leave out the shorter approval that has replaced it.
+        kept = self.changes.kept(approval.topic.tag, self.changes.decided_size)
+        if any(each.means != APPROVED for each in kept):  # check
             return None
         return approval

@@ -176,8 +176,11 @@ class Kept:
         if kept.means.startswith(REFUSED):
             return change.means.startswith(REFUSED)
         # The new log takes notices for an epoch whose erasure it lacks. They do not bring the seeds back.
-        if self._has_erased(kept):
+        if self._erased_state(kept) == DESTROYED:
             return change.means == ERASED
+        # The new log takes an erasure that a lost notice has made void. Clients must see if the seeds are still here.
+        if kept.means != ERASED and (state := self._erased_state(change)) is not None:
+            return state in ("", DESTROYED)
         if (index := log.index_of(kept.digest)) is not None and index <= change.index:
             return True
         # Another change can set the same mark. A transfer that is complete could never be repeated.
@@ -186,12 +189,13 @@ class Kept:
         # The coordinator could enter an older change that it has held back.
         return self._is_new(log, change, kept, since)
 
-    def _has_erased(self, kept: InForce) -> bool:
-        if kept.means != ERASED or _kind(kept) != ERASURE:
-            return False
-        erasure = Erasure.read(peek_bulletin(kept.content))
+    def _erased_state(self, change: InForce) -> str | None:
+        """For an erasure: the epoch's state here, or empty if this custodian never had it. Otherwise None."""
+        if change.means != ERASED or _kind(change) != ERASURE:
+            return None
+        erasure = Erasure.read(peek_bulletin(change.content))
         row = self._keystore.epoch(erasure.key_id, erasure.epoch)
-        return row is not None and row.state == DESTROYED
+        return "" if row is None else row.state
 
     def _is_new(self, log: Changes, change: InForce, kept: InForce, since: int) -> bool:
         if _type(change) == CHANGE_TYPE:

@@ -32,6 +32,7 @@ __all__ = [
     "DataNotices",
     "RegisteredOwner",
     "dependents",
+    "needing",
     "release_in_words",
     "require_no_slots",
     "require_unneeded",
@@ -292,10 +293,14 @@ def unregistered(keystore: Keystore, key_id: str, epoch: int, owner: str, files:
     return [each for each in asked if each not in found]
 
 
+def needing(keystore: Keystore, key_id: str, epoch: int, now: int) -> list[RegisteredOwner]:
+    """The owners that depend on the epoch now."""
+    return [each for each in dependents(keystore, key_id, epoch) if each.files or each.keep_until > now]
+
+
 def require_unneeded(keystore: Keystore, key_id: str, epoch: int, now: int) -> None:
     """Raise :class:`StateError` (``STATE``) while owners depend on the epoch. Only operators may destroy it then."""
-    needed = [each for each in dependents(keystore, key_id, epoch) if each.files or each.keep_until > now]
-    if needed:
+    if needed := needing(keystore, key_id, epoch, now):
         raise StateError(
             Reason.STATE,
             f"owners still depend on key {key_id} epoch {epoch}, so its policy alone can't destroy it",

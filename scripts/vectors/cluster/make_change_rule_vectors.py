@@ -7,12 +7,12 @@ from typing import Any
 
 from keyquorum_core.changes import handover, owners, waiting
 from keyquorum_core.changes.decided import Decided
-from keyquorum_core.changes.delegations import Delegation, Delegations, delegated, sealer
+from keyquorum_core.changes.delegations import Delegation, Delegations, delegated, sealer, undated
 from keyquorum_core.changes.rules import leaf_of, name_of
 from keyquorum_core.changes.topics import ROSTER, UPGRADED, Topic
 from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.job.data_notice import DataNotice
-from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
+from keyquorum_core.operators.bulletin import Bulletin, peek_bulletin, sign_bulletin
 from keyquorum_core.operators.roster import sign_roster
 from scripts.vectors.cluster.make_change_vectors import ALICE, DATA, FIRST, change, owned
 from scripts.vectors.vector_files import NOW, b64, identity, write
@@ -74,6 +74,9 @@ def teams() -> list[Row]:
     emptied = owned(replace(team, delegations=()), replaces=name_of(listed).digest)
     inherited = replace(stored, owner="dora", name="diary", delegate=None)
     taken = owned(replace(stored, name="diary", digest=""), "bob", replaces=name_of(owned(inherited)).digest)
+    ended, late = replace(bob, not_after=NOW), replace(stored, name="late")
+    again = owned(replace(team, delegations=(ended,)), replaces=name_of(emptied).digest)
+    early = sign_bulletin(replace(peek_bulletin(again), issued_at=NOW - 60), [identity("alice")])
     return [
         ("a member before the list", owned(stored, "bob"), "DELEGATION", {}),
         ("a list of delegations", listed, "ok", marks),
@@ -83,6 +86,8 @@ def teams() -> list[Row]:
         ("a member removes it", taken, "DELEGATION", {}),
         ("the member leaves", emptied, "ok", {team.topic: "", owners.ended(ALICE, bob.id): ""}),
         ("a member who has left", owned(replace(stored, name="other"), "bob"), "DELEGATION", {}),
+        ("a list while the ledger's time is ahead", early, "ok", {team.topic: "", undated(ALICE, ended.id): ""}),
+        ("its member stores data", owned(late, "bob"), "ok", {late.topic: DATA}),
     ]
 
 

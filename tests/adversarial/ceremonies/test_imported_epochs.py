@@ -33,6 +33,8 @@ from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.legacy.old_epochs import OlderEpochs
 from keyquorum_custodian.server.calls import description
+from keyquorum_protos.v1.custodian_pb2 import EndorseRequest
+from tests.adversarial.promises.test_cut_off_custodians import call
 from tests.adversarial.promises.test_keys_as_stated import (
     ABOUT,
     call_newest,
@@ -44,9 +46,14 @@ from tests.adversarial.promises.test_keys_as_stated import (
     printed,
 )
 from tests.adversarial.promises.test_real_epochs import invent
+from tests.adversarial.promises.test_retired_epochs import Job, pass_time, served
+from tests.support.ceremonies import Make, Rebuild, refused
 from tests.support.client_world import job_folder
 from tests.support.custodian import build_committee
 from tests.support.scenes.ceremony_scene import open_scene
+from tests.support.scenes.changes import let_ledger_decide
+from tests.support.scenes.promises import open_committee
+from tests.support.scenes.transitions import enter_offers, vouch
 
 __all__ = ["older"]
 
@@ -323,3 +330,36 @@ def test_rekey_spares_no_key_for_an_epoch_that_may_be_invented(monkeypatch, show
     renew._go_on(client, Mock(after=Mock(id="ch-1")), found, (), (), wait=False, say=said.append)
     assert found["stage"] == "rotate"
     assert [each.split(":")[:2] for each in said] == [["  key-1", " NOT ROTATED"]]
+
+
+def endorse(node, epoch):
+    return call(node, "Endorse", EndorseRequest(key_id="key-1", epoch=epoch))
+
+
+@pytest.mark.parametrize("others", ["list the epoch", "deny it", "are kept back"])
+def test_a_custodian_that_missed_a_rotation_endorses_no_sealing_key_after_the_upgrade(tmp_path, others):
+    with open_committee(tmp_path) as (committee, _):
+        Make.rotate(committee, "key-1").activate()
+        never_got(Mock(committee=committee), "key-1", 2, ["ch-1", "no-1"] if others == "deny it" else ["ch-1"])
+        let_ledger_decide(committee)
+        enter_offers(committee, *(["ch-1"] if others == "are kept back" else committee.ids))
+        vouch(committee)
+        refused(
+            Reason.KEY_STATE if others == "list the epoch" else Reason.NO_QUORUM, endorse, committee.nodes["ch-1"], 1
+        )
+        if others == "list the epoch":
+            assert endorse(committee.nodes["is-1"], 2)
+            pass_time(committee, 3600)
+            assert served(committee, Job(committee).request()) == set()
+
+
+def test_a_repair_does_not_make_an_epoch_active_that_is_older_than_the_imported_one(tmp_path):
+    with open_committee(tmp_path) as (committee, _):
+        Make.rotate(committee, "key-1").activate()
+        for epoch in (2, 1):
+            never_got(Mock(committee=committee), "key-1", epoch, ["no-1"])
+        let_ledger_decide(committee)
+        enter_offers(committee, *committee.ids)
+        vouch(committee)
+        Rebuild(committee, "key-1", 1, "no-1").restore()
+        assert committee.nodes["no-1"].epochs.active("key-1", 1).state == "retired"

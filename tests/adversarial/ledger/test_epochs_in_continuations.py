@@ -14,11 +14,12 @@ from keyquorum_core.changes.epochs import epoch_topic, key_topic
 from keyquorum_core.changes.statement import Question
 from keyquorum_core.crypto.signing import merge
 from keyquorum_core.errors import Reason
-from keyquorum_core.job.data_notice import DEREGISTER
+from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER
 from keyquorum_core.legacy.epoch_lists import old_key
 from keyquorum_custodian.ceremonies.make_checks import check_making
 from keyquorum_custodian.offload import at_once
 from keyquorum_custodian.server.calls import description
+from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_protos.v1.coordinator_pb2 import Key
 from tests.adversarial.promises.test_epochs_in_the_ledger import (
     by_policy,
@@ -27,6 +28,7 @@ from tests.adversarial.promises.test_epochs_in_the_ledger import (
     due,
     epochs,
     is_valid,
+    key_request,
     notice,
 )
 from tests.support import ceremonies
@@ -195,3 +197,35 @@ def test_the_warning_about_a_lost_certificate_ends_with_a_later_epoch(committee)
     committee.ledger.enter(make.confirm().certificate)
     vouch(committee)
     assert committee.nodes["ch-1"].ledger_warnings() == []
+
+
+@pytest.mark.parametrize("place", ["before the new roster", "after the approval"])
+@pytest.mark.parametrize("change", [REGISTER, POSTPONE, DEREGISTER])
+def test_consents_from_before_a_notice_that_was_left_out_erase_nothing_that_it_keeps(due, change, place):
+    first, old = certificate_of(due, "key-1", 1)[1], due.ledger
+    erasure, changes = merge(list(by_policy(due).propose().consents.values())), list(old.contents)
+    enter(due, notice(due, change), erasure)
+    assert not is_valid(due, erasure)
+    if place == "before the new roster":
+        continue_with(due, [*changes, max(old.contents)])
+    else:
+        continue_with(due, changes)
+        enter(due, erasure)
+    assert is_valid(due, erasure)
+    state = "destroyed" if change == DEREGISTER else "retired"
+    assert {epochs(due, name)[0] for name in due.ids} == {(1, state)}
+    assert shown(due, first) == state
+    if state == "retired":
+        assert key_request(due, 1, new_data=False), "the owner can move its data"
+        enter(due, merge(list(Destroy(due, "key-1", 1).approve().propose().consents.values())))
+        assert shown(due, first) == epochs(due)[0][1] == "destroyed"
+
+
+def test_a_release_that_the_new_log_repeats_does_not_undo_a_registration_that_was_left_out(due):
+    due.clock.now += 100  # another machine of the owner, whose clock is ahead
+    release = notice(due, DEREGISTER)
+    due.clock.now -= 100
+    enter(due, release, notice(due))
+    continue_with(due, list(due.ledger.contents)[:-1])
+    assert all(dependents(node.keystore, "key-1", 1) for node in due.nodes.values())
+    refused(Reason.STATE, by_policy(due).propose_one, "ch-1")

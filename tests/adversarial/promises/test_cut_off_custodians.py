@@ -54,6 +54,7 @@ def test_a_custodian_on_the_old_roster_gives_no_seeds_to_replaced_keys(five, has
 
 def test_a_custodian_that_is_cut_off_endorses_no_sealing_key(committee):
     node, request = committee.nodes["ch-1"], pb.EndorseRequest(key_id="key-1", epoch=1)
+    enter_offers(committee, *committee.ids)  # the import of epoch 1
     committee.clock.now += 2 * DAY
     refused(Reason.LEDGER_UNWITNESSED, call, node, "Endorse", request)
     show(committee)

@@ -19,9 +19,11 @@ from keyquorum_core.ceremony.plan import OrderedBy, unsigned_plan
 from keyquorum_core.ceremony.rebuild import GIFT_TYPE, REBUILD_REQUEST_TYPE, RebuildRequest, seal_gift
 from keyquorum_core.ceremony.states import Kind
 from keyquorum_core.changes.cancellations import Cancellation
+from keyquorum_core.changes.delegations import STORE, Delegation, Delegations
 from keyquorum_core.changes.epochs import epoch_topic
-from keyquorum_core.changes.owners import Notice
+from keyquorum_core.changes.owners import DataSetValue, Notice
 from keyquorum_core.changes.rules import name_of
+from keyquorum_core.crypto.delegate import Delegate
 from keyquorum_core.crypto.signing import Identity, merge, peek_payload, sign, sign_many
 from keyquorum_core.errors import Reason, UnavailableError
 from keyquorum_core.job.data_notice import DEREGISTER, POSTPONE, REGISTER, DataNotice
@@ -428,6 +430,29 @@ def test_the_latest_possible_time_in_a_leaf_does_not_prevent_erasures(committee)
     show(committee)
     enter(committee, merge(list(Destroy(committee, "key-1", 1).approve().propose().consents.values())))
     assert epochs(committee) == [(1, "destroyed")]
+
+
+def test_the_latest_possible_time_in_a_leaf_does_not_end_a_team_for_ever(committee):
+    owner, bob, now = committee.owner.identity, Identity.generate(), committee.clock.now
+    who = {"owner": "alice", "identity": owner.public}
+
+    def lists(not_after):
+        rights = {"fingerprint": bob.public.fingerprint, "actions": (STORE,), "nonce": "ab" * 16}
+        team = Delegations(**who, delegations=(Delegation(name="bob", not_after=not_after, **rights),))
+        enter(committee, owners_change(committee, owner, team))
+
+    def stores(name):
+        value = DataSetValue(**who, name=name, digest="cd" * 32, delegate=Delegate("bob", bob.public))
+        enter(committee, change := owners_change(committee, bob, value))
+        return is_valid(committee, change)
+
+    lists(now + DAY)
+    committee.ledger.enter(notice(committee), at=2**53 - 1)
+    assert not stores("before-the-next-list")
+    lists(now + DAY)
+    assert stores("after-it")
+    lists(now)
+    assert not stores("ended-by-the-owners-clock")
 
 
 def test_consents_to_due_erasures_do_not_hide_an_operators_order(due):

@@ -88,7 +88,7 @@ DEFENCES = {
         "erased = (lambda holds: any(map(holds, current.values())))(",
         "create upgrade",
     ),
-    "an erasure must be decided": Defence(keys._as_stated, ".decided_means", ".newest_means", f"{_NEW} destroy"),
+    "an erasure must be decided": Defence(keys._has_erased, ".decided_means", ".newest_means", f"{_NEW} destroy"),
     "no holder of a destroyed epoch": Defence(keys._is_gone, "and not any(", "or False and any(", "create upgrade"),
     "a quorum knows a destroyed epoch": Defence(keys._is_gone, "is_known and ", "", "create upgrade new"),
     "only the newest is returned": Defence(keys.get_key, "epoch is None and not is_newest", "False", _ROTATED),

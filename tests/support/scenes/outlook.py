@@ -90,8 +90,8 @@ class World:
             self.admit(name, "hospital")
         committee.open_all()
         committee.generate()
-        let_ledger_decide(committee)
         self.epoch, self.to, self.version = 1, sealing_key_of(committee), 1
+        let_ledger_decide(committee)
         self.things, self.listed, self.revoked, self._services = [], {}, {}, {}
         self.heir = None
         """The keys that act for the hospital after its transfer, under the hospital's name."""

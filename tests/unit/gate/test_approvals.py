@@ -1,6 +1,7 @@
 """Each custodian counts the approvals of the people whom its policy names."""
 
 import hashlib
+from contextlib import closing
 from dataclasses import replace
 
 import pytest
@@ -18,6 +19,7 @@ from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.policy.foresight import require_possible
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.trust.owners import add_owner
+from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
 from tests.support import policies
 from tests.support.custodian import THREE, save_keys
 from tests.support.data_sets import Scene as DataScene
@@ -159,6 +161,26 @@ def test_an_approval_counts_until_the_one_that_replaces_it_is_decided(scene):
     assert scene.node.gate.release(request).custodian == "ch-1"
     show(committee)
     scene.lacks(job)
+
+
+@pytest.mark.parametrize("ended_by", ["its date", "a refusal"])
+def test_an_approval_stays_replaced_if_a_continuation_leaves_out_the_next_one(tmp_path, ended_by):
+    scene = Scene(tmp_path)
+    with closing(scene.committee) as committee:
+        job, scope = scene.new_job()
+        scene.approve("bob carol", scope)
+        changes, later = list(committee.ledger.contents), {"request": "22" * 32}
+        scene.approve("carol", scope, **later, not_after=gate.START + (5 if ended_by == "its date" else 50))
+        if ended_by == "a refusal":
+            scene.approve("carol", scope, **later, refusal="a mistake")
+        committee.clock.now += 5
+        continue_with(committee, changes)
+        scene.node = committee.nodes["ch-1"]
+        scene.use(compiled())
+        scene.lacks(job)
+        committee.clock.now += 5
+        scene.approve("carol", scope)
+        scene.releases(job)
 
 
 def test_approvals_for_different_reasons_are_not_added(scene):

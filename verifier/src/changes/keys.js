@@ -144,7 +144,7 @@ function checkDelegatedNotice(state, body, owner, signer) {
   const allowed = delegation(state, body, owner);
   need(!allowed.keys.length || allowed.keys.includes(notice.key_id), "DELEGATION", "the delegate lacks this key");
   if (notice.change === "register") return;
-  checkStorer(state, allowed, signer);
+  checkStorer(state, allowed, signer, owner);
   const unlimited = allowed.names.length === 0 && allowed.classifications.length === 0;
   need(notice.files.length > 0 || unlimited, "DELEGATION", "the delegate may not speak for all files");
 }

@@ -39,9 +39,9 @@ export function delegation(state, body, owner) {
   return found;
 }
 
-export function checkStorer(state, allowed, signer) {
+export function checkStorer(state, allowed, signer, owner) {
   need(allowed.fingerprint === signer.fingerprint, "DELEGATION", "the signer is not this delegate");
-  need(state.time < allowed.not_after, "EXPIRED", "the delegation has ended");
+  need(state.time < allowed.not_after || state.get("undated", allowed.id, owner), "EXPIRED", "the delegation has ended");
   need(allowed.actions.includes("store"), "DELEGATION", "the delegate may not store");
 }
 
@@ -63,7 +63,7 @@ function dataSet(change, state) {
   const before = state.get("data-set", body.name, owner);
   if (body.delegate) {
     const allowed = delegation(state, body, owner);
-    checkStorer(state, allowed, signer);
+    checkStorer(state, allowed, signer, owner);
     need(!allowed.names.length || allowed.names.includes(body.name), "DELEGATION", "the delegate lacks this name");
     need(body.grants.length === 0, "DELEGATION", "a delegate cannot grant");
     need(!before || before.kept.owner === body.owner, "DELEGATION", "the name was used for another owner");
@@ -105,9 +105,10 @@ function delegations(change, state) {
   const before = state.get("delegations", body.owner, owner);
   const marks = [mark("delegations", body.owner, owner, "", list), ...dropped(before?.kept, list, owner)];
   const once = (kind, name) => state.get(kind, name, owner) ?? marks.push(mark(kind, name, owner));
-  for (const { name, issuer, fingerprint, actions } of list) {
+  for (const { id: listed, name, issuer, fingerprint, actions, not_after: end } of list) {
     once("delegated", `${body.owner}/${H("keyquorum/v1/delegate", owner.bytes, name, issuer, fingerprint)}`);
     if (actions.includes("store")) once("sealer", `${body.owner}/${fingerprint}`);
+    if (actions.includes("store") && change.issued_at < end && end <= state.time) once("undated", listed);
   }
   return { marks };
 }

@@ -32,6 +32,8 @@ class DataSetCalls:
         node.restore_state.require_served(request.key_id, request.epoch)
         epoch = node.epochs.active(request.key_id, request.epoch)
         not_after = end_date(epoch, int(node.clock()))
+        # Whoever seals with a fingerprint asks no one which epoch is the newest.
+        node.older_epochs.require_confirmed(epoch)
         require_sealable(quorum, epoch.suite)
         row = node.keystore.epoch(epoch.key_id, epoch.epoch)
         if row is None:
