@@ -25,6 +25,7 @@ from tests.explore.epochs.search import Search
 _VERDICTS = (
     keys._as_stated,
     keys._is_gone,
+    keys._has_erased,
     keys.may_be_older,
     keys.imported_newest,
     Ceremonies._require_decided,

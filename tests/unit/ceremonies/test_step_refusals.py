@@ -14,7 +14,7 @@ from keyquorum_core.ceremony.parts import SealedPart
 from keyquorum_core.ceremony.plan import OrderedBy, new_ceremony_id
 from keyquorum_core.ceremony.rebuild import REBUILD_REQUEST_TYPE, RebuildRequest
 from keyquorum_core.ceremony.states import Kind
-from keyquorum_core.changes.epochs import ERASED, epoch_topic, key_topic
+from keyquorum_core.changes.epochs import ERASED, Erasure, epoch_topic, key_topic
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.crypto.hpke import RecipientKey, Suite
 from keyquorum_core.crypto.signing import peek_payload, sign, sign_many
@@ -74,7 +74,7 @@ def change_disk(committee, statement, name="ch-1"):
 
 def destroy_here(committee):
     """Erase epoch 1 at ch-1, as the ledger does."""
-    Destroying(steps(committee)._seat).carry_out(SimpleNamespace(key_id="key-1", epoch=1, plan=DIGEST))
+    Destroying(steps(committee)._seat).carry_out(Erasure("key-1", 1, DIGEST, OrderedBy.OPERATORS, new_ceremony_id()))
 
 
 def lose_here(committee):
