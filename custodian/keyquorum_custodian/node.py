@@ -396,7 +396,7 @@ def _assemble(config: CustodianConfig, store: Keystore, clock: Callable[[], floa
         store,
         control,
         withdrawn.current,
-        members=TeamMembers(reader.changes, owners, control, RequestIdentities(config.directory)),
+        members=TeamMembers(reader.changes, owners, control, RequestIdentities(config.directory), withdrawn.current),
         cluster=config.cluster,
         ledger_decides=bool(roster.cluster_id),
         me=config.id,

@@ -145,7 +145,7 @@ class DataNotices:
         person = None if notice.change == REGISTER else entered.delegate
         with self._keystore.transaction():
             # A person whom the operators have removed is still in the team's list, and could have its epoch erased.
-            if person is not None and not self._members.was_member(person, leaf):
+            if person is not None and not self._members.was_member(person, entered, leaf):
                 self._store(replace(notice, owner=_apart(notice.owner, person.identity)))
                 return
             if not self._is_owner(notice.owner, signer):

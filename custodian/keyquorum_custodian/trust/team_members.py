@@ -6,7 +6,11 @@ operators' list at its leaf counts, not today's.
 
 from __future__ import annotations
 
-from keyquorum_core.changes.standing import renamed
+from collections.abc import Callable
+
+from keyquorum_core.changes.delegations import sealer
+from keyquorum_core.changes.owner_value import OwnerValue
+from keyquorum_core.changes.standing import first_named, renamed, revoked
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.delegate import Delegate
@@ -14,6 +18,7 @@ from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import KeyquorumError, MalformedError
 from keyquorum_core.joining.documents import MEMBERS, listed_owners
 from keyquorum_core.operators.bulletin import peek_bulletin
+from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.ledger.changes import Changes
 from keyquorum_custodian.trust.control import Control
 from keyquorum_custodian.trust.holders import RequestIdentities
@@ -23,22 +28,32 @@ __all__ = ["TeamMembers"]
 
 
 class TeamMembers:
-    """Used from one thread."""
+    """Used from one thread. ``revocations`` returns those in force."""
 
-    def __init__(self, changes: Changes, owners: Owners, control: Control, requests: RequestIdentities) -> None:
+    def __init__(
+        self,
+        changes: Changes,
+        owners: Owners,
+        control: Control,
+        requests: RequestIdentities,
+        revocations: Callable[[], Revocations],
+    ) -> None:
         self._changes = changes
         self._owners = owners
         self._control = control
         self._requests = requests
+        self._revocations = revocations
 
-    def was_member(self, person: Delegate, leaf: int) -> bool:
-        """Whether this person was a member when this leaf entered the ledger. False if that is not known."""
+    def was_member(self, person: Delegate, change: OwnerValue, leaf: int) -> bool:
+        """Whether this person was a member when this change entered the ledger in this leaf. False if not known."""
+        if self._was_revoked(person, leaf):
+            return False
         tag = Topic(MEMBERS).tag
         in_force = self._changes.at(tag, leaf)
         # A continuation could leave out the list that has removed the person.
         lists = [] if in_force is None else [in_force, *self._changes.kept(tag, leaf)]
         requests = {_request_in(each, person.name) for each in lists}
-        if requests and all(self._is_own(request, person, leaf) for request in requests):
+        if requests and all(self._is_own(request, person, change, leaf) for request in requests):
             return True
         try:
             known = self._control.person(person.name)
@@ -50,7 +65,17 @@ class TeamMembers:
             return False
         return known == person.identity
 
-    def _is_own(self, request: str, person: Delegate, leaf: int) -> bool:
+    def _was_revoked(self, person: Delegate, leaf: int) -> bool:
+        """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""
+        try:
+            self._revocations().require_standing("owner", person.identity.fingerprint)
+        except KeyquorumError:
+            tag = revoked(person.identity.fingerprint).tag
+            # The coordinator could enter the change just before a lost revocation is repeated.
+            return self._changes.after(tag, leaf) is None or bool(self._changes.kept(tag, leaf))
+        return False
+
+    def _is_own(self, request: str, person: Delegate, change: OwnerValue, leaf: int) -> bool:
         """Whether the request that had the person's name is the person's."""
         if not request:
             return False
@@ -58,7 +83,11 @@ class TeamMembers:
         if SHA256_HEX.fullmatch(fingerprint := self._requests.of(request)):
             return fingerprint == person.identity.fingerprint
         # A board forgets the requests of former members. Then the name must have had no other request.
-        return self._changes.at(renamed(person.name).tag, leaf) is None
+        if self._changes.at(renamed(person.name).tag, leaf) is not None:
+            return False
+        # The person could have had the name by hand before, and the coordinator could hide the next holder's request.
+        trusted = self._changes.after(sealer(change.owner, change.identity, person.identity.fingerprint).tag, -1)
+        return trusted is not None and self._changes.at(first_named(person.name).tag, trusted.index) is not None
 
 
 def _request_in(members: InForce, name: str) -> str:

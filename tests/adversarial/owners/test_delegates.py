@@ -41,6 +41,7 @@ from keyquorum_custodian.trust.data_notices import dependents
 from keyquorum_custodian.trust.holders import RequestIdentities
 from keyquorum_custodian.trust.owners import add_owner
 from keyquorum_custodian.trust.review import DocumentReview
+from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
 from tests.support import policies
 from tests.support.custodian import THREE, save_keys
 from tests.support.data_sets import SECRET
@@ -358,18 +359,21 @@ def lists_alice(team, request):
     return team.operators_sign("members", {"owner alice": request})
 
 
-@pytest.mark.parametrize("removal", ["by hand", "from the list", "her name is reused", "another has joined"])
+@pytest.mark.parametrize(
+    "removal", ["by hand", "from the list", "her name is reused", "another has joined", "another has joined unseen"]
+)
 def test_a_member_whom_only_the_operators_have_removed_gets_no_key_and_releases_no_epoch(own, removal):
     own.delegate(own.person())
     file, until = ("ab" * 32,), NOW + 600
     enter(own.committee, says(own, own.hospital, REGISTER, 1, file), says(own, own.hospital, POSTPONE, 1, until=until))
     if removal == "by hand":
         (own.committee.directory("ch-1") / "owners/alice.json").unlink()
-    elif removal == "another has joined":
+    elif removal.startswith("another has joined"):
         (own.committee.directory("ch-1") / "owners/alice.json").unlink()
         other = PublicKeys("alice", "owner", Identity.generate().public, own.worker.public).to_bytes()
         request = JoinRequest("demo", "owner", "alice", "cd" * 32, {"csr": b"", "public": other})
-        RequestIdentities(own.committee.directory("ch-1")).note(request)
+        if removal == "another has joined":  # otherwise the coordinator hides the request
+            RequestIdentities(own.committee.directory("ch-1")).note(request)
         enter(own.committee, own.operators_sign("members", {"owner alice": request.digest}))
     else:
         enter(own.committee, lists_alice(own, "aa" * 32))
@@ -383,14 +387,47 @@ def test_a_member_whom_only_the_operators_have_removed_gets_no_key_and_releases_
     assert needs(own) == [(0, until)]
 
 
-@pytest.mark.parametrize("member", ["added by hand", "listed", "removed afterwards"])
+@pytest.mark.parametrize("member", ["added by hand", "listed", "removed afterwards", "revoked afterwards"])
 def test_a_member_releases_an_epoch_also_at_a_custodian_that_reads_it_after_her_removal(own, member):
-    own.delegate(own.person())
     if member != "added by hand":
         enter(own.committee, lists_alice(own, "aa" * 32))
+    own.delegate(own.person())
     enter(own.committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
-    later = [own.operators_sign("members", {})] if member == "removed afterwards" else []
+    later = [ends_alice(own, member.split()[0])] if member.endswith("afterwards") else []
     enter(own.committee, says(own, own.alice, DEREGISTER, 2), *later)
+    assert needs(own) == []
+
+
+def ends_alice(team, how):
+    if how == "removed":
+        return team.operators_sign("members", {})
+    entry = {"target": "owner", "subject": team.alice.identity.public.fingerprint, "reason": "stolen", "at": NOW}
+    return team.operators_sign("revocations", {"revoked": [entry], "lifted": []})
+
+
+def test_a_member_whose_revocation_an_admin_has_installed_releases_no_epoch(own):
+    own.delegate(own.person())
+    enter(own.committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
+    own.node.bulletins.accept(ends_alice(own, "revoked"))
+    enter(own.committee, says(own, own.alice, DEREGISTER, 2))
+    assert needs(own) == [(1, 0)]
+
+
+@pytest.mark.parametrize("how", ["removed", "revoked"])
+@pytest.mark.parametrize("repeated", [False, True], ids=["not repeated", "just before it is repeated"])
+def test_a_member_whose_end_a_continuation_has_left_out_releases_no_epoch(own, how, repeated):
+    committee, file = own.committee, own.committee.directory("ch-1") / "owners/alice.json"
+    enter(committee, lists_alice(own, "aa" * 32))
+    own.delegate(own.person())
+    enter(committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
+    before, versions, joined = dict(committee.ledger.contents), dict(own.versions), file.read_bytes()
+    enter(committee, ends_alice(own, how))
+    continue_with(committee, before)
+    replace_file(file, joined)  # the set-up of a new roster adds her by hand
+    own.node, own.versions = committee.nodes["ch-1"], versions
+    enter(committee, says(own, own.alice, DEREGISTER, 2), *[ends_alice(own, how)] * repeated)
+    assert needs(own) == [(1, 0)]
+    enter(committee, says(own, own.hospital, DEREGISTER, 2))
     assert needs(own) == []
 
 
