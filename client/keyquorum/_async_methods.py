@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, overload
@@ -435,13 +435,19 @@ class AsyncMethods:
         return await self._reviews.grant_show(job_id, to=to)
 
     async def grant_uses(
-        self, data: str, *, log: str | None = None, ca: str | os.PathLike[str] | None = None
+        self,
+        data: str,
+        *,
+        log: str | None = None,
+        ca: str | os.PathLike[str] | None = None,
+        warn: Callable[[str], None] | None = None,
     ) -> tuple[DataUse, ...]:
         """Return each use of your data set with this name or digest, from the verified ledger.
 
-        ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
+        ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server. ``warn``
+        gets a text if the log may lack uses. By default, that is logged.
         """
-        return await self._reviews.grant_uses(data, log=log, ca=ca)
+        return await self._reviews.grant_uses(data, log=log, ca=ca, warn=warn)
 
     async def team_add(
         self,

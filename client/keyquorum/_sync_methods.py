@@ -6,6 +6,7 @@ import os
 from abc import ABC, abstractmethod
 from collections.abc import (
     AsyncGenerator,
+    Callable,
     Coroutine,
     Generator,
     Iterable,
@@ -373,13 +374,19 @@ class SyncMethods(ABC):
         return self._run(self._async.grant_show(job_id, to=to))
 
     def grant_uses(
-        self, data: str, *, log: str | None = None, ca: str | os.PathLike[str] | None = None
+        self,
+        data: str,
+        *,
+        log: str | None = None,
+        ca: str | os.PathLike[str] | None = None,
+        warn: Callable[[str], None] | None = None,
     ) -> tuple[DataUse, ...]:
         """Return each use of your data set with this name or digest, from the verified ledger.
 
-        ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
+        ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server. ``warn``
+        gets a text if the log may lack uses. By default, that is logged.
         """
-        return self._run(self._async.grant_uses(data, log=log, ca=ca))
+        return self._run(self._async.grant_uses(data, log=log, ca=ca, warn=warn))
 
     def team_add(
         self,

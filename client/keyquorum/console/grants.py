@@ -39,8 +39,9 @@ class GrantPages:
             return render("review", review=review, files=await asyncio.to_thread(lambda: list(review.shown())))
 
     async def uses(self, request: Request) -> Response:
-        client = await self._caller.client()
-        return render("uses", uses=await client.grant_uses(request.path_params["data"], log=self._log, ca=self._ca))
+        client, gaps = await self._caller.client(), list[str]()
+        uses = await client.grant_uses(request.path_params["data"], log=self._log, ca=self._ca, warn=gaps.append)
+        return render("uses", uses=uses, gaps=gaps)
 
     async def decide(self, request: Request) -> Response:
         client, item, form = await self._caller.client(), request.path_params["id"], request.query_params

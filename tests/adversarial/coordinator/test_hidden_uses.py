@@ -1,8 +1,9 @@
-"""A coordinator serves an old checkpoint, so that an owner or the console does not see the releases since."""
+"""A coordinator serves an old checkpoint, or continues the log without its releases, so that readers miss some."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import time
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -10,13 +11,19 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from keyquorum.admin.audit.report import count, make_report
+from keyquorum.cli import run
 from keyquorum.cluster.ledger.data_uses import find_slot_uses, find_uses
 from keyquorum.cluster.ledger.source import DirectorySource
 from keyquorum.cluster.ledger.trust import of_profile
 from keyquorum.console.followed_jobs import Followed
+from keyquorum.console.grants import GrantPages
 from keyquorum.console.rendering import render
 from keyquorum.jobs.outcomes.logs import UNFINISHED
+from keyquorum.jobs.reviews.methods import ReviewMethods
 from keyquorum_core.errors import Reason, RefusedError
+from keyquorum_core.leaves.continuation import continue_from
+from keyquorum_core.ledger.checkpoints import Checkpoint
+from keyquorum_core.ledger.log_keys import LogSigner
 from keyquorum_core.release.protocol import Leaf
 from tests.adversarial.coordinator.test_monitors_kept_behind import AHEAD, BEHIND, EARLIER, JOB
 from tests.support.client_world import the_world
@@ -69,12 +76,63 @@ async def test_the_console_warns_of_a_log_that_ends_before_its_period(tmp_path, 
     read = DirectorySource(tmp_path / "log"), of_profile(tmp_path / "trust/profile.toml")
     results = {"activity": await count(*read, 0, end), "audit": await make_report(*read, tmp_path / "out", 0, end)}
     for name, result in results.items():
-        work, period = (
-            SimpleNamespace(running=False, error=None, result=result),
-            SimpleNamespace(name="", begin=0, end=end),
-        )
-        page = render(name, work=work, period=period, periods={}, link=str)
-        assert (b"lacks everything after" in page.body) == bool(age), name
+        assert (b"lacks everything after" in page_of(name, result, end)) == bool(age), name
+
+
+def page_of(name, result, end):
+    work = SimpleNamespace(running=False, error=None, result=result)
+    return render(name, work=work, period=SimpleNamespace(name="", begin=0, end=end), periods={}, link=str).body
+
+
+def continued(folder, age=0):
+    """Custodians compare the new log's changes, but neither its releases nor the time of its first leaf."""
+    first = continue_from(LogSigner.generate("demo/old").keys, Checkpoint("demo/old", 7, bytes(32)), 1)
+    at = desk(folder, [first.to_bytes()])
+    at.publish(age=age)
+    return at
+
+
+@pytest.mark.parametrize("read", [jobs, lambda log: find_slot_uses(the_world().roster, "demo", log, None)])
+async def test_a_list_from_a_continued_log_comes_with_a_warning(tmp_path, caplog, read):
+    with serve(continued(tmp_path).log.files) as server:
+        assert not await read(server.url)
+    assert "continues an earlier one" in caplog.text
+
+
+@pytest.mark.parametrize("command", [("audit", "report", "--from", "30d"), ("ledger", "prove", JOB)], ids=" ".join)
+@pytest.mark.parametrize("log", ["whole", "continued", "old"])
+def test_commands_say_what_the_log_may_lack(tmp_path, capsys, command, log):
+    at = continued(tmp_path) if log == "continued" else desk(tmp_path, EARLIER)
+    use(at)
+    at.publish(age=2 * HOUR if log == "old" else 0)
+    assert run([*command, "--out", str(tmp_path / "out"), "--json", *at.offline]) == 0
+    shown = capsys.readouterr()
+    gap = json.loads(shown.out).get("gap", "")
+    assert ("continues an earlier one" in gap, "everything after" in gap) == (log == "continued", log == "old")
+    assert ("INCOMPLETE" in shown.err) == (log != "whole")
+
+
+@pytest.mark.parametrize(("age", "said"), [(0, "continues an earlier one"), (2 * HOUR, "everything after")])
+def test_a_job_without_leaves_is_not_called_unreleased(tmp_path, capsys, age, said):
+    assert run(["ledger", "prove", JOB, "--out", str(tmp_path / "out"), *continued(tmp_path, age).offline]) == 1
+    assert said in " ".join(capsys.readouterr().err.split())
+
+
+def test_a_verification_says_that_the_log_is_not_the_first(tmp_path, capsys):
+    assert run(["ledger", "verify", *continued(tmp_path).offline]) == 0
+    assert "continues an earlier one" in capsys.readouterr().err
+
+
+async def test_each_page_of_the_console_warns_of_a_continued_log(tmp_path):
+    continued(tmp_path)
+    read, end = (DirectorySource(tmp_path / "log"), of_profile(tmp_path / "trust/profile.toml")), int(time.time())
+    results = {"activity": await count(*read, 2, end), "audit": await make_report(*read, tmp_path / "out", 2, end)}
+    pages = {name: page_of(name, result, end) for name, result in results.items()}
+    client = ReviewMethods(Mock(profile=Mock(roster=the_world().roster)))
+    grants = GrantPages(Mock(client=AsyncMock(return_value=client)), print, str(tmp_path / "log"), None)
+    pages["uses"] = (await grants.uses(Mock(path_params={"data": DATA}))).body
+    pages["report"] = results["audit"].html.read_bytes()
+    assert [name for name, page in pages.items() if b"continues an earlier one" not in page] == []
 
 
 @pytest.mark.parametrize("end", [b"", UNFINISHED], ids=["whole", "cut"])

@@ -13,7 +13,7 @@ from pathlib import Path
 from keyquorum.admin.audit import charts
 from keyquorum.admin.audit.facts import Row
 from keyquorum.admin.audit.summary import Summary
-from keyquorum_core.ledger.log_trust import QuorumCheckpoint
+from keyquorum.cluster.ledger.verification import Verified
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.timestamps import iso, utc
 
@@ -25,34 +25,23 @@ Proven = Mapping[int, Sequence[str]]
 """The inclusion proof of each leaf, by its index: hashes in base64, the leaf's sibling first."""
 
 
-_RECENT = 3600
-
-
 class Scope:
     """The period of the report, and the log that it was made from. Times are unix seconds."""
 
     def __init__(
         self,
         roster: Roster,
-        latest: QuorumCheckpoint,
+        verified: Verified,
         where: str,
         period: tuple[int, int],
         made: int,
         outside: tuple[int, int],
     ) -> None:
-        self.roster, self.latest, self.where = roster, latest, where
+        self.roster, self.latest, self.where = roster, verified.latest, where
         self.begin, self.end = period
         self.before, self.after = outside
         self.made = made
-
-    @property
-    def gap(self) -> str:
-        """A warning if the log ends before the period does. An old checkpoint would hide all later releases."""
-        if self.latest.quorum_time >= min(self.end, self.made - _RECENT):
-            return ""
-        return (
-            f"The report lacks everything after {utc(self.latest.quorum_time)}, when a quorum last cosigned this log."
-        )
+        self.gap = verified.gap(made, self.end)
 
 
 class Listing:

@@ -64,7 +64,7 @@ class Report:
     json: Path
     rows: int
     gap: str = ""
-    """A warning if the log ends before the period does."""
+    """A warning if the log may lack releases of the period."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,8 +91,9 @@ async def count(
     with _scratch() as scratch, contextlib.closing(Facts(scratch, begin, end)) as facts:
         verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress)
         facts.separate(auditor.roster.quorum_of(), canaries)
-        scope = Scope(auditor.roster, verified.latest, source.where, (begin, end), int(time.time()), (0, 0))
-        return Counted(verified, summarise(facts, (begin, end - 1) if begin else None), scope.gap)
+        return Counted(
+            verified, summarise(facts, (begin, end - 1) if begin else None), verified.gap(int(time.time()), end)
+        )
 
 
 async def make_report(
@@ -118,7 +119,7 @@ async def make_report(
         verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress, patience=patience)
         scope = Scope(
             auditor.roster,
-            verified.latest,
+            verified,
             source.where,
             (begin, end),
             int(time.time()),

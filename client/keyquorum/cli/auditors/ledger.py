@@ -111,7 +111,7 @@ def verify(
     With --proof, verifies single leaves offline.
     """
     from keyquorum.cluster.ledger.saved_checkpoints import open_saved
-    from keyquorum.cluster.ledger.verification import verify_log
+    from keyquorum.cluster.ledger.verification import CONTINUED, verify_log
     from keyquorum_core.ledger.notes import MAX_NOTE
     from keyquorum_runtime.disk.atomic import replace_file
     from keyquorum_runtime.disk.files import read_bytes
@@ -144,6 +144,8 @@ def verify(
 
         done, decision = auditor.read_log(who, log, ca, read)
     before = saved.follow(b"".join(first_leaf)) if saved is not None else None
+    if done.continued and saved is None:
+        output.note(CONTINUED)
     if save is not None:
         replace_file(save, done.latest.signed.encode())
     seconds = time.monotonic() - started
@@ -228,9 +230,11 @@ def prove(
         found = auditor.read_log(
             who, log, ca, lambda source: prove_job(source, who.trust, job, folder, progress=report, patience=wait)
         )
+    if found.gap:
+        output.note(f"INCOMPLETE: {found.gap}")
     if as_json:
         proofs = [{"index": each.index, "type": each.type, "file": str(each.file)} for each in found.proofs]
-        output.emit({**auditor.checkpoint_facts(found.latest), "job_id": job, "proofs": proofs})
+        output.emit({**auditor.checkpoint_facts(found.latest), "job_id": job, "proofs": proofs, "gap": found.gap})
         return
     output.table(
         f"Leaves about {job}",

@@ -11,7 +11,7 @@ from typing import Final
 
 from keyquorum.cluster.ledger.decision import look_for_decision
 from keyquorum.cluster.ledger.trust import _auditor, open_source
-from keyquorum.cluster.ledger.verification import verify_log
+from keyquorum.cluster.ledger.verification import CONTINUED, verify_log
 from keyquorum_core.errors import MalformedError, Reason, RefusedError
 from keyquorum_core.ledger.log_trust import DECISION_AGE
 from keyquorum_core.operators.roster import Roster
@@ -56,8 +56,17 @@ class EpochUse:
     last_at: int
 
 
+def _log(warning: str) -> None:
+    _LOG.warning("warning: %s", warning)
+
+
 async def _scan(
-    roster: Roster, member: bytes, see: Callable[[int, Leaf], None], log: str | None, ca: Path | None
+    roster: Roster,
+    member: bytes,
+    see: Callable[[int, Leaf], None],
+    log: str | None,
+    ca: Path | None,
+    warn: Callable[[str], None] = _log,
 ) -> None:
     """Verify the whole ledger, and show ``see`` each release with this member.
 
@@ -77,8 +86,8 @@ async def _scan(
     auditor = _auditor(roster)
     source = open_source(auditor, log, ca=ca)
     try:
-        latest = (await verify_log(source, auditor.trust, leaves=look)).latest
-        now = int(time.time())
+        verified = await verify_log(source, auditor.trust, leaves=look)
+        latest, now = verified.latest, int(time.time())
         decision = await look_for_decision(source, auditor.trust, latest.signed, now=now, max_age=_RECENT, leaves=look)
     finally:
         await source.close()
@@ -89,7 +98,9 @@ async def _scan(
         if not log or local_folder(log) is None:
             step = "See `keyquorum cluster status`. To read it anyway, copy it with `keyquorum ledger export`."
             raise RefusedError(Reason.STALE, lack, next_step=step)
-        _LOG.warning("warning: %s", lack)
+        warn(lack)
+    if verified.continued:
+        warn(CONTINUED)
 
 
 async def find_slot_uses(roster: Roster, key_id: str, log: str | None, ca: Path | None) -> tuple[EpochUse, ...]:
@@ -105,7 +116,13 @@ async def find_slot_uses(roster: Roster, key_id: str, log: str | None, ca: Path 
     return tuple(found[epoch] for epoch in sorted(found, reverse=True))
 
 
-async def find_uses(roster: Roster, digests: Collection[str], log: str | None, ca: Path | None) -> tuple[DataUse, ...]:
+async def find_uses(
+    roster: Roster,
+    digests: Collection[str],
+    log: str | None,
+    ca: Path | None,
+    warn: Callable[[str], None] | None = None,
+) -> tuple[DataUse, ...]:
     """Verify the whole ledger, and return the uses of these data sets. Raises the errors of :func:`verify_log`."""
     found: dict[tuple[str, str, str], list[tuple[int, Leaf]]] = {}
 
@@ -113,7 +130,7 @@ async def find_uses(roster: Roster, digests: Collection[str], log: str | None, c
         for digest in set(leaf.data).intersection(digests):
             found.setdefault((digest, leaf.job_id, leaf.run), []).append((index, leaf))
 
-    await _scan(roster, b'"data":', see, log, ca)
+    await _scan(roster, b'"data":', see, log, ca, warn or _log)
     uses = []
     for (digest, job_id, worker), leaves in found.items():
         index, leaf = min(leaves, key=lambda each: each[0])

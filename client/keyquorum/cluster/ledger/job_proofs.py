@@ -34,6 +34,8 @@ class JobProofs:
 
     latest: QuorumCheckpoint
     proofs: tuple[WrittenProof, ...]
+    gap: str
+    """A warning if the log may lack other leaves about the job."""
 
 
 def belongs_to(leaf: bytes, job_id: str) -> str | None:
@@ -71,13 +73,14 @@ async def prove_job(
                 found.append((LoggedLeaf(first + number, leaf), kind))
 
     verified = await verify_log(source, trust, leaves=look, progress=progress, patience=patience)
+    gap = verified.gap(int(time.time()))
     if not found:
         raise RefusedError(
             Reason.NOT_FOUND,
             "the ledger has no leaf about this job",
             expected=f"a leaf with job_id {job_id}",
             actual=f"none in {verified.size} leaves",
-            next_step="Check the job's id. A job may be missing if its key was never released.",
+            next_step=gap or "Check the job's id. A job may be missing if its key was never released.",
         )
     kinds = {each.index: kind for each, kind in found}
     written = []
@@ -88,4 +91,4 @@ async def prove_job(
         await asyncio.to_thread(replace_file, file, data)
         written.append(WrittenProof(each.index, kinds[each.index], file))
         progress(Progress(Stage.PROVE, len(written), len(found)))
-    return JobProofs(verified.latest, tuple(written))
+    return JobProofs(verified.latest, tuple(written), gap)

@@ -17,12 +17,24 @@ from typing import Final
 from keyquorum.cluster.ledger.source import LogSource, read_checkpoint, read_name
 from keyquorum.cluster.progress import Progress, ProgressCallback, Stage, silent
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
+from keyquorum_core.leaves.types import Continuation
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import Replay, check_growth, edge_tiles, plan
 from keyquorum_core.ledger.tiles import EntryBundle, Tile
+from keyquorum_runtime.timestamps import utc
 
-__all__ = ["WINDOW", "Leaves", "Verified", "fetch", "latest_checkpoint", "verify_log", "verify_since", "verify_tree"]
+__all__ = [
+    "CONTINUED",
+    "WINDOW",
+    "Leaves",
+    "Verified",
+    "fetch",
+    "latest_checkpoint",
+    "verify_log",
+    "verify_since",
+    "verify_tree",
+]
 
 WINDOW: Final = 32
 _KEEP: Final = (
@@ -30,6 +42,12 @@ _KEEP: Final = (
 )
 QUORUM_SECONDS: Final = 15.0
 """How long to wait until the custodians have cosigned a new checkpoint."""
+CONTINUED: Final = (
+    "This log continues an earlier one, and may lack its releases. Read a copy of that one too, with its roster."
+)
+"""Custodians check neither which releases the coordinator enters again, nor the time of the continuation."""
+_RECENT: Final = 3600
+_CONTINUATION: Final = f'"type":"{Continuation.TYPE}"'.encode()
 
 Leaves = Callable[[int, tuple[bytes, ...]], None]
 """A function that gets the leaves in order: the index of the first one, and consecutive leaves. They are not verified
@@ -46,10 +64,20 @@ class Verified:
 
     latest: QuorumCheckpoint
     begin: int
+    continued: bool
+    """Whether the first leaf was read, and says that this log continues another."""
 
     @property
     def size(self) -> int:
         return self.latest.checkpoint.size
+
+    def gap(self, now: int, end: int | None = None) -> str:
+        """A warning if the log may lack releases before ``end``, by default ``now``. Otherwise it is empty."""
+        gaps, cosigned = [CONTINUED] if self.continued else [], self.latest.quorum_time
+        # An old checkpoint would hide all later releases.
+        if cosigned < min(now if end is None else end, now - _RECENT):
+            gaps.append(f"This log lacks everything after {utc(cosigned)}, when a quorum last cosigned it.")
+        return " ".join(gaps)
 
 
 async def latest_checkpoint(
@@ -152,7 +180,15 @@ async def verify_log(
     ``LEDGER_FORK`` if it is proven that the two checkpoints contradict each other.
     """
     latest = await latest_checkpoint(source, trust, now=now, oldest=oldest, patience=patience)
-    return Verified(latest, await verify_since(source, latest.checkpoint, past, leaves=leaves, progress=progress))
+    continued = False
+
+    def look(first: int, given: tuple[bytes, ...]) -> None:
+        nonlocal continued
+        continued |= first == 0 and _CONTINUATION in given[0]
+        leaves(first, given)
+
+    begin = await verify_since(source, latest.checkpoint, past, leaves=look, progress=progress)
+    return Verified(latest, begin, continued)
 
 
 async def verify_since(

@@ -262,14 +262,20 @@ class ReviewMethods:
         await self._decide(job_id, outcome.statement.artifacts["result"].sha256, to, others[to].hpke, True, share)
 
     async def grant_uses(
-        self, data: str, *, log: str | None = None, ca: str | os.PathLike[str] | None = None
+        self,
+        data: str,
+        *,
+        log: str | None = None,
+        ca: str | os.PathLike[str] | None = None,
+        warn: Callable[[str], None] | None = None,
     ) -> tuple[DataUse, ...]:
         """Return each use of your data set with this name or digest, from the verified ledger.
 
-        ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server.
+        ``log`` is the ledger's URL or folder, by default that of the roster. ``ca`` certifies its server. ``warn``
+        gets a text if the log may lack uses. By default, that is logged.
         """
         digest = data if SHA256_HEX.fullmatch(data) else (await find_data(self._session, data)).digest
-        return await find_uses(self._session.profile.roster, {digest}, log, None if ca is None else Path(ca))
+        return await find_uses(self._session.profile.roster, {digest}, log, None if ca is None else Path(ca), warn)
 
     async def _mailbox_of(self, owner: str, given: str | os.PathLike[str] | None) -> tuple[PublicIdentity, bytes]:
         """An owner's identity and encryption key."""
