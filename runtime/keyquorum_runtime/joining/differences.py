@@ -86,6 +86,8 @@ def _facts(document: Document) -> dict[str, object]:
     if isinstance(content, Roster):
         return dict(_members(content))
     valid = {"valid": f"{utc(document.issued_at)} to {utc(document.expires_at)} UTC"}
+    if isinstance(content, Bulletin) and content.last_moment:
+        valid["can enter the ledger"] = f"until {moment(content.last_moment)}"
     if document.kind == MEMBERS:
         return {**valid, **{name: words_of(digest) for name, digest in read_members(document.body).items()}}
     if isinstance(content, Bulletin) and document.kind == REVOCATIONS.name:

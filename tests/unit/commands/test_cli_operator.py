@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import json
+import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -13,9 +14,16 @@ import pytest
 from keyquorum.admin.operators.bulletins import KINDS, kind_named
 from keyquorum.admin.operators.rosters import operators_file
 from keyquorum.cli import run
+from keyquorum_core.changes.transfers import Transfer
 from keyquorum_core.crypto.hpke import RecipientKey
+from keyquorum_core.crypto.signing import Identity
+from keyquorum_core.encoding.members import write_members
 from keyquorum_core.errors import KeyquorumError, Reason
+from keyquorum_core.joining.documents import Document
+from keyquorum_core.operators.bulletin import Bulletin, sign_bulletin
 from keyquorum_core.operators.roster import Operator, sign_roster
+from keyquorum_runtime.joining.differences import differences
+from keyquorum_runtime.timestamps import utc
 from tests.support.client_world import the_world
 from tests.support.custodian import PASSPHRASE, save_keys
 from tests.support.vendor import inventory_json, reference_json
@@ -129,31 +137,72 @@ def test_sign_shows_a_file_and_adds_the_signature_only_after_a_yes(folder, capsy
     assert run(["bulletin", "show", str(file), *trust]) == 0
 
 
-@pytest.mark.parametrize("beside", ["nothing", "invented", "invented, for one signer", "older", "in force"])
-def test_sign_shows_every_key_that_a_roster_changes(folder, capsys, monkeypatch, beside):
+def refused_at_the_question(monkeypatch, capsys, file, key):
+    monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    assert run(["sign", str(file), "--operator-key", str(key)]) == 1
+    return capsys.readouterr()
+
+
+@pytest.mark.parametrize("saved_as", ["mail/roster.json", "roster-4.json"])
+@pytest.mark.parametrize(
+    "beside", ["nothing", "invented", "invented, for one signer", "with her second key", "older", "in force"]
+)
+def test_sign_shows_every_key_that_a_roster_changes(folder, capsys, monkeypatch, beside, saved_as):
     """Olga gives a custodian her own encryption key. She sends the roster to Per, and chooses the file beside it."""
-    mail, world = folder / "mail", the_world()
-    olga, per = world.operator, save_keys(folder, "per-2", "operator").identity
+    mail, world = (folder / saved_as).parent, the_world()
+    olga, per, second = world.operator, save_keys(folder, "per-2", "operator").identity, Identity.generate()
     operators = Operator("olga", olga.public), Operator("per", per.public)
     in_force = replace(world.roster, version=4, previous="0" * 64, operators=operators, operator_threshold=2)
     first, *others = in_force.custodians
     hers = replace(in_force, custodians=(replace(first, hpke=RecipientKey.generate().public), *others))
+    if beside == "invented, for one signer":
+        hers = replace(hers, operator_threshold=1)
+    if beside == "with her second key":
+        hers = replace(hers, operators=(*operators, Operator("quinn", second.public)))
     before, signers = {
         "invented": (hers, [olga]),
-        "invented, for one signer": (replace(hers, operator_threshold=1), [olga]),
+        "invented, for one signer": (hers, [olga]),
+        "with her second key": (hers, [olga, second]),
         "older": (replace(hers, version=3), [olga, per]),
     }.get(beside, (in_force, [olga, per]))
-    mail.mkdir()
+    mail.mkdir(exist_ok=True)
     if beside != "nothing":
-        (mail / "roster.json").write_bytes(sign_roster(before, signers))
+        (folder / saved_as).write_bytes(sign_roster(before, signers))
     (mail / "next.json").write_bytes(sign_roster(replace(hers, version=5, previous=before.digest), [olga]))
-    monkeypatch.setattr("sys.stdin", io.StringIO("n\n"))
-    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
-    assert run(["sign", str(mail / "next.json"), "--operator-key", str(folder / "per-2.key.json")]) == 1
-    shown = capsys.readouterr()
+    shown = refused_at_the_question(monkeypatch, capsys, mail / "next.json", folder / "per-2.key.json")
     assert f"+ encryption key of {first.id}" in shown.out
-    assert ("All that you would sign" in shown.out) == (beside != "in force")
-    assert ("the changes are not shown" in shown.err) == (beside in ("nothing", "invented", "older"))
+    assert "Changes since" not in shown.out
+    assert "the changes are not shown" in shown.err
+    assert run(["roster", "show", str(mail / "next.json")]) == 0
+    assert "Changes since" not in capsys.readouterr().out
+
+
+def test_sign_compares_with_the_signers_own_copy(folder, capsys, monkeypatch):
+    world, mail = the_world(), folder / "mail"
+    mail.mkdir()
+    (folder / "roster.json").write_bytes(sign_roster(world.roster, [world.operator]))
+    following = replace(world.roster, version=2, previous=world.roster.digest, log_url="https://other.example")
+    (mail / "next.json").write_bytes(sign_roster(following, [world.operator]))
+    save_keys(folder, "per-2", "operator")
+    shown = refused_at_the_question(monkeypatch, capsys, mail / "next.json", folder / "per-2.key.json")
+    assert "+ ledger URL: https://other.example" in shown.out.partition("Changes since")[2].partition("All that")[0]
+
+
+@pytest.mark.parametrize("last_moment", [0, 4102444800])
+def test_a_cosigner_sees_until_when_a_change_can_enter_the_ledger(folder, capsys, monkeypatch, last_moment):
+    """The ledger ignores the end date of a transfer. Its author could make one for ever that seems to end today."""
+    world, now = the_world(), int(time.time())
+    body = write_members(Transfer("alice", Identity.generate().public, "bob", "b" * 64, by_operators=True))
+    place = {"cluster_id": "c" * 64, "last_moment": last_moment}
+    change = Bulletin("demo", "transfer", 1, now, now + 3600, body, **place)
+    (folder / "order.json").write_bytes(sign_bulletin(change, [world.operator]))
+    save_keys(folder, "per-2", "operator")
+    shown = refused_at_the_question(monkeypatch, capsys, folder / "order.json", folder / "per-2.key.json").out
+    assert ("until 2100-01-01" if last_moment else "at any time") in shown
+    assert utc(change.expires_at) not in shown
+    policy = Document.peek(sign_bulletin(replace(change, kind="inventory", body={}), ()))
+    assert ("2100-01-01" in "".join(differences(None, policy))) == bool(last_moment)
 
 
 @pytest.mark.parametrize(

@@ -178,7 +178,7 @@ def _sign_in_turn(create, oscar, folder, capsys):
 
     (folder / "log.vkey").write_text(LogSigner.generate("demo/second").keys.encode())
     said("roster", "change", roster, by_oscar, "--drop=is-1", f"--log-key={folder}/log.vkey", "--out", following)
-    changes = said("roster", "show", following).partition("Changes since version 1")[2]
+    changes = said("roster", "show", following, "--previous", roster).partition("Changes since version 1")[2]
     assert "- custodian is-1: in IS" in changes
     assert "+ ledger: demo/second" in changes
     assert "fingerprint of ch-1" not in changes

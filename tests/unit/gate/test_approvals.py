@@ -14,9 +14,11 @@ from keyquorum_core.datasets.grant import Grant
 from keyquorum_core.errors import KeyquorumError, Reason
 from keyquorum_core.job import manifest
 from keyquorum_core.job.options import JobOptions
+from keyquorum_core.job.provenance import Provenance
 from keyquorum_core.offline.policy.controls import read_controls
 from keyquorum_core.offline.policy.controls_cedar import compile_controls
 from keyquorum_core.policy.foresight import require_possible
+from keyquorum_core.release.key_request import KeyRequest
 from keyquorum_core.revocations import Revocations
 from keyquorum_custodian.trust.owners import add_owner
 from tests.adversarial.ledger.test_epochs_in_continuations import continue_with
@@ -269,6 +271,28 @@ def test_an_approver_sees_all_that_decides_what_a_job_does(scene):
     for each in ("sitecustomize.py", "$(cp /data/* out)", options.image, "PIN"):
         assert each in "".join(lines)
     assert "".join(lines).isprintable()
+
+
+def test_an_approver_sees_the_epoch_the_resources_and_what_was_prepared(scene):
+    roster, job = scene.committee.roster, scene.committee.manifest()
+    prepared = Provenance(job.subjects[0].name, "3" * 64, "4" * 64, ("age",), 0)
+    signed = {"owner": "alice", "owner_identity": job.owner_identity, "owner_hpke": job.owner_hpke, "nonce": "0" * 32}
+    key = KeyRequest("key-1", 1, "data", "x", "personal", "", not_before=1, not_after=9, issued_at=1, **signed)
+    jobs = (
+        job,
+        replace(job, epoch=job.epoch + 1),
+        replace(job, resources=replace(job.resources, wall_seconds=job.resources.wall_seconds + 1)),
+        replace(job, provenance=(prepared,)),
+    )
+    keys = key, replace(key, epoch=2), replace(key, export_control="5A002")
+    shown = set()
+    for document in (*map(manifest.payload, jobs), *(each.payload() for each in keys)):
+        asked = ApprovalRequest(
+            owner="alice", identity=job.signer, to=("bob",), reason="x", not_after=1, document=document
+        )
+        lines = open_request(asked.signed(scene.people["alice"], roster, gate.START), roster.cluster_id).lines
+        shown.add(tuple(each for each in lines if not each.startswith("+ one job")))  # its id always differs
+    assert len(shown) == len(jobs) + len(keys)
 
 
 def test_an_approver_is_shown_no_request_that_a_stranger_signed_as_the_askers_heir(scene):

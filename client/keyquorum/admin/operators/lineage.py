@@ -18,7 +18,7 @@ from keyquorum_core.operators.roster import Roster, peek_roster
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.memory import JoiningStore
 
-__all__ = ["NO_LINEAGE", "Lineage", "find_lineage", "on_its_way"]
+__all__ = ["NO_LINEAGE", "Lineage", "find_lineage", "on_its_way", "own_roster"]
 
 _ENTERS_WITHIN: Final = 900
 
@@ -82,7 +82,7 @@ def find_lineage(cluster: str, keys: Iterable[Path], roster: Path | None, replac
             )
         rosters = [named]
     else:
-        beside = map(_roster_in, folders)
+        beside = map(own_roster, folders)
         rosters = [each for each in beside if each and each.cluster == cluster]
     ids = {each.cluster_id for each in rosters} | ({given.cluster_id} if given and given.cluster_id else set())
     if not ids:
@@ -108,7 +108,8 @@ def find_lineage(cluster: str, keys: Iterable[Path], roster: Path | None, replac
     return Lineage(max(ids), given, [each.content for each in accepted if isinstance(each.content, Bulletin)])
 
 
-def _roster_in(folder: Path) -> Roster | None:
+def own_roster(folder: Path) -> Roster | None:
+    """The roster of the profile in ``folder``, or else its ``roster.json``."""
     # A profile that has followed the roster names another file than roster.json.
     with suppress(KeyquorumError):
         return load_profile(folder / "profile.toml", expired=True).roster

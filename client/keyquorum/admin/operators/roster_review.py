@@ -5,13 +5,22 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 
+from keyquorum.admin.operators.lineage import own_roster
 from keyquorum_core.crypto.signing import peek_type, set_apart
 from keyquorum_core.errors import KeyquorumError, Reason, RefusedError
 from keyquorum_core.operators.roster import MAX_ROSTER, Roster, peek_roster
 from keyquorum_runtime.disk.files import read_bytes
 from keyquorum_runtime.joining.differences import certificate_facts, changes
 
-__all__ = ["certificate_facts", "changes", "find_previous", "missing_signatures", "read_previous", "signers_among"]
+__all__ = [
+    "certificate_facts",
+    "changes",
+    "find_previous",
+    "missing_signatures",
+    "own_previous",
+    "read_previous",
+    "signers_among",
+]
 
 
 def read_previous(roster: Roster, file: Path) -> Roster:
@@ -24,17 +33,23 @@ def read_previous(roster: Roster, file: Path) -> Roster:
     return found
 
 
-def find_previous(roster: Roster, *near: Path | None) -> Roster | None:
-    """Look for the version before ``roster`` in the folders of these files. Its operators must have signed it."""
-    for folder in (each.parent for each in near if each is not None and roster.previous):
+def own_previous(roster: Roster, *own: Path | None) -> Roster | None:
+    """The reader's own roster beside one of these files, if ``roster`` follows it."""
+    # The author chooses the digest. Against an invented or an older roster, a change would look like none.
+    for folder in (each.parent for each in own if each is not None):
+        with suppress(KeyquorumError):
+            found = own_roster(folder)
+            if found and (found.digest, found.version + 1) == (roster.previous, roster.version):
+                return found
+    return None
+
+
+def find_previous(verified: Roster, *near: Path | None) -> Roster | None:
+    """Look for the version before a verified roster in the folders of these files."""
+    for folder in (each.parent for each in near if each is not None and verified.previous):
         for file in (*folder.glob("roster*.json"), *folder.glob("rosters/*.json")):
             with suppress(KeyquorumError):
-                envelope = read_bytes(file, "previous roster", 2 * MAX_ROSTER)
-                found = peek_roster(envelope)
-                # The author chooses the digest. Against an invented or an older roster, a change would look like none.
-                follows = (found.digest, found.version + 1) == (roster.previous, roster.version)
-                if follows and len(signers_among(found, envelope)) >= found.operator_threshold:
-                    return found
+                return read_previous(verified, file)
     return None
 
 

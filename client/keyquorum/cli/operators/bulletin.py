@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from keyquorum.cli.ui import output
+from keyquorum_core.times import moment
 
 if TYPE_CHECKING:
     from keyquorum.admin.operators.bulletins import Trusted
@@ -253,6 +254,7 @@ def show_bulletin(made: Bulletin, signed: list[str] | None, as_json: bool, *, bo
         "version": made.version,
         "issued_at": made.issued_at,
         "expires_at": made.expires_at,
+        "last_moment": made.last_moment,
         "sha256": made.digest,
         "verified": signed is not None,
         "signed_by": signed or [],
@@ -262,12 +264,18 @@ def show_bulletin(made: Bulletin, signed: list[str] | None, as_json: bool, *, bo
     if as_json:
         output.emit(facts)
         return
+    times = [("valid", f"{output.when(made.issued_at)} to {output.when(made.expires_at)}")]
+    enters = ("can enter the ledger", f"until {moment(made.last_moment)}" if made.last_moment else "at any time")
+    if made.kind == "transfer":  # the ledger ignores its other dates
+        times = [enters]
+    elif made.last_moment:
+        times.append(enters)
     output.table(
         "",
         ("", ""),
         (
             ("document", f"{made.name} for {made.cluster}"),
-            ("valid", f"{output.when(made.issued_at)} to {output.when(made.expires_at)}"),
+            *times,
             *((("cluster id", made.cluster_id), ("replaces", made.replaces or "nothing")) if made.cluster_id else ()),
             ("sha256", made.digest),
             ("signed by", ", ".join(signed) if signed else "NOT VERIFIED"),

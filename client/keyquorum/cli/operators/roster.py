@@ -131,19 +131,22 @@ def show(
     ] = None,
     previous: Annotated[
         Path | None,
-        typer.Option(help="The version before it. Default: look for it next to FILE and next to the profile."),
+        typer.Option(help="The version before it. Default: your profile's; with --operators, also beside FILE."),
     ] = None,
     profile: output.ProfileOption = None,
     as_json: output.JsonOption = False,
 ) -> None:
     """Show a roster: its keys, quorum rule and signatures, and what it changes."""
-    from keyquorum.admin.operators.roster_review import find_previous, read_previous
+    from keyquorum.admin.operators.roster_review import find_previous, own_previous, read_previous
     from keyquorum_core.operators.roster import open_roster, open_signed_roster, parse_operators, peek_roster
     from keyquorum_runtime.disk.files import read_bytes
 
     envelope = read_bytes(file, "roster")
     roster = peek_roster(envelope)
-    before = read_previous(roster, previous) if previous else find_previous(roster, file, profile)
+    if previous:
+        before: Roster | None = read_previous(roster, previous)
+    else:
+        before = own_previous(roster, profile) if operators is None else find_previous(roster, file, profile)
     if roster.previous and before is None:
         output.note(f"Give version {roster.version - 1} with --previous to see the changes.")
     if operators is None:

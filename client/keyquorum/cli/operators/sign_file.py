@@ -24,7 +24,7 @@ def sign_file(
     """
     from keyquorum.admin.operators import bulletins
     from keyquorum.admin.operators.orders import cosign_order, is_order
-    from keyquorum.admin.operators.roster_review import find_previous
+    from keyquorum.admin.operators.roster_review import own_previous
     from keyquorum.admin.operators.rosters import cosign_roster
     from keyquorum.cluster.files.keyfiles import unlock
     from keyquorum_core.operators.bulletin import MAX_BULLETIN_ENVELOPE
@@ -32,7 +32,7 @@ def sign_file(
 
     envelope = read_bytes(file, "document", max_bytes=MAX_BULLETIN_ENVELOPE)
     if ask:
-        _show(envelope, file, keys)
+        _show(envelope, keys)
         typer.confirm("Sign it? A signature cannot be taken back.", abort=True, err=True)
     passphrase = output.passphrase_source(passphrase_file)
     signers = [unlock(path, "operator", None, passphrase) for path in keys]
@@ -49,7 +49,7 @@ def sign_file(
     else:
         made = cosign_roster(envelope, identities)
         _write(made.envelope, file, out)
-        before = find_previous(made.roster, file, *keys)
+        before = own_previous(made.roster, *keys)
         if ask:
             ask_for_signatures(made.envelope, out or file, before)
         else:
@@ -76,9 +76,9 @@ def _is_bulletin(envelope: bytes) -> bool:
     return peek_type(envelope, "document", MAX_BULLETIN_ENVELOPE) in BULLETIN_TYPES
 
 
-def _show(envelope: bytes, file: Path, keys: list[Path]) -> None:
+def _show(envelope: bytes, keys: list[Path]) -> None:
     from keyquorum.admin.operators.orders import is_order
-    from keyquorum.admin.operators.roster_review import changes, find_previous
+    from keyquorum.admin.operators.roster_review import changes, own_previous
     from keyquorum_core.operators.bulletin import peek_bulletin
     from keyquorum_core.operators.roster import peek_roster
 
@@ -88,16 +88,14 @@ def _show(envelope: bytes, file: Path, keys: list[Path]) -> None:
         show_bulletin(peek_bulletin(envelope), None, as_json=False, body=True)
     else:
         roster = peek_roster(envelope)
-        before = find_previous(roster, file, *keys)
+        before = own_previous(roster, *keys)
         show_roster(roster, None, False, before)
-        # The summary lacks most keys. And the author could have invented a version with other operators.
-        signers = roster.operators, roster.operator_threshold
-        if before is None or (before.operators, before.operator_threshold) != signers:
-            output.line("\n".join(["All that you would sign", *changes(None, roster)]))
+        # The summary lacks most keys. And the signer's copy of the earlier version could be from the same author.
+        output.line("\n".join(["All that you would sign", *changes(None, roster)]))
         if before is None and roster.previous:
             output.note(
-                f"WARNING: the changes are not shown, because no signed version {roster.version - 1} that this roster"
-                " follows was found. Put your own copy beside your key file, as roster.json, and repeat the command."
+                f"WARNING: the changes are not shown, because you have no version {roster.version - 1} that this roster"
+                " follows. Put your own copy beside your key file, as roster.json. Do not take it from the sender."
             )
 
 

@@ -11,7 +11,7 @@ from typing import Final, Literal
 from keyquorum_core.changes.approvals import APPROVED, REFUSED, REPLACED, ApprovalRequest
 from keyquorum_core.changes.owners import open_owners
 from keyquorum_core.crypto.delegate import Delegate
-from keyquorum_core.encoding.members import write_given
+from keyquorum_core.encoding.members import write_given, write_members
 from keyquorum_core.encoding.names import SHA256_HEX
 from keyquorum_core.errors import Reason, RefusedError
 from keyquorum_core.job import manifest as manifests
@@ -110,9 +110,10 @@ def open_request(content: bytes, cluster_id: str) -> Opened:
         return Opened(change.digest, request, scope, (f"{line} and its jobs", _DERIVED, *_delegate_lines(request)))
     document = parse_request(request.document)
     where = f"key {document.key_id}, classification {document.classification}"
+    labels = f"  epoch {document.epoch}, export control {document.export_control or 'none'}"
     lines = _key_lines(document, where) if isinstance(document, KeyRequest) else _job_lines(document, where)
     scope = request.asker.for_document(hashlib.sha256(request.document).hexdigest())
-    return Opened(change.digest, request, scope, (*lines, *_workload_lines(document.delegate)))
+    return Opened(change.digest, request, scope, (*lines, labels, *_workload_lines(document.delegate)))
 
 
 def _key_lines(request: KeyRequest, where: str) -> tuple[str, ...]:
@@ -134,9 +135,11 @@ def _job_lines(job: manifests.Manifest, where: str) -> tuple[str, ...]:
     kind = "job" if job.options.service is None else "service"
     lines = [f"+ one {kind}, {manifests.job_id(manifests.payload(job))}, with {where}"]
     lines += [f"  file {x.name!r}, {'BLAKE3' if x.blake3 else 'SHA-256'} {x.blake3 or x.sha256}" for x in job.subjects]
+    lines += [f"  prepared, as the asker says: {write_members(each)!r}" for each in job.provenance]
     lines += [f"  {name}: {value!r}" for name, value in write_given(job.options).items() if name not in _IN_WORDS]
     lines.append(f"  command: {shlex.join(job.entrypoint)!r}")
-    lines.append(f"  {where}, export control {job.export_control or 'none'}")
+    lines.append(f"  {where}")
+    lines.append(f"  resources: {write_members(job.resources)!r}")
     lines.append(f"  purposes: {', '.join(job.purposes) or 'none'}")
     lines.append(f"  regions: {', '.join(job.regions)}; evidence: {', '.join(job.evidence_types)}")
     lines += [f"  opens data set {digest} at {path}" for path, digest in job.options.data.items()]
