@@ -33,8 +33,8 @@ from tests.support.scenes.ledger_world import serve
 DATA, HOUR = "d" * 64, 3600
 
 
-def use(at):
-    leaf = Leaf(JOB, "00" * 32, "00" * 32, "11" * 32, "demo", 1, int(time.time()), "worker", data=(DATA,))
+def use(at, age=0):
+    leaf = Leaf(JOB, "00" * 32, "00" * 32, "11" * 32, "demo", 1, int(time.time()) - age, "worker", data=(DATA,))
     at.log.grow([leaf.to_bytes()])
 
 
@@ -116,6 +116,23 @@ def test_commands_say_what_the_log_may_lack(tmp_path, capsys, command, log):
 def test_a_job_without_leaves_is_not_called_unreleased(tmp_path, capsys, age, said):
     assert run(["ledger", "prove", JOB, "--out", str(tmp_path / "out"), *continued(tmp_path, age).offline]) == 1
     assert said in " ".join(capsys.readouterr().err.split())
+
+
+@pytest.mark.parametrize("command", [("audit", "report"), ("ledger", "prove", JOB)], ids=" ".join)
+@pytest.mark.parametrize(("hidden", "said"), [(None, "side of a fork"), (2 * HOUR, "a longer log"), (0, "")])
+def test_commands_warn_of_a_log_that_only_a_stale_quorum_cosigns(tmp_path, capsys, command, hidden, said):
+    """A release of the last moments is missing in an honest log too."""
+    at = desk(tmp_path, EARLIER)
+    use(at)
+    at.publish(by=BEHIND)
+    if hidden is not None:
+        use(at, age=hidden)
+        at.log.files[f"cosigned/{AHEAD}"] = at.log.checkpoint(int(time.time()), [AHEAD])
+        at.log.write(at.folder / "log")
+    assert run([*command, "--out", str(tmp_path / "out"), "--json", *at.offline]) == 0
+    gap = json.loads(capsys.readouterr().out)["gap"]
+    assert said in gap
+    assert bool(gap) == bool(said)
 
 
 def test_a_verification_says_that_the_log_is_not_the_first(tmp_path, capsys):

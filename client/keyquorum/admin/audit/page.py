@@ -13,7 +13,7 @@ from pathlib import Path
 from keyquorum.admin.audit import charts
 from keyquorum.admin.audit.facts import Row
 from keyquorum.admin.audit.summary import Summary
-from keyquorum.cluster.ledger.verification import Verified
+from keyquorum_core.ledger.log_trust import QuorumCheckpoint
 from keyquorum_core.operators.roster import Roster
 from keyquorum_runtime.timestamps import iso, utc
 
@@ -31,17 +31,18 @@ class Scope:
     def __init__(
         self,
         roster: Roster,
-        verified: Verified,
+        latest: QuorumCheckpoint,
         where: str,
         period: tuple[int, int],
         made: int,
         outside: tuple[int, int],
+        gap: str,
     ) -> None:
-        self.roster, self.latest, self.where = roster, verified.latest, where
+        self.roster, self.latest, self.where = roster, latest, where
         self.begin, self.end = period
         self.before, self.after = outside
         self.made = made
-        self.gap = verified.gap(made, self.end)
+        self.gap = gap
 
 
 class Listing:

@@ -21,6 +21,7 @@ from typing import BinaryIO, Final
 from keyquorum.admin.audit.facts import LISTED, Facts
 from keyquorum.admin.audit.page import Listing, Scope, render
 from keyquorum.admin.audit.summary import Summary, summarise
+from keyquorum.cluster.ledger.decision import find_gap
 from keyquorum.cluster.ledger.proving import LoggedLeaf, prove
 from keyquorum.cluster.ledger.source import LogSource
 from keyquorum.cluster.ledger.trust import Auditor
@@ -91,9 +92,8 @@ async def count(
     with _scratch() as scratch, contextlib.closing(Facts(scratch, begin, end)) as facts:
         verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress)
         facts.separate(auditor.roster.quorum_of(), canaries)
-        return Counted(
-            verified, summarise(facts, (begin, end - 1) if begin else None), verified.gap(int(time.time()), end)
-        )
+        gap = await find_gap(source, auditor.trust, verified, int(time.time()), end)
+        return Counted(verified, summarise(facts, (begin, end - 1) if begin else None), gap)
 
 
 async def make_report(
@@ -119,11 +119,12 @@ async def make_report(
         verified = await verify_log(source, auditor.trust, leaves=facts.add, progress=progress, patience=patience)
         scope = Scope(
             auditor.roster,
-            verified,
+            verified.latest,
             source.where,
             (begin, end),
             int(time.time()),
             (facts.before, facts.after),
+            await find_gap(source, auditor.trust, verified, int(time.time()), end),
         )
         facts.separate(auditor.roster.quorum_of(), canaries)
         found = summarise(facts)

@@ -9,23 +9,27 @@ reachable at the same time. So the log also serves the newest checkpoint that ea
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
 from keyquorum.cluster.ledger.source import LogSource, read_name
-from keyquorum.cluster.ledger.verification import Leaves, verify_since
-from keyquorum_core.errors import Reason, UnavailableError
+from keyquorum.cluster.ledger.verification import CONTINUED, Leaves, Verified, verify_since
+from keyquorum_core.errors import MalformedError, Reason, UnavailableError
 from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_keys import SignedCheckpoint
-from keyquorum_core.ledger.log_trust import LogTrust
+from keyquorum_core.ledger.log_trust import DECISION_AGE, LogTrust
 from keyquorum_core.ledger.merkle import verify_consistency
 from keyquorum_core.ledger.notes import MAX_NOTE
 from keyquorum_core.ledger.tile_tree import TileTree
 from keyquorum_core.ledger.tiles import Tile
+from keyquorum_core.release.protocol import Leaf
+from keyquorum_core.times import moment
 
-__all__ = ["COSIGNED", "Decision", "look_for_decision"]
+__all__ = ["COSIGNED", "Decision", "find_gap", "look_for_decision"]
 
 COSIGNED: Final = "cosigned"
+_RECENT: Final = 3600
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +95,35 @@ async def look_for_decision(
     if leaves is not None and longest.size > latest.checkpoint.size:
         await verify_since(source, longest, latest.checkpoint, leaves=leaves)
     return Decision(trust.decided_at(times), times, notes)
+
+
+async def find_gap(source: LogSource, trust: LogTrust, log: Verified, now: int, end: int | None = None) -> str:
+    """A warning if the log may lack releases before ``end``, by default ``now``. Otherwise it is empty.
+
+    Raises the errors of :func:`look_for_decision`.
+    """
+    end = now if end is None else end
+    settled, hidden = min(end, now - _RECENT), 0
+
+    def look(_: int, leaves: tuple[bytes, ...]) -> None:
+        nonlocal hidden
+        for data in leaves:
+            with suppress(MalformedError):
+                hidden += Leaf.parse(data).time < settled
+
+    decision = await look_for_decision(source, trust, log.latest.signed, now=now, max_age=DECISION_AGE, leaves=look)
+    gaps = [CONTINUED] if log.continued else []
+    # An old checkpoint would hide all later releases.
+    if log.latest.quorum_time < settled:
+        gaps.append(
+            f"This log lacks everything after {moment(log.latest.quorum_time)}, when a quorum last cosigned it."
+        )
+    # Corrupt custodians could keep cosigning it, with one that is kept behind.
+    elif decision.decided_at < min(end, now - DECISION_AGE):
+        gaps.append(f"This log may be one side of a fork. It needs new cosignatures by {trust.deciders()}.")
+    if hidden:
+        gaps.append(f"A custodian or witness has cosigned a longer log, with more releases: {hidden}.")
+    return " ".join(gaps)
 
 
 def _add(times: dict[str, int], found: Mapping[str, int]) -> None:

@@ -7,6 +7,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from keyquorum.cluster.ledger.decision import find_gap
 from keyquorum.cluster.ledger.proving import LoggedLeaf, proof_file, prove
 from keyquorum.cluster.ledger.source import LogSource
 from keyquorum.cluster.ledger.verification import QUORUM_SECONDS, verify_log
@@ -73,7 +74,7 @@ async def prove_job(
                 found.append((LoggedLeaf(first + number, leaf), kind))
 
     verified = await verify_log(source, trust, leaves=look, progress=progress, patience=patience)
-    gap = verified.gap(int(time.time()))
+    gap = await find_gap(source, trust, verified, int(time.time()))
     if not found:
         raise RefusedError(
             Reason.NOT_FOUND,

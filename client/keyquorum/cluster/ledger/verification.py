@@ -22,7 +22,6 @@ from keyquorum_core.ledger.checkpoints import Checkpoint
 from keyquorum_core.ledger.log_trust import LogTrust, QuorumCheckpoint
 from keyquorum_core.ledger.replay import Replay, check_growth, edge_tiles, plan
 from keyquorum_core.ledger.tiles import EntryBundle, Tile
-from keyquorum_runtime.timestamps import utc
 
 __all__ = [
     "CONTINUED",
@@ -46,7 +45,6 @@ CONTINUED: Final = (
     "This log continues an earlier one, and may lack its releases. Read a copy of that one too, with its roster."
 )
 """Custodians check neither which releases the coordinator enters again, nor the time of the continuation."""
-_RECENT: Final = 3600
 _CONTINUATION: Final = f'"type":"{Continuation.TYPE}"'.encode()
 
 Leaves = Callable[[int, tuple[bytes, ...]], None]
@@ -70,14 +68,6 @@ class Verified:
     @property
     def size(self) -> int:
         return self.latest.checkpoint.size
-
-    def gap(self, now: int, end: int | None = None) -> str:
-        """A warning if the log may lack releases before ``end``, by default ``now``. Otherwise it is empty."""
-        gaps, cosigned = [CONTINUED] if self.continued else [], self.latest.quorum_time
-        # An old checkpoint would hide all later releases.
-        if cosigned < min(now if end is None else end, now - _RECENT):
-            gaps.append(f"This log lacks everything after {utc(cosigned)}, when a quorum last cosigned it.")
-        return " ".join(gaps)
 
 
 async def latest_checkpoint(
