@@ -20,6 +20,8 @@ from keyquorum_core.operators.bulletin import peek_bulletin
 from keyquorum_custodian.ceremonies.context import CeremonySeat
 from keyquorum_custodian.ceremonies.destroy import Destroying
 from keyquorum_custodian.ceremonies.make import Making
+from keyquorum_custodian.ledger.store import LedgerStore
+from keyquorum_custodian.ledger.vouchers import DECIDED
 from keyquorum_custodian.offload import at_once
 from keyquorum_runtime.system.logs import logger
 
@@ -27,13 +29,18 @@ __all__ = ["Following"]
 
 
 class Following:
-    """A listener for the ledger's changes; used from the keystore's thread. ``keep`` stores a leaf's notice."""
+    """A listener for the ledger's changes; used from the keystore's thread.
 
-    def __init__(self, seat: CeremonySeat, keep: Callable[[Notice, int], None]) -> None:
+    ``keep`` stores a notice. It also gets the leaf, and a unix time at which the ledger did not have it yet, or 0.
+    """
+
+    def __init__(self, seat: CeremonySeat, keep: Callable[[Notice, int, int], None]) -> None:
         self._seat = seat
         self._keep = keep
         self._restricted = 0
         """The restrictions in this many leaves were applied since the start."""
+        self._entered_after: dict[int, int] = {}
+        """For each leaf with a delegate's notice that is not applied yet: the decision time before it was read."""
 
     def __call__(self) -> None:
         """Apply what is new. Each part can be repeated after a crash. Raises ``STORAGE``, and ``UNAVAILABLE`` while a
@@ -63,6 +70,7 @@ class Following:
             else:
                 self._release(change)
         changes.follow_keys(changes.decided_size)
+        self._entered_after = {leaf: time for leaf, time in self._entered_after.items() if leaf >= changes.decided_size}
 
     def _retire(self, key_id: str, newest: int) -> None:
         seat = self._seat
@@ -73,8 +81,14 @@ class Following:
 
     def _register(self, entered: InForce) -> None:
         change = peek_bulletin(entered.content)
-        if change.kind != ERASURE and (value := Notice.read(change)).notice.change == REGISTER:
+        if change.kind == ERASURE:
+            return
+        if (value := Notice.read(change)).notice.change == REGISTER:
             self._store(entered, value)
+        elif value.delegate is not None:
+            # The clock would not do: a custodian that is new, or was away, reads an honest notice long after its entry.
+            store, logs = LedgerStore(self._seat.keystore), self._seat.changes.logs()
+            self._entered_after[entered.index] = max(store.vouchers(log.log).get(DECIDED, 0) for log, _ in logs)
 
     def _activate(self, certificate: bytes) -> None:
         seat, plan = self._seat, peek_certificate(certificate).plan
@@ -108,11 +122,11 @@ class Following:
             return
         mark = changes.at(tag, waited.index + 1)
         if waiting.is_over(mark) and (change := peek_bulletin(changes.content(digest))).kind == Notice.KIND:
-            self._keep(Notice.read(change), waited.index)
+            self._keep(Notice.read(change), waited.index, 0)
 
     def _store(self, entered: InForce, value: Notice) -> None:
         for log, _ in self._seat.changes.logs()[:-1]:
             # A release that the new log repeats could undo a later registration that it lacks.
             if (index := log.index_of(entered.digest)) is not None and index < log.keys_followed:  # check
                 return
-        self._keep(value, entered.index)
+        self._keep(value, entered.index, self._entered_after.get(entered.index, 0))

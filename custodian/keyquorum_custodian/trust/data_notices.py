@@ -130,11 +130,11 @@ class DataNotices:
                 self._check_quota(notice)  # a refusal undoes the transaction
         return sign_receipt(notice, self._me, self._identity)
 
-    def keep_entered(self, entered: Notice, leaf: int) -> None:
-        """Store the notice in this leaf of the ledger. Raises ``STORAGE``.
+    def keep_entered(self, entered: Notice, leaf: int, entered_after: int = 0) -> None:
+        """Store the notice in this leaf of the ledger, which came after the unix time ``entered_after``.
 
         One whose signer this custodian does not know as that owner or as a member counts under a name of its own. So it
-        can keep an epoch, but cannot release what the owner has registered.
+        can keep an epoch, but cannot release what the owner has registered. Raises ``STORAGE``.
         """
         # A date in the future would make all later notices lose.
         latest = max(1, min(entered.notice.number, 1000 * (int(self._clock()) + PLAN_SKEW)))
@@ -145,7 +145,10 @@ class DataNotices:
         person = None if notice.change == REGISTER else entered.delegate
         with self._keystore.transaction():
             # A person whom the operators have removed is still in the team's list, and could have its epoch erased.
-            if person is not None and not self._members.was_member(person, entered, leaf):
+            if person is not None and not (
+                self._members.was_member(person, entered, leaf)
+                and self._members.was_delegated(person, entered, leaf, entered_after)
+            ):
                 self._store(replace(notice, owner=_apart(notice.owner, person.identity)))
                 return
             if not self._is_owner(notice.owner, signer):

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from keyquorum_core.changes.delegations import sealer
-from keyquorum_core.changes.owner_value import OwnerValue
+from keyquorum_core.changes.delegations import Delegations, delegations_topic, sealer
+from keyquorum_core.changes.owner_value import OwnerValue, ended
 from keyquorum_core.changes.standing import first_named, renamed, revoked
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import Topic
@@ -64,6 +64,19 @@ class TeamMembers:
         if own_request and requests - {own_request}:
             return False
         return known == person.identity
+
+    def was_delegated(self, person: Delegate, change: OwnerValue, leaf: int, entered_after: int) -> bool:
+        """Whether the delegation had not ended at this leaf, which came after the unix time ``entered_after``."""
+        tag = delegations_topic(change.owner, change.identity).tag
+        in_log = self._changes.at(tag, leaf)
+        found = None if in_log is None else Delegations.of(in_log.content).find(person.name)
+        # The ledger judges the end by the time in its leaves, which the coordinator chooses.
+        if found is None or found.not_after <= entered_after:
+            return False
+        # A continuation could leave out the change that has ended or narrowed it.
+        if self._changes.kept(ended(change.identity, found.id).tag, leaf):
+            return False
+        return all(Delegations.of(each.content).find(person.name) == found for each in self._changes.kept(tag, leaf))
 
     def _was_revoked(self, person: Delegate, leaf: int) -> bool:
         """The ledger judges only its own revocations. It lacks those from an admin, and those from a lost log."""

@@ -399,6 +399,11 @@ def test_a_member_releases_an_epoch_also_at_a_custodian_that_reads_it_after_her_
 
 
 def ends_alice(team, how):
+    if how == "no longer delegated":
+        return team.listing()
+    if how == "withdrawn":
+        (listed,) = Delegations.of(team.node.changes.decided(Delegations(**team.who).topic).content).delegations
+        return owners_change(team.committee, team.hospital.identity, Withdrawal(**team.who, ends=(listed.id,)))
     if how == "removed":
         return team.operators_sign("members", {})
     entry = {"target": "owner", "subject": team.alice.identity.public.fingerprint, "reason": "stolen", "at": NOW}
@@ -413,7 +418,7 @@ def test_a_member_whose_revocation_an_admin_has_installed_releases_no_epoch(own)
     assert needs(own) == [(1, 0)]
 
 
-@pytest.mark.parametrize("how", ["removed", "revoked"])
+@pytest.mark.parametrize("how", ["removed", "revoked", "no longer delegated", "withdrawn"])
 @pytest.mark.parametrize("repeated", [False, True], ids=["not repeated", "just before it is repeated"])
 def test_a_member_whose_end_a_continuation_has_left_out_releases_no_epoch(own, how, repeated):
     committee, file = own.committee, own.committee.directory("ch-1") / "owners/alice.json"
@@ -429,6 +434,25 @@ def test_a_member_whose_end_a_continuation_has_left_out_releases_no_epoch(own, h
     assert needs(own) == [(1, 0)]
     enter(committee, says(own, own.hospital, DEREGISTER, 2))
     assert needs(own) == []
+
+
+@pytest.mark.parametrize("entered", ["after its end", "after its end, in a new log", "in time, but read later"])
+def test_a_member_releases_an_epoch_only_before_its_delegation_ends(own, entered):
+    """The coordinator chooses the time in a leaf."""
+    committee, in_time = own.committee, entered.startswith("in time")
+    own.delegate(own.person())
+    enter(committee, says(own, own.hospital, REGISTER, 1, ("ab" * 32,)))
+    notice = says(own, own.alice, DEREGISTER, 2)
+    committee.clock.now += 5000
+    if not in_time:
+        show(committee)
+    committee.ledger.enter(notice, at=NOW)
+    if entered.endswith("new log"):
+        continue_with(committee, committee.ledger.contents)
+        own.node = committee.nodes["ch-1"]
+    show(committee)
+    assert own.node.changes.index_of(name_of(notice).digest) is not None
+    assert needs(own) == ([] if in_time else [(1, 0)])
 
 
 def test_a_worker_keeps_the_software_of_each_delegate_apart(team):
