@@ -61,6 +61,14 @@ async def test_the_list_has_the_uses_that_a_counted_cosignature_covers(tmp_path)
         assert await jobs(server.url) == [JOB]
 
 
+async def test_an_idle_cluster_with_the_longest_cosign_interval_gives_the_list(tmp_path):
+    at = desk(tmp_path, EARLIER)
+    use(at, age=2 * HOUR)
+    at.publish(age=HOUR + 30)
+    with serve(at.log.files) as server:
+        assert await jobs(server.url) == [JOB]
+
+
 async def test_a_copy_is_read_with_a_warning_of_its_age(tmp_path, caplog):
     at = desk(tmp_path, EARLIER)
     use(at)

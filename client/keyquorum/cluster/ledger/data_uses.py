@@ -21,7 +21,8 @@ from keyquorum_runtime.disk.files import local_folder
 
 __all__ = ["DataUse", "EpochUse", "find_slot_uses", "find_uses"]
 
-_RECENT: Final = 3600
+_RECENT: Final = 3600 + 300
+"""The longest `cosign_interval` of an idle cluster, and time for the cosigning and for clocks that differ."""
 _LOG = logging.getLogger("keyquorum")
 
 
