@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final
 
 from keyquorum_core.changes.owner_value import OwnerValue
-from keyquorum_core.changes.state import Effect, State, require_in_time
+from keyquorum_core.changes.state import Effect, State, require_in_time, require_predecessor
 from keyquorum_core.changes.topics import Topic
 from keyquorum_core.crypto.signing import PublicIdentity
 from keyquorum_core.encoding.members import Sha256, Time, binary, string, text, texts
@@ -119,6 +119,10 @@ class Approval(OwnerValue):
     def topic(self) -> Topic:
         return decision(self.request, self.identity.fingerprint)
 
+    @property
+    def follows(self) -> Topic:
+        return approved(self.identity, self.scope)
+
     def effect(self, change: Bulletin, state: State) -> Effect:
         if self.refusal:  # it only restricts, so it needs no predecessor and never expires
             return Effect(self.topic, change.digest, REFUSED + self.refusal)
@@ -128,10 +132,11 @@ class Approval(OwnerValue):
         # The coordinator could hold an approval back, and enter it after its signer has taken it back.
         if before is not None and before.means.startswith(REFUSED):
             raise RefusedError(Reason.REVOKED, "its signer has refused this request")
+        last, marks = state.newest(self.follows), {self.follows: ""}
+        # It could also enter it after a later approval, and so undo that one's earlier end, or its refusal.
+        require_predecessor(change, last)
         require_in_time(change, state)
-        mark = approved(self.identity, self.scope)
-        marks = {mark: ""}
-        if (last := state.newest(mark)) is not None and (earlier := Approval.of(last.content)).request != self.request:
+        if last is not None and (earlier := Approval.of(last.content)).request != self.request:
             # Custodians count only the newest approval of a scope. The earlier one must not look as if it counted.
             decided = state.newest(earlier.topic)
             if decided is not None and decided.means == APPROVED:

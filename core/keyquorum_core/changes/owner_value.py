@@ -54,6 +54,11 @@ class OwnerValue:
         return Topic(self.KIND, "", self.identity)
 
     @property
+    def follows(self) -> Topic:
+        """The topic or mark whose newest change this one must replace, if it needs a predecessor."""
+        return self.topic
+
+    @property
     def acting(self) -> Delegate | None:
         """Who signs in the owner's place. Only a kind that checks this in :meth:`effect` may have a delegate."""
         return None

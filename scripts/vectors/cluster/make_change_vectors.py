@@ -63,6 +63,7 @@ def approvals() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
     given = replace(refusal, scope=scope, reason="audit", not_after=NOW + 60, refusal="")
     second, third = replace(given, request="44" * 32), replace(given, request="55" * 32)
     mark = {approved(bob, scope): ""}
+    after_given = owned(second, "bob", replaces=name_of(owned(given, "bob")).digest)
     return [
         ("a request for approvals", request, "ok", {asked.topic: ""}),
         ("an approval without a reason", owned(replace(given, reason=""), "bob"), "MALFORMED", {}),
@@ -71,10 +72,11 @@ def approvals() -> list[tuple[str, bytes, str, dict[Topic, str]]]:
         ("an approval", owned(given, "bob"), "ok", {given.topic: "approved", approved(bob, scope): ""}),
         ("a refusal", owned(refusal, "bob"), "ok", {given.topic: "refused: no"}),
         ("an approval after the refusal", owned(given, "bob", last_moment=NOW + 1), "REVOKED", {}),
-        ("an approval of another request", owned(second, "bob"), "ok", {second.topic: "approved", **mark}),
+        ("an approval that was held back", owned(second, "bob"), "ROLLBACK", {}),
+        ("an approval of another request", after_given, "ok", {second.topic: "approved", **mark}),
         (
             "an approval that replaces it",
-            owned(third, "bob"),
+            owned(third, "bob", replaces=name_of(after_given).digest),
             "ok",
             {third.topic: "approved", second.topic: f"replaced: {third.request}", **mark},
         ),

@@ -3,6 +3,7 @@
 import asyncio
 import json
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from unittest.mock import AsyncMock
 
 import pytest
@@ -182,6 +183,24 @@ def test_a_repeated_refusal_still_warns_of_the_approval_that_counts(people, capl
     hospital.approve(newer, refuse="done")
     refused(derive, alice)
     assert ("may have replaced this one" if is_hidden else f"request {newer} has replaced this one") in warned
+
+
+def test_a_later_approval_voids_one_that_the_coordinator_has_withheld(people, monkeypatch):
+    alice, _, hospital, _ = people
+    month, hour = (
+        alice.approval_ask("hospital", "withheld", key=KEY, classification="research", until=until).digest
+        for until in ("30d", "1h")
+    )
+    with monkeypatch.context() as lying:
+        lying.setattr(Changes, "enter", withheld := AsyncMock(side_effect=KeyquorumError(Reason.NO_QUORUM, "lost")))
+        with pytest.raises(KeyquorumError, match="lost"):
+            hospital.approve(month)
+    hospital.approve(hour)
+    hospital.approve(hour, refuse="done")
+    refused(derive, alice)
+    with suppress(KeyquorumError):
+        hospital._run(hospital._async._session.changes("owner").enter(*withheld.call_args.args))
+    refused(derive, alice)
 
 
 def test_only_those_who_are_asked_can_approve(people, monkeypatch):

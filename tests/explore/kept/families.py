@@ -80,7 +80,8 @@ def signed(kind, body, topic, *signers, later=0) -> Sign:
 
 def owned(value, **how) -> Sign:
     chained = isinstance(value, (owners.DataSetValue, owners.ServiceValue, owners.CipherValue, Delegations))
-    return signed(value.KIND, value.body(), value.topic if chained else None, value.owner, **how)
+    chained |= isinstance(value, Approval) and not value.refusal
+    return signed(value.KIND, value.body(), value.follows if chained else None, value.owner, **how)
 
 
 def word(kind, value, *signers) -> Sign:

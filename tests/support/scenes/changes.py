@@ -45,7 +45,7 @@ def enter(committee, *contents, **how):
 
 def owners_change(committee, signer, value, **members):
     """An owner's signed change. By default it replaces the newest one that the first open custodian knows."""
-    now, before = int(committee.clock()), next(iter(committee.nodes.values())).changes.newest(value.topic)
+    now, before = int(committee.clock()), next(iter(committee.nodes.values())).changes.newest(value.follows)
     replaces = before.digest if before and value.KIND != "withdrawal" else ""
     members = {"issued_at": now, "cluster_id": committee.roster.cluster_id, "replaces": replaces} | members
     change = Bulletin(committee.cluster, value.KIND, 1, expires_at=2**40, body=value.body(), **members)

@@ -141,7 +141,10 @@ function approval(change, state) {
   // The coordinator could hold an approval back until its signer has changed its mind.
   need(!state.get("approval", name)?.means.startsWith("refused"), "REVOKED", "the approver has refused");
   const marks = [mark("approval", name, null, "approved"), mark("approved", body.scope, owner, "", name)];
-  const earlier = state.get("approved", body.scope, owner)?.kept;
+  const last = state.get("approved", body.scope, owner);
+  // It could also enter an approval after a later one for the same scope.
+  need((change.replaces ?? "") === (last?.digest ?? ""), "ROLLBACK", "the approval does not replace the newest one");
+  const earlier = last?.kept;
   if (earlier && earlier !== name && state.get("approval", earlier).means === "approved") {
     marks.push(mark("approval", earlier, null, `replaced: ${body.request}`));
   }

@@ -116,7 +116,7 @@ class ApprovalMethods:
                 step = f"{request.delegate or request.owner} must make a request that names you."
                 raise RefusedError(Reason.APPROVAL, "you were not asked to approve this request", next_step=step)
             value = replace(value, scope=opened.scope, reason=request.reason, not_after=request.not_after)
-        statements, now = (await changes.read([value.topic])).statements, int(self._session.clock())
+        statements, now = (await changes.read([value.topic, value.follows])).statements, int(self._session.clock())
         before = statements.newest(value.topic).means
         if refuse is None and before.startswith(REFUSED):
             raise StateError(Reason.STATE, "you have refused this request", next_step="Its asker must ask again.")
@@ -124,8 +124,7 @@ class ApprovalMethods:
         if refuse is None and (earlier := await self._approved_for(value.identity, value.scope)) not in ("", digest):
             _LOG.warning("warning: this approval replaces yours of request %s, which then no longer counts", earlier)
         last = 0 if refuse else max(now, statements.reached(lambda each: each.ledger_time)) + PATIENCE
-        # In the same second, a repeated approval would be the one that was replaced, and void.
-        after = statements.newest(value.topic).digest if before.startswith(REPLACED) else ""
+        after = "" if refuse else statements.newest(value.follows).digest
         content = await asyncio.to_thread(value.signed, me.identity, self._session.profile.roster, now, after, last)
         with Report(Needs.DECISION, "Repeat the command.") as report:
             await report.enter(changes, content, "your refusal" if refuse else "your approval", restricts=bool(refuse))
