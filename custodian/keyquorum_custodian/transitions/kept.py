@@ -7,7 +7,9 @@ A kept change never decides whether a change is valid, and it grants nothing, be
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
+from hashlib import sha256
 from typing import Final
 
 from keyquorum_core.ceremony.certified import peek_certificate
@@ -16,7 +18,7 @@ from keyquorum_core.changes import owners, waiting
 from keyquorum_core.changes.approvals import REFUSED, Approval
 from keyquorum_core.changes.cancellations import COMPLETED
 from keyquorum_core.changes.delegations import Delegations
-from keyquorum_core.changes.epochs import CATALOGUE, ERASED, ERASURE, Erasure
+from keyquorum_core.changes.epochs import CATALOGUE, EPOCH, ERASED, ERASURE, Erasure
 from keyquorum_core.changes.rules import name_of
 from keyquorum_core.changes.state import InForce
 from keyquorum_core.changes.topics import ROSTER
@@ -109,12 +111,15 @@ class Kept:
             for tag, kept in self._kept.items():
                 still = self._still_kept(earlier, tag, earlier.decided_size)
                 # Otherwise it would come back if the new log lacks the change that has superseded it.
-                for change in (change for change, _ in kept if change not in still):
+                # But a notice must still stop an erasure that comes later.
+                for change in (each for each, _ in kept if each not in still and _kind(each) != owners.Notice.KIND):
                     self._keystore.change("DELETE FROM kept_changes WHERE tag = ? AND digest = ?", tag, change.digest)
             lookups: list[tuple[str, int | str]] = [(_LAST_OF_TOPICS, index) for index, _ in self.lost()]
             # Without a lost change, another one can be valid but set fewer marks, like the last word for a transfer.
             if lookups:
                 lookups.append((_ABSENT_MARKS, self._changes.log))
+            for tag, notice in self._overtaken(earlier):
+                self._keystore.change(_KEEP, tag, notice.digest, notice.means, sha256(notice.content).hexdigest(), now)
             for query, where in lookups:
                 for row in self._keystore.select(query, earlier.log, where, ROSTER.tag, CATALOGUE.tag):
                     self._keystore.change(_KEEP, *row[:4], now)
@@ -122,6 +127,15 @@ class Kept:
         # The custodian can serve before the ledger moves again.
         for listener in self._changes.listeners:
             listener()
+
+    def _overtaken(self, earlier: Changes) -> Iterator[tuple[str, InForce]]:
+        """Each epoch's last notice, if it is not the last one in the new log. Older consents could be valid again."""
+        if self._changes.knows(earlier.history):
+            return
+        for tag in {name_of(change.content).topic.tag for _, change in earlier.valid((EPOCH,), 0)}:
+            last, present = (log.at(tag, MAX_INTEGER) for log in (earlier, self._changes))
+            if last is not None and present is not None and last.means != ERASED and last.digest != present.digest:
+                yield tag, last
 
     def warnings(self) -> list[str]:
         """Backups and testimonies lack the kept changes, so a new or restored custodian would not have them."""
@@ -155,8 +169,8 @@ class Kept:
 
     def _load(self) -> None:
         self._kept = {}
-        for tag, digest, means, sha256, since in self._keystore.select("SELECT * FROM kept_changes ORDER BY since"):
-            change = InForce(str(digest), str(means), 0, partial(self._changes.content, str(sha256)))
+        for tag, digest, means, content, since in self._keystore.select("SELECT * FROM kept_changes ORDER BY since"):
+            change = InForce(str(digest), str(means), 0, partial(self._changes.content, str(content)))
             self._kept.setdefault(str(tag), []).append((change, number(since)))
 
     def _still_kept(self, log: Changes, tag: str, size: int) -> list[InForce]:

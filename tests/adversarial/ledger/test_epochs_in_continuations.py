@@ -229,3 +229,22 @@ def test_a_release_that_the_new_log_repeats_does_not_undo_a_registration_that_wa
     continue_with(due, list(due.ledger.contents)[:-1])
     assert all(dependents(node.keystore, "key-1", 1) for node in due.nodes.values())
     refused(Reason.STATE, by_policy(due).propose_one, "ch-1")
+
+
+@pytest.mark.parametrize("how", ["in a new log", "between two new logs"])
+def test_consents_from_before_a_notice_erase_nothing_if_the_notices_change_places(due, how):
+    enter(due, release := notice(due, DEREGISTER))
+    erasure = merge(list(by_policy(due).propose().consents.values()))
+    enter(due, registration := notice(due))
+    *changes, first, second = due.ledger.contents
+    if how == "in a new log":
+        continue_with(due, [*changes, second, first])
+    else:
+        continue_with(due, changes)
+        enter(due, registration, release)
+        continue_with(due, due.ledger.contents)
+    assert due.nodes["ch-1"].ledger_warnings() == []
+    enter(due, erasure)
+    assert is_valid(due, erasure)
+    assert {epochs(due, name)[0] for name in due.ids} == {(1, "retired")}
+    assert shown(due, certificate_of(due, "key-1", 1)[1]) == "retired"
